@@ -8,7 +8,7 @@ fn main() {
     println!("cargo::rerun-if-env-changed=CORELOG_COMMIT");
     let given = env::var("CORELOG_COMMIT").ok().filter(|commit| !commit.is_empty());
     let mut version = env!("CARGO_PKG_VERSION").to_owned();
-    if let Some(commit) = given.or_else(packaged).or_else(checked_out) {
+    if let Some(commit) = given.or_else(packaged_commit).or_else(checkout_commit) {
         println!("cargo::rustc-env=CORELOG_COMMIT={commit}");
         version += &format!(" ({commit})");
     }
@@ -16,14 +16,14 @@ fn main() {
 }
 
 /// The commit that `cargo package` recorded.
-fn packaged() -> Option<String> {
+fn packaged_commit() -> Option<String> {
     let info = fs::read_to_string(".cargo_vcs_info.json").ok()?;
     let commit = info.split_once(r#""sha1": ""#)?.1.get(..12)?;
     Some(commit.to_owned() + if info.contains(r#""dirty": true"#) { "-dirty" } else { "" })
 }
 
 /// The commit of this checkout. Debug builds omit it, because every commit would rebuild them.
-fn checked_out() -> Option<String> {
+fn checkout_commit() -> Option<String> {
     env::var("PROFILE").ok().filter(|profile| profile == "release")?;
     let root = git(&["rev-parse", "--show-toplevel"])?;
     // A copy inside another project's repository must not report that project's commit.

@@ -19,7 +19,7 @@ pub(crate) fn main() -> ExitCode {
 /// A way to append.
 #[derive(Clone, Copy)]
 struct Case {
-    what: &'static str,
+    label: &'static str,
     on_shard: bool,
     messages: u32,
     payload: usize,
@@ -37,70 +37,71 @@ const CASES: [Case; 6] = [
     case("from another thread, 1,000 x 100 B, written", false, 1000, Ack::Written, 0),
 ];
 
-const fn case(what: &'static str, on_shard: bool, messages: u32, ack: Ack, topic: u32) -> Case {
-    Case { what, on_shard, messages, payload: 100, ack, topic }
+const fn case(label: &'static str, on_shard: bool, messages: u32, ack: Ack, topic: u32) -> Case {
+    Case { label, on_shard, messages, payload: 100, ack, topic }
 }
 
 /// An author below this, in allocations an append, is not named: it worked for something else.
-const OFTEN: f64 = 0.1;
+const REPORT_THRESHOLD: f64 = 0.1;
 
 /// Allocations by author.
-type Authors = BTreeMap<Blamed, u64>;
+type AllocationsBySite = BTreeMap<Blamed, u64>;
 
 fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let engine = OneShard::open(&run.fresh_dir(0)?, Limits::default(), &run.interrupt)?;
     for (topic, enforce_fsync) in [(0, false), (1, true)] {
         engine.topic(topic, TopicConfig { enforce_fsync, ..TopicConfig::default() })?;
     }
-    let (warm_up, steady, blamed) = run.pick((2000, 1000, 100), (20, 20, 5));
+    let (warm_up, steady, traced_appends) = run.pick((2000, 1000, 100), (20, 20, 5));
     let mut table = Table::new("allocations an append, after a warm-up");
     for case in CASES {
         let batch = micro::batches(case.messages, case.payload)?.remove(0);
-        let appends = Appends { run, engine: &engine, case, batch };
-        appends.make(warm_up, false)?;
-        let mut add = |what: &str, each: f64| {
-            let what = format!("{}: {what}", case.what);
-            let reach = if what.ends_with("ours") { "0" } else { "" };
+        let appends = AppendLoad { run, engine: &engine, case, batch };
+        appends.count_allocations(warm_up, false)?;
+        let mut add = |label: &str, each: f64| {
+            let label = format!("{}: {label}", case.label);
+            let goal = if label.ends_with("ours") { "0" } else { "" };
             table
-                .row(&what, |row: Row| row.reach(reach))
+                .row(&label, |row: Row| row.reach(goal))
                 .add(Sample { engine: each, ..Sample::default() });
         };
         for _ in run.rounds() {
-            let (shard, caller) = appends.make(steady, false)?;
+            let (shard, caller) = appends.count_allocations(steady, false)?;
             add("shard's thread", shard as f64 / f64::from(steady));
             if !case.on_shard {
                 add("caller's thread", caller as f64 / f64::from(steady));
             }
         }
-        let authors = appends.blamed(blamed)?;
-        let each = |count: u64| count as f64 / f64::from(blamed);
-        let ours = authors.iter().filter(|(author, _)| author.is_ours()).map(|(_, n)| n).sum();
+        let sites = appends.allocations_by_site(traced_appends)?;
+        let each = |count: u64| count as f64 / f64::from(traced_appends);
+        let ours = sites.iter().filter(|(site, _)| site.is_ours()).map(|(_, n)| n).sum();
         add("shard's thread, ours", each(ours));
-        let mut often: Vec<_> = authors.into_iter().filter(|(_, n)| each(*n) >= OFTEN).collect();
-        often.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        for (Blamed { owner, place }, count) in often {
-            table.note(format!("{}: {:.2} by {owner}, {place}", case.what, each(count)));
+        let mut frequent: Vec<_> =
+            sites.into_iter().filter(|(_, n)| each(*n) >= REPORT_THRESHOLD).collect();
+        frequent.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        for (Blamed { owner, place }, count) in frequent {
+            table.note(format!("{}: {:.2} by {owner}, {place}", case.label, each(count)));
         }
     }
     engine.close()?;
     Ok(vec![table])
 }
 
-struct Appends<'a> {
+struct AppendLoad<'a> {
     run: &'a Run<'a>,
     engine: &'a OneShard,
     case: Case,
     batch: Bytes,
 }
 
-impl Appends<'_> {
+impl AppendLoad<'_> {
     /// `count` appends, one at a time; answers the allocations of the shard's thread and of the
     /// caller's. Those on the shard are all that its thread makes, whatever for.
-    fn make(&self, count: u32, trace: bool) -> Result<(u64, u64), Failed> {
+    fn count_allocations(&self, count: u32, trace: bool) -> Result<(u64, u64), Failed> {
         let Case { on_shard, ack, topic, .. } = self.case;
         let (to, batch) = (partition(topic, 0), self.batch.clone());
         if on_shard {
-            let made = self.engine.on_shard(move |shard| async move {
+            let allocations = self.engine.on_shard(move |shard| async move {
                 traced(trace);
                 let before = counted();
                 for _ in 0..count {
@@ -108,7 +109,7 @@ impl Appends<'_> {
                 }
                 Ok(counted() - before)
             })?;
-            return Ok((made, 0));
+            return Ok((allocations, 0));
         }
         let at_shard = || {
             self.engine.on_shard(move |_| async move {
@@ -128,13 +129,13 @@ impl Appends<'_> {
     }
 
     /// Whose the allocations of the shard's thread are.
-    fn blamed(&self, count: u32) -> Result<Authors, Failed> {
-        self.make(count, true)?;
+    fn allocations_by_site(&self, count: u32) -> Result<AllocationsBySite, Failed> {
+        self.count_allocations(count, true)?;
         let traces = self.engine.on_shard(|_| async { Ok(traced(false)) })?;
-        let mut authors = Authors::new();
-        for author in traces.iter().filter_map(blame) {
-            *authors.entry(author).or_default() += 1;
+        let mut sites = AllocationsBySite::new();
+        for site in traces.iter().filter_map(blame) {
+            *sites.entry(site).or_default() += 1;
         }
-        Ok(authors)
+        Ok(sites)
     }
 }

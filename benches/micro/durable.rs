@@ -21,151 +21,165 @@ const PRODUCERS: u32 = 64;
 const SPIN: Duration = Duration::from_micros(100);
 
 /// Every append synced through its handle. One producer has partition 0, many have partition 1.
-const SYNCED: u32 = 0;
+const SYNCED_TOPIC: u32 = 0;
 /// `Ack::Durable` asked of a topic without `enforce_fsync`: write, then fdatasync. Partitions as there.
-const PLAIN: u32 = 1;
+const PLAIN_TOPIC: u32 = 1;
 /// As `SYNCED`, with a partition for each of many producers.
-const SPREAD: u32 = 2;
+const SPREAD_TOPIC: u32 = 2;
 
 pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("durable", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 
 /// The shortest phase; also the longest that a quick run goes on.
-const TIME_MIN: Duration = Duration::from_millis(20);
+const PHASE_TIME_MIN: Duration = Duration::from_millis(20);
 
 fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let engine = OneShard::open(&run.fresh_dir(0)?, Limits::default(), &run.interrupt)?;
     for (topic, partitions, enforce_fsync) in
-        [(SYNCED, 2, true), (PLAIN, 2, false), (SPREAD, PRODUCERS, true)]
+        [(SYNCED_TOPIC, 2, true), (PLAIN_TOPIC, 2, false), (SPREAD_TOPIC, PRODUCERS, true)]
     {
         engine.topic(topic, TopicConfig { partitions, enforce_fsync, ..TopicConfig::default() })?;
     }
     let batch = micro::batches(1, PAYLOAD_BYTES)?.remove(0);
-    let warm_up = Bench { run, engine: &engine, batch, time: TIME_MIN };
+    let warm_up = Bench { run, engine: &engine, batch, phase_time: PHASE_TIME_MIN };
     // The first appends open files and write the first blocks.
-    for topic in [SYNCED, PLAIN, SPREAD] {
-        warm_up.on_shard(topic, 1)?;
-        warm_up.on_shard(topic, PRODUCERS)?;
+    for topic in [SYNCED_TOPIC, PLAIN_TOPIC, SPREAD_TOPIC] {
+        warm_up.produce_on_shard(topic, 1)?;
+        warm_up.produce_on_shard(topic, PRODUCERS)?;
     }
-    let bench = Bench { time: run.pick(Duration::from_millis(500), TIME_MIN), ..warm_up };
+    let bench =
+        Bench { phase_time: run.pick(Duration::from_millis(500), PHASE_TIME_MIN), ..warm_up };
     let mut table = Table::new("durable append, one 100-byte message a batch");
-    let mut ways = Table::new("O_DSYNC writes beside write + fdatasync: the same appends");
+    let mut sync_methods = Table::new("O_DSYNC writes beside write + fdatasync: the same appends");
     for round in run.rounds() {
-        let alone = bench.one_producer(round, &mut table)?;
-        bench.spinning(round, &mut table)?;
-        let crowd = bench.many_producers(round, &alone, &mut table)?;
-        bench.other_way(&alone, &crowd, &mut ways)?;
+        let single = bench.measure_one_producer(round, &mut table)?;
+        bench.measure_spinning_shard(round, &mut table)?;
+        let concurrent = bench.measure_many_producers(round, &single, &mut table)?;
+        bench.compare_with_fdatasync(&single, &concurrent, &mut sync_methods)?;
     }
     engine.close()?;
-    Ok(vec![table, ways])
+    Ok(vec![table, sync_methods])
 }
 
 struct Bench<'a> {
     run: &'a Run<'a>,
     engine: &'a OneShard,
     batch: Bytes,
-    time: Duration,
+    phase_time: Duration,
 }
 
 /// Durable appends for a while.
-struct Phase {
+struct PhaseResult {
     latency: Latency,
-    per_s: f64,
+    appends_per_s: f64,
     /// Bytes written, zeros included, over bytes appended, since the engine was opened: zeros are
     /// written in large steps.
-    amplification: f64,
+    write_amplification: f64,
     cpu: Cpu,
 }
 
 impl Bench<'_> {
     /// One producer, on the shard and on another thread, beside one synced write at a time.
-    fn one_producer(&self, round: u32, table: &mut Table) -> Result<Phase, Failed> {
-        let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.time)?);
-        let (synced, alone) = self.run.pair(round, ring, || self.on_shard(SYNCED, 1))?;
+    fn measure_one_producer(&self, round: u32, table: &mut Table) -> Result<PhaseResult, Failed> {
+        let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
+        let (synced, single) =
+            self.run.pair(round, ring, || self.produce_on_shard(SYNCED_TOPIC, 1))?;
         let (_, best) = synced.best();
         let new = |row: Row| row.unit(Unit::Us).beside("ring's best synced write", Ratio::Times);
-        let mut add = |what, percent: f64, reach, phase: &Phase, best: &Latency| {
-            table.row(what, |row| new(row).reach(reach)).add(Sample {
+        let mut add = |label, percent: f64, goal, phase: &PhaseResult, best: &Latency| {
+            table.row(label, |row| new(row).reach(goal)).add(Sample {
                 engine: phase.latency.percentile_us(percent),
                 beside: Some(best.percentile_us(percent)),
                 cpu: Some(phase.cpu),
             });
         };
-        add("1 producer on the shard, p50", 50.0, "1.35 x", &alone, best);
-        add("1 producer on the shard, p99", 99.0, "", &alone, best);
-        let (synced, client) = self.run.pair(round, ring, || self.on_client(SYNCED))?;
+        add("1 producer on the shard, p50", 50.0, "1.35 x", &single, best);
+        add("1 producer on the shard, p99", 99.0, "", &single, best);
+        let (synced, client) =
+            self.run.pair(round, ring, || self.produce_on_this_thread(SYNCED_TOPIC))?;
         let (_, best) = synced.best();
         add("1 producer on another thread, p50", 50.0, "", &client, best);
-        Ok(alone)
+        Ok(single)
     }
 
     /// One producer on a shard that spins, in an engine of its own.
-    fn spinning(&self, round: u32, table: &mut Table) -> Result<(), Failed> {
+    fn measure_spinning_shard(&self, round: u32, table: &mut Table) -> Result<(), Failed> {
         let dir = self.run.fresh_dir(1)?;
         let interrupt = &self.run.interrupt;
         let engine = OneShard::open_spinning(&dir, Limits::default(), SPIN, interrupt)?;
         let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
-        engine.topic(SYNCED, config)?;
-        let warm_up = Bench { engine: &engine, batch: self.batch.clone(), time: TIME_MIN, ..*self };
-        warm_up.on_shard(SYNCED, 1)?;
-        let bench = Bench { time: self.time, ..warm_up };
-        let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.time)?);
-        let (synced, alone) = self.run.pair(round, ring, || bench.on_shard(SYNCED, 1))?;
+        engine.topic(SYNCED_TOPIC, config)?;
+        let warm_up = Bench {
+            engine: &engine,
+            batch: self.batch.clone(),
+            phase_time: PHASE_TIME_MIN,
+            ..*self
+        };
+        warm_up.produce_on_shard(SYNCED_TOPIC, 1)?;
+        let bench = Bench { phase_time: self.phase_time, ..warm_up };
+        let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
+        let (synced, single) =
+            self.run.pair(round, ring, || bench.produce_on_shard(SYNCED_TOPIC, 1))?;
         let (_, best) = synced.best();
         let new = |row: Row| row.unit(Unit::Us).beside("ring's best synced write", Ratio::Times);
         table.row("1 producer on the shard, which spins for 100 us, p50", new).add(Sample {
-            engine: alone.latency.percentile_us(50.0),
+            engine: single.latency.percentile_us(50.0),
             beside: Some(best.percentile_us(50.0)),
-            cpu: Some(alone.cpu),
+            cpu: Some(single.cpu),
         });
         engine.close()
     }
 
     /// 64 producers, on one partition beside one producer, on 64 beside 64 synced writes.
-    fn many_producers(
+    fn measure_many_producers(
         &self,
         round: u32,
-        alone: &Phase,
+        single: &PhaseResult,
         table: &mut Table,
-    ) -> Result<Phase, Failed> {
+    ) -> Result<PhaseResult, Failed> {
         self.run.place.settle()?;
-        let crowd = self.on_shard(SYNCED, PRODUCERS)?;
+        let concurrent = self.produce_on_shard(SYNCED_TOPIC, PRODUCERS)?;
         let new = |row: Row| row.unit(Unit::PerS).beside("1 producer", Ratio::Times).reach("20 x");
         table.row("64 producers on the shard, 1 partition", new).add(Sample {
-            engine: crowd.per_s,
-            beside: Some(alone.per_s),
-            cpu: Some(crowd.cpu),
+            engine: concurrent.appends_per_s,
+            beside: Some(single.appends_per_s),
+            cpu: Some(concurrent.cpu),
         });
         let many = |layout| {
             let (method, depth) = (self.run.ceiling.sync_methods()[0], PRODUCERS as usize);
             let many = Many { layout, method, block: 4096, depth };
-            Ok::<_, CeilingError>(self.run.ceiling.synced_many(many, self.time)?.per_s)
+            Ok::<_, CeilingError>(self.run.ceiling.synced_many(many, self.phase_time)?.per_s)
         };
         let (best, spread) = self.run.pair(
             round,
             || Ok(many(Layout::Files)?.max(many(Layout::Regions)?)),
-            || self.on_shard(SPREAD, PRODUCERS),
+            || self.produce_on_shard(SPREAD_TOPIC, PRODUCERS),
         )?;
         let beside = "ring, 64 synced writes in flight, the better of one file and 64";
         let new = |row: Row| row.unit(Unit::PerS).beside(beside, Ratio::Percent).reach("60 %");
         table.row("64 producers on the shard, 64 partitions", new).add(Sample {
-            engine: spread.per_s,
+            engine: spread.appends_per_s,
             beside: Some(best),
             cpu: Some(spread.cpu),
         });
-        Ok(crowd)
+        Ok(concurrent)
     }
 
     /// The same appends to a topic without `enforce_fsync`.
-    fn other_way(&self, alone: &Phase, crowd: &Phase, table: &mut Table) -> Result<(), Failed> {
+    fn compare_with_fdatasync(
+        &self,
+        single: &PhaseResult,
+        concurrent: &PhaseResult,
+        table: &mut Table,
+    ) -> Result<(), Failed> {
         self.run.place.settle()?;
-        let plain_alone = self.on_shard(PLAIN, 1)?;
+        let plain_single = self.produce_on_shard(PLAIN_TOPIC, 1)?;
         self.run.place.settle()?;
-        let plain_crowd = self.on_shard(PLAIN, PRODUCERS)?;
-        let mut add = |what, unit, engine, beside| {
+        let plain_concurrent = self.produce_on_shard(PLAIN_TOPIC, PRODUCERS)?;
+        let mut add = |label, unit, engine, beside| {
             let new = |row: Row| row.unit(unit).beside("write + fdatasync", Ratio::Times);
-            table.row(what, new).add(Sample { engine, beside: Some(beside), cpu: None });
+            table.row(label, new).add(Sample { engine, beside: Some(beside), cpu: None });
         };
         for (p50, p99, rate, written, dsync, plain) in [
             (
@@ -173,16 +187,16 @@ impl Bench<'_> {
                 "1 producer, p99",
                 "1 producer, rate",
                 "1 producer, bytes written over appended",
-                alone,
-                &plain_alone,
+                single,
+                &plain_single,
             ),
             (
                 "64 producers, p50",
                 "64 producers, p99",
                 "64 producers, rate",
                 "64 producers, bytes written over appended",
-                crowd,
-                &plain_crowd,
+                concurrent,
+                &plain_concurrent,
             ),
         ] {
             let at = |percent| {
@@ -190,53 +204,54 @@ impl Bench<'_> {
             };
             add(p50, Unit::Us, at(50.0).0, at(50.0).1);
             add(p99, Unit::Us, at(99.0).0, at(99.0).1);
-            add(rate, Unit::PerS, dsync.per_s, plain.per_s);
-            add(written, Unit::Number, dsync.amplification, plain.amplification);
+            add(rate, Unit::PerS, dsync.appends_per_s, plain.appends_per_s);
+            add(written, Unit::Number, dsync.write_amplification, plain.write_amplification);
         }
         Ok(())
     }
 
     /// Producers that run on the shard, each with one append at a time. On `SPREAD` each has a
     /// partition.
-    fn on_shard(&self, topic: u32, producers: u32) -> Result<Phase, Failed> {
-        let first = partition(topic, u32::from(topic != SPREAD && producers > 1));
-        self.phase(first, |window| {
+    fn produce_on_shard(&self, topic: u32, producers: u32) -> Result<PhaseResult, Failed> {
+        let first = partition(topic, u32::from(topic != SPREAD_TOPIC && producers > 1));
+        self.measure_phase(first, |window| {
             let batch = self.batch.clone();
             self.engine.on_shard_each(producers, move |shard, number| {
-                let to = if topic == SPREAD { partition(topic, number) } else { first };
+                let to = if topic == SPREAD_TOPIC { partition(topic, number) } else { first };
                 produce(shard, to, batch.clone(), window)
             })
         })
     }
 
     /// One producer on this thread.
-    fn on_client(&self, topic: u32) -> Result<Phase, Failed> {
+    fn produce_on_this_thread(&self, topic: u32) -> Result<PhaseResult, Failed> {
         let to = partition(topic, 0);
-        self.phase(to, |window| {
-            let mut made = Latency::default();
-            while let Some(since) = window.next() {
+        self.measure_phase(to, |window| {
+            let mut latencies = Latency::default();
+            while let Some(since) = window.next_start() {
                 let call = self.engine.client().append(to, self.batch.clone(), Ack::Durable);
                 self.run.interrupt.awaited(call)??;
-                window.record(since, &mut made);
+                window.record(since, &mut latencies);
             }
-            Ok(vec![made])
+            Ok(vec![latencies])
         })
     }
 
     /// What `producers` do meanwhile; the bytes are those of partition `of`.
-    fn phase(
+    fn measure_phase(
         &self,
         of: PartitionId,
-        producers: impl FnOnce(Window) -> Result<Vec<Latency>, Failed>,
-    ) -> Result<Phase, Failed> {
-        let (made, cpu) = self.engine.metered(|| producers(Window::soon(self.time)))?;
+        producers: impl FnOnce(MeasurementWindow) -> Result<Vec<Latency>, Failed>,
+    ) -> Result<PhaseResult, Failed> {
+        let (latencies, cpu) =
+            self.engine.metered(|| producers(MeasurementWindow::starting_soon(self.phase_time)))?;
         let stats = self.engine.stats(of)?;
         let mut latency = Latency::default();
-        made.iter().for_each(|one| latency.merge(one));
-        Ok(Phase {
-            per_s: latency.count() as f64 / self.time.as_secs_f64(),
+        latencies.iter().for_each(|one| latency.merge(one));
+        Ok(PhaseResult {
+            appends_per_s: latency.count() as f64 / self.phase_time.as_secs_f64(),
             latency,
-            amplification: (stats.bytes_written + stats.bytes_zeroed) as f64
+            write_amplification: (stats.bytes_written + stats.bytes_zeroed) as f64
                 / stats.bytes.max(1) as f64,
             cpu,
         })
@@ -245,28 +260,28 @@ impl Bench<'_> {
 
 /// When appends count: all producers are there, and none has left.
 #[derive(Clone, Copy)]
-struct Window {
+struct MeasurementWindow {
     start: Instant,
     end: Instant,
 }
 
-impl Window {
-    fn soon(time: Duration) -> Window {
+impl MeasurementWindow {
+    fn starting_soon(time: Duration) -> MeasurementWindow {
         let start = Instant::now() + Duration::from_millis(10);
-        Window { start, end: start + time }
+        MeasurementWindow { start, end: start + time }
     }
 
     /// When the next append begins, None when there is to be none.
-    fn next(&self) -> Option<Instant> {
+    fn next_start(&self) -> Option<Instant> {
         let now = Instant::now();
         (now < self.end).then_some(now)
     }
 
     /// An append that began `since` and ended now.
-    fn record(&self, since: Instant, made: &mut Latency) {
+    fn record(&self, since: Instant, latencies: &mut Latency) {
         let now = Instant::now();
         if (self.start..self.end).contains(&now) {
-            made.record(now - since);
+            latencies.record(now - since);
         }
     }
 }
@@ -276,12 +291,12 @@ async fn produce(
     shard: ShardContext,
     to: PartitionId,
     batch: Bytes,
-    window: Window,
+    window: MeasurementWindow,
 ) -> Result<Latency, Failed> {
-    let mut made = Latency::default();
-    while let Some(since) = window.next() {
+    let mut latencies = Latency::default();
+    while let Some(since) = window.next_start() {
         shard.append(to, batch.clone(), Ack::Durable).await?;
-        window.record(since, &mut made);
+        window.record(since, &mut latencies);
     }
-    Ok(made)
+    Ok(latencies)
 }

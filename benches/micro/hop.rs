@@ -24,32 +24,32 @@ pub(crate) fn main() -> ExitCode {
 
 /// What the shards do beside the hop.
 #[derive(Clone, Copy)]
-struct Way {
-    what: &'static str,
-    reach: &'static str,
+struct Scenario {
+    label: &'static str,
+    goal: &'static str,
     /// When the appends of each shard are answered; `None` where there are none.
-    busy: Option<Ack>,
+    background_ack: Option<Ack>,
     spin: Duration,
 }
 
-const WAYS: [Way; 4] = [
-    Way { what: "both asleep", reach: "", busy: None, spin: Duration::ZERO },
-    Way {
-        what: "both asleep, spinning for 200 us before",
-        reach: "",
-        busy: None,
+const SCENARIOS: [Scenario; 4] = [
+    Scenario { label: "both asleep", goal: "", background_ack: None, spin: Duration::ZERO },
+    Scenario {
+        label: "both asleep, spinning for 200 us before",
+        goal: "",
+        background_ack: None,
         spin: Duration::from_micros(200),
     },
-    Way {
-        what: "both busy, appends answered when written",
-        reach: "20 us; 10 us",
-        busy: Some(Ack::Written),
+    Scenario {
+        label: "both busy, appends answered when written",
+        goal: "20 us; 10 us",
+        background_ack: Some(Ack::Written),
         spin: Duration::ZERO,
     },
-    Way {
-        what: "both busy, appends answered at once",
-        reach: "20 us; 10 us",
-        busy: Some(Ack::Appended),
+    Scenario {
+        label: "both busy, appends answered at once",
+        goal: "20 us; 10 us",
+        background_ack: Some(Ack::Appended),
         spin: Duration::ZERO,
     },
 ];
@@ -57,56 +57,61 @@ const WAYS: [Way; 4] = [
 fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let mut table = Table::new("a request to another shard and its answer");
     for _ in run.rounds() {
-        for way in WAYS {
-            let Hops { p50, p99, appends } = hops(run, way)?;
-            let new = |row: Row| row.unit(Unit::Us).reach(way.reach);
+        for scenario in SCENARIOS {
+            let RoundTripStats { p50, p99, appends_per_s } = measure_scenario(run, scenario)?;
+            let new = |row: Row| row.unit(Unit::Us).reach(scenario.goal);
             let sample = |engine| Sample { engine, beside: None, cpu: None };
-            table.row(&format!("{}, p50", way.what), new).add(sample(p50));
+            table.row(&format!("{}, p50", scenario.label), new).add(sample(p50));
             let new = |row: Row| row.unit(Unit::Us);
-            table.row(&format!("{}, p99", way.what), new).add(sample(p99));
-            if way.busy.is_some() {
+            table.row(&format!("{}, p99", scenario.label), new).add(sample(p99));
+            if scenario.background_ack.is_some() {
                 let new = |row: Row| row.unit(Unit::PerS);
-                let what = format!("{}: appends of both beside it", way.what);
-                table.row(&what, new).add(sample(appends));
+                let label = format!("{}: appends of both beside it", scenario.label);
+                table.row(&label, new).add(sample(appends_per_s));
             }
         }
     }
     Ok(vec![table])
 }
 
-struct Hops {
+struct RoundTripStats {
     p50: f64,
     p99: f64,
-    appends: f64,
+    appends_per_s: f64,
 }
 
 /// Hops for a while, from shard 0 to shard 1.
-fn hops(run: &Run<'_>, way: Way) -> Result<Hops, Failed> {
-    let engine = micro::engine(&run.fresh_dir(0)?).shards(2).spin(way.spin).open()?;
+fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats, Failed> {
+    let engine = micro::engine(&run.fresh_dir(0)?).shards(2).spin(scenario.spin).open()?;
     let catalog = engine.client().catalog();
     catalog.create_stream("bench").wait()?;
     // Neighbours have owners in turn, so each shard gets the same number.
     let config = TopicConfig { partitions: 2 * PRODUCERS as u32, ..TopicConfig::default() };
     catalog.create_topic(0, "busy", config).wait()?;
-    let (over, appends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    if let Some(ack) = way.busy {
+    let (stop, appends_per_s) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    if let Some(ack) = scenario.background_ack {
         let batch = micro::batches(1, 1000)?.remove(0);
         for shard in 0..2 {
-            let (over, appends, batch) = (Arc::clone(&over), Arc::clone(&appends), batch.clone());
+            let (stop, appends_per_s, batch) =
+                (Arc::clone(&stop), Arc::clone(&appends_per_s), batch.clone());
             let begun = engine.run_on_shard(shard, move |shard| async move {
-                keep_busy(&shard, ack, &batch, &over, &appends);
+                start_producers(&shard, ack, &batch, &stop, &appends_per_s);
             });
             run.interrupt.awaited(begun)??;
         }
     }
     let time = run.pick(Duration::from_millis(1000), Duration::from_millis(20));
-    let hopping = engine.run_on_shard(0, move |shard| hop(shard, time));
-    let latency = run.interrupt.awaited(hopping)??;
-    over.store(true, Ordering::Relaxed);
+    let requests = engine.run_on_shard(0, move |shard| time_round_trips(shard, time));
+    let latency = run.interrupt.awaited(requests)??;
+    stop.store(true, Ordering::Relaxed);
     let (latency, took) = latency?;
     engine.close_blocking()?;
-    let appends = appends.load(Ordering::Relaxed) as f64 / took.as_secs_f64();
-    Ok(Hops { p50: latency.percentile_us(50.0), p99: latency.percentile_us(99.0), appends })
+    let appends_per_s = appends_per_s.load(Ordering::Relaxed) as f64 / took.as_secs_f64();
+    Ok(RoundTripStats {
+        p50: latency.percentile_us(50.0),
+        p99: latency.percentile_us(99.0),
+        appends_per_s,
+    })
 }
 
 /// The partitions of the topic that `shard` owns, or does not.
@@ -116,18 +121,18 @@ fn partitions(shard: &ShardContext, own: bool) -> impl Iterator<Item = Partition
 }
 
 /// Starts this shard's producers, each on a partition of its own.
-fn keep_busy(
+fn start_producers(
     shard: &ShardContext,
     ack: Ack,
     batch: &Bytes,
-    over: &Arc<AtomicBool>,
+    stop: &Arc<AtomicBool>,
     appends: &Arc<AtomicU64>,
 ) {
     for to in partitions(shard, true) {
         let (producer, batch) = (shard.clone(), batch.clone());
-        let (over, appends) = (Arc::clone(over), Arc::clone(appends));
+        let (stop, appends) = (Arc::clone(stop), Arc::clone(appends));
         shard.spawn(async move {
-            while !over.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 if producer.append(to, batch.clone(), ack).await.is_err() {
                     return;
                 }
@@ -139,7 +144,10 @@ fn keep_busy(
 }
 
 /// One hop after the other, and how long each took.
-async fn hop(shard: ShardContext, time: Duration) -> Result<(Latency, Duration), Failed> {
+async fn time_round_trips(
+    shard: ShardContext,
+    time: Duration,
+) -> Result<(Latency, Duration), Failed> {
     let others = Rc::new(partitions(&shard, false).collect::<Vec<_>>());
     let mut latency = Latency::default();
     // The producers are under way, code is warm.

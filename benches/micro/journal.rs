@@ -20,21 +20,21 @@ use corelog_bench::micro::{
     Sample, Table, Unit, child, mib, ms, partition, process,
 };
 
-const DESCRIPTORS: u64 = 4096;
+const OPEN_FILES_MAX: u64 = 4096;
 /// Producers of the `durable` rows.
 const PRODUCERS: u32 = 64;
 /// Batches of 1 KB that fill a partition.
-const BATCHES: u32 = 10;
+const BATCHES_PER_PARTITION: u32 = 10;
 /// Partitions of the `large` row: enough that only the size of the batches keeps them out of the journal.
 const LARGE_PARTITIONS: u32 = 16;
 /// Disk space that a partition takes beyond its batches.
 const PARTITION_BYTES: u64 = 128 << 10;
 /// After this time, a load that mostly bypasses the journal is an error: it would never make its laps.
-const BYPASS_PATIENCE: Duration = Duration::from_secs(10);
+const BYPASS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for the background recovery.
-const RECOVERY_PATIENCE: Duration = Duration::from_secs(300);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The baseline of most rows.
-const WITHOUT: &str = "without the journal";
+const NO_JOURNAL_LABEL: &str = "without the journal";
 
 #[derive(Debug, Clone, Parser)]
 struct Args {
@@ -67,7 +67,7 @@ struct Args {
     step: Step,
 
     /// Batches that each partition is known to have
-    #[arg(long, hide = true, default_value_t = BATCHES)]
+    #[arg(long, hide = true, default_value_t = BATCHES_PER_PARTITION)]
     batches: u32,
 }
 
@@ -130,8 +130,8 @@ impl Args {
 
 pub(crate) fn main() -> ExitCode {
     if let Ok(args @ Args { open: Some(dir), .. }) = &Args::try_parse() {
-        let what = format!("{:?} with {} partitions", args.step, args.partitions);
-        return child::be_measured(&args.common, what, || be_measured(args, dir));
+        let label = format!("{:?} with {} partitions", args.step, args.partitions);
+        return child::be_measured(&args.common, label, || child_main(args, dir));
     }
     let has_failed = Cell::new(false);
     let code = micro::main("journal", env!("CARGO_TARGET_TMPDIR"), |run, args: &Args| {
@@ -142,7 +142,7 @@ pub(crate) fn main() -> ExitCode {
 
 /// A row that fails is reported and does not end the run, which takes minutes.
 fn measure(run: &Run<'_>, args: &Args, has_failed: &Cell<bool>) -> Result<Vec<Table>, Failed> {
-    process::limit_descriptors(DESCRIPTORS)?;
+    process::limit_descriptors(OPEN_FILES_MAX)?;
     let args = Args {
         journal_bytes: args.journal_bytes.or(run.pick(None, Some(256 << 10))),
         partitions: run.pick(args.partitions, 32),
@@ -151,18 +151,20 @@ fn measure(run: &Run<'_>, args: &Args, has_failed: &Cell<bool>) -> Result<Vec<Ta
     };
     let size = args.journal_bytes.map(|bytes| format!("{} MiB", mib(bytes as u64)));
     let size = size.unwrap_or_else(|| "the default size".to_owned());
-    let mut table = Table::new(format!("journals of {size}, at most {DESCRIPTORS} open files"));
+    let mut table = Table::new(format!("journals of {size}, at most {OPEN_FILES_MAX} open files"));
     let is_wanted = |case: &&Case| args.rows.is_empty() || args.rows.contains(case);
     for round in run.rounds() {
         for case in Case::value_variants().iter().filter(is_wanted) {
             let mut bench = Bench { run, args: &args, round, table: &mut table };
             let measured = match case {
-                Case::Durable => bench.durable(64).and_then(|()| bench.durable(run.pick(1000, 20))),
-                Case::Scattered => bench.scattered(),
-                Case::Large => bench.large(),
-                Case::Lone => bench.lone(),
-                Case::Restart => bench.restart(),
-                Case::Scale => bench.scale(),
+                Case::Durable => bench
+                    .measure_durable(64)
+                    .and_then(|()| bench.measure_durable(run.pick(1000, 20))),
+                Case::Scattered => bench.measure_scattered(),
+                Case::Large => bench.measure_large_batches(),
+                Case::Lone => bench.measure_single_producer(),
+                Case::Restart => bench.measure_restart(),
+                Case::Scale => bench.measure_scaling(),
             };
             run.interrupt.check()?;
             if let Err(error) = measured {
@@ -186,41 +188,48 @@ struct Bench<'a> {
 
 /// How long a load runs.
 #[derive(Clone, Copy)]
-enum Until {
+enum StopAfter {
     Time(Duration),
-    Laps,
+    JournalLaps,
 }
 
 /// What a load did.
-struct Sustained {
+struct LoadResult {
     batches: u64,
     elapsed: Duration,
     /// None unless it ran for laps.
     journal: Option<JournalUse>,
 }
 
-impl Sustained {
-    fn per_s(&self) -> f64 {
+impl LoadResult {
+    fn batches_per_s(&self) -> f64 {
         self.batches as f64 / self.elapsed.as_secs_f64()
     }
 }
 
 impl Bench<'_> {
-    fn durable(&mut self, partitions: u32) -> Result<(), Failed> {
-        let one = || Ok(self.produce(true, PRODUCERS, 1, self.time(2000))?.per_s());
-        let (one, spread) = around(one, || self.produce(true, PRODUCERS, partitions, Until::Laps))?;
-        let what = format!("durable 100 B, {PRODUCERS} producers, {partitions} partitions");
+    fn measure_durable(&mut self, partitions: u32) -> Result<(), Failed> {
+        let one =
+            || Ok(self.produce(true, PRODUCERS, 1, self.stop_after_millis(2000))?.batches_per_s());
+        let (one, spread) = with_baseline_around(one, || {
+            self.produce(true, PRODUCERS, partitions, StopAfter::JournalLaps)
+        })?;
+        let label = format!("durable 100 B, {PRODUCERS} producers, {partitions} partitions");
         let new =
             |row: Row| row.unit(Unit::PerS).beside("1 partition", Ratio::Percent).reach("80 %");
-        self.add(&what, new, spread.per_s(), one);
-        self.note_laps(&what, &spread);
+        self.add_sample(&label, new, spread.batches_per_s(), one);
+        self.note_laps(&label, &spread);
         Ok(())
     }
 
-    fn lone(&mut self) -> Result<(), Failed> {
-        self.bypassing("durable 100 B, 1 producer", Unit::PerS, |bench, has_journal| {
-            Ok(bench.produce(has_journal, 1, 1, bench.time(500))?.per_s())
-        })
+    fn measure_single_producer(&mut self) -> Result<(), Failed> {
+        self.measure_bypassing_load(
+            "durable 100 B, 1 producer",
+            Unit::PerS,
+            |bench, has_journal| {
+                Ok(bench.produce(has_journal, 1, 1, bench.stop_after_millis(500))?.batches_per_s())
+            },
+        )
     }
 
     /// In a new engine, producers on the shard with one durable append in flight each, to the partitions
@@ -230,9 +239,9 @@ impl Bench<'_> {
         has_journal: bool,
         producers: u32,
         partitions: u32,
-        until: Until,
-    ) -> Result<Sustained, Failed> {
-        let engine = self.one_shard(has_journal, partitions, true)?;
+        until: StopAfter,
+    ) -> Result<LoadResult, Failed> {
+        let engine = self.open_one_shard(has_journal, partitions, true)?;
         let batch = micro::batches(1, 100)?.remove(0);
         let slice = Duration::from_millis(self.run.pick(100, 10));
         let load = || -> Result<u64, Failed> {
@@ -252,17 +261,17 @@ impl Bench<'_> {
             Ok(counts.iter().sum())
         };
         load()?;
-        let sustained = self.sustain(engine.client(), until, load)?;
+        let sustained = self.repeat_load(engine.client(), until, load)?;
         engine.close()?;
         Ok(sustained)
     }
 
-    fn large(&mut self) -> Result<(), Failed> {
+    fn measure_large_batches(&mut self) -> Result<(), Failed> {
         let batch = micro::batches(1000, 1000)?.remove(0);
         let count = self.run.pick(32, 1) * LARGE_PARTITIONS;
-        let what = format!("1 MB batches, {LARGE_PARTITIONS} partitions in turn");
-        self.bypassing(&what, Unit::MbPerS, |bench, has_journal| {
-            let engine = bench.one_shard(has_journal, LARGE_PARTITIONS, false)?;
+        let label = format!("1 MB batches, {LARGE_PARTITIONS} partitions in turn");
+        self.measure_bypassing_load(&label, Unit::MbPerS, |bench, has_journal| {
+            let engine = bench.open_one_shard(has_journal, LARGE_PARTITIONS, false)?;
             let many = Many { client: engine.client(), topic: 0, partitions: LARGE_PARTITIONS };
             many.append(0..count / 8, 1, &batch)?;
             let per_s = many.append(0..count, 1, &batch)?;
@@ -272,10 +281,10 @@ impl Bench<'_> {
     }
 
     /// Both sides use one directory, which is reopened with and without the journal.
-    fn scattered(&mut self) -> Result<(), Failed> {
+    fn measure_scattered(&mut self) -> Result<(), Failed> {
         let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
         let batch = micro::batches(1, 1000)?.remove(0);
-        let side = |has_journal, until| -> Result<Sustained, Failed> {
+        let side = |has_journal, until| -> Result<LoadResult, Failed> {
             let is_new = !dir.exists();
             let engine = self.args.engine(&dir, has_journal).open()?;
             let many = Many { client: &engine.client(), topic: 0, partitions };
@@ -284,42 +293,49 @@ impl Bench<'_> {
             }
             many.append(0..partitions, 1, &batch)?;
             self.run.place.settle()?;
-            let count = partitions * BATCHES;
+            let count = partitions * BATCHES_PER_PARTITION;
             let load = || many.append(0..count, 1, &batch).map(|_| u64::from(count));
-            let sustained = self.sustain(many.client, until, load)?;
+            let sustained = self.repeat_load(many.client, until, load)?;
             engine.close_blocking()?;
             Ok(sustained)
         };
-        let without = || Ok(side(false, self.time(2000))?.per_s());
-        let (without, with) = around(without, || side(true, Until::Laps))?;
-        let what = format!("1 KB batches, {partitions} partitions in turn");
-        let new = |row: Row| row.unit(Unit::MbPerS).beside(WITHOUT, Ratio::Times).reach("5 x");
-        self.add(&what, new, mb_per_s(with.per_s(), &batch), mb_per_s(without, &batch));
-        self.note_laps(&what, &with);
+        let without = || Ok(side(false, self.stop_after_millis(2000))?.batches_per_s());
+        let (without, with) = with_baseline_around(without, || side(true, StopAfter::JournalLaps))?;
+        let label = format!("1 KB batches, {partitions} partitions in turn");
+        let new =
+            |row: Row| row.unit(Unit::MbPerS).beside(NO_JOURNAL_LABEL, Ratio::Times).reach("5 x");
+        self.add_sample(
+            &label,
+            new,
+            mb_per_s(with.batches_per_s(), &batch),
+            mb_per_s(without, &batch),
+        );
+        self.note_laps(&label, &with);
         Ok(())
     }
 
-    fn restart(&mut self) -> Result<(), Failed> {
+    fn measure_restart(&mut self) -> Result<(), Failed> {
         let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
-        let observe = |step, batches| self.observe(&dir, step, partitions, batches);
-        observe(Step::Prepare, BATCHES)?;
-        let clean = || figure(&observe(Step::Clean, BATCHES)?, "served");
-        let (clean, (killed, recovered)) = around(clean, || {
-            let killed = observe(Step::Kill, BATCHES)?;
-            let recovered = observe(Step::Recover, figure(&killed, "batches")? as u32)?;
+        let observe = |step, batches| self.run_child(&dir, step, partitions, batches);
+        observe(Step::Prepare, BATCHES_PER_PARTITION)?;
+        let clean = || reported_value(&observe(Step::Clean, BATCHES_PER_PARTITION)?, "served");
+        let (clean, (killed, recovered)) = with_baseline_around(clean, || {
+            let killed = observe(Step::Kill, BATCHES_PER_PARTITION)?;
+            let recovered = observe(Step::Recover, reported_value(&killed, "batches")? as u32)?;
             // This removes the journals, so that the next open is an ordinary one.
-            observe(Step::Clean, BATCHES)?;
+            observe(Step::Clean, BATCHES_PER_PARTITION)?;
             Ok((killed, recovered))
         })?;
-        for (name, what, reach) in
+        for (name, label, goal) in
             [("served", "first request served", "1 x"), ("recovered", "journals replayed", "")]
         {
             let baseline = "clean open without the journal";
-            let new = |row: Row| row.unit(Unit::Ms).beside(baseline, Ratio::Times).reach(reach);
-            let what = format!("{partitions} partitions after SIGKILL: {what}");
-            self.add(&what, new, figure(&recovered, name)?, clean);
+            let new = |row: Row| row.unit(Unit::Ms).beside(baseline, Ratio::Times).reach(goal);
+            let label = format!("{partitions} partitions after SIGKILL: {label}");
+            self.add_sample(&label, new, reported_value(&recovered, name)?, clean);
         }
-        let (fill, backlog) = (figure(&killed, "fill")? * 100.0, figure(&killed, "backlog")?);
+        let (fill, backlog) =
+            (reported_value(&killed, "fill")? * 100.0, reported_value(&killed, "backlog")?);
         self.table.note(format!(
             "round {}, at SIGKILL: journals {fill:.0} % full, {backlog:.0} MiB not yet drained",
             self.round + 1
@@ -327,21 +343,28 @@ impl Bench<'_> {
         Ok(())
     }
 
-    fn scale(&mut self) -> Result<(), Failed> {
+    fn measure_scaling(&mut self) -> Result<(), Failed> {
         let few = self.run.pick(self.args.partitions, 10);
         let all = 10 * few;
         self.run.fresh_dir(0)?;
         self.run.place.need_space(u64::from(all) * PARTITION_BYTES, Some("--partitions"))?;
         let side = |partitions| -> Result<child::Told, Failed> {
             let dir = self.run.fresh_dir(0)?;
-            let mut told = self.observe(&dir, Step::Write, partitions, BATCHES)?;
-            told.extend(self.observe(&dir, Step::Reopen, partitions, BATCHES)?);
-            let times = ["create", "write", "close", "served"].map(|name| figure(&told, name));
-            told.push(("total".to_owned(), times.into_iter().sum::<Result<f64, _>>()?));
-            Ok(told)
+            let mut reported =
+                self.run_child(&dir, Step::Write, partitions, BATCHES_PER_PARTITION)?;
+            reported.extend(self.run_child(
+                &dir,
+                Step::Reopen,
+                partitions,
+                BATCHES_PER_PARTITION,
+            )?);
+            let times =
+                ["create", "write", "close", "served"].map(|name| reported_value(&reported, name));
+            reported.push(("total".to_owned(), times.into_iter().sum::<Result<f64, _>>()?));
+            Ok(reported)
         };
         let (of_few, of_all) = self.run.pair(self.round, || side(few), || side(all))?;
-        for (name, unit, what, reach) in [
+        for (name, unit, label, goal) in [
             ("create", Unit::Ms, "created", ""),
             ("write", Unit::Ms, "ten 1 KB batches written to each", ""),
             ("close", Unit::Ms, "closed", ""),
@@ -351,31 +374,37 @@ impl Bench<'_> {
             ("peak_reopened", Unit::Mib, "peak resident memory when reopened", "1,024 MiB"),
         ] {
             let ratio = if unit == Unit::Ms { Ratio::Times } else { Ratio::None };
-            let new = |row: Row| row.unit(unit).beside("a tenth as many", ratio).reach(reach);
-            let what = format!("{all} partitions: {what}");
-            self.add(&what, new, figure(&of_all, name)?, figure(&of_few, name)?);
+            let new = |row: Row| row.unit(unit).beside("a tenth as many", ratio).reach(goal);
+            let label = format!("{all} partitions: {label}");
+            self.add_sample(
+                &label,
+                new,
+                reported_value(&of_all, name)?,
+                reported_value(&of_few, name)?,
+            );
         }
         Ok(())
     }
 
     /// A load that the journal must not slow down. Each pair is a sample, so one round has an interval.
-    fn bypassing(
+    fn measure_bypassing_load(
         &mut self,
-        what: &str,
+        label: &str,
         unit: Unit,
         side: impl Fn(&Self, bool) -> Result<f64, Failed>,
     ) -> Result<(), Failed> {
         for pair in 0..self.run.pick(8, 1) {
             self.run.interrupt.check()?;
             let (without, with) = self.run.pair(pair, || side(self, false), || side(self, true))?;
-            let new = |row: Row| row.unit(unit).beside(WITHOUT, Ratio::Percent).reach("97 %");
-            self.add(what, new, with, without);
+            let new =
+                |row: Row| row.unit(unit).beside(NO_JOURNAL_LABEL, Ratio::Percent).reach("97 %");
+            self.add_sample(label, new, with, without);
         }
         Ok(())
     }
 
     /// A new engine of one shard, whose partitions have their directories.
-    fn one_shard(
+    fn open_one_shard(
         &self,
         has_journal: bool,
         partitions: u32,
@@ -391,35 +420,39 @@ impl Bench<'_> {
     }
 
     /// Repeats `load`, which returns the number of batches that it appended.
-    fn sustain(
+    fn repeat_load(
         &self,
         client: &Client,
-        until: Until,
+        until: StopAfter,
         load: impl Fn() -> Result<u64, Failed>,
-    ) -> Result<Sustained, Failed> {
-        let laps = matches!(until, Until::Laps).then(|| Laps::start(client)).transpose()?;
+    ) -> Result<LoadResult, Failed> {
+        let laps = matches!(until, StopAfter::JournalLaps)
+            .then(|| JournalLaps::start(client))
+            .transpose()?;
         let (start, mut batches) = (Instant::now(), 0);
         loop {
             self.run.interrupt.check()?;
             batches += load()?;
             let elapsed = start.elapsed();
-            let journal = laps.as_ref().map(|laps| laps.after(batches)).transpose()?;
+            let journal = laps.as_ref().map(|laps| laps.usage_since_start(batches)).transpose()?;
             let is_over = match until {
-                Until::Time(time) => elapsed >= time,
-                Until::Laps => journal.is_some_and(|journal| journal.laps >= STEADY_LAPS),
+                StopAfter::Time(time) => elapsed >= time,
+                StopAfter::JournalLaps => {
+                    journal.is_some_and(|journal| journal.laps >= STEADY_LAPS)
+                }
             };
             if is_over {
-                return Ok(Sustained { batches, elapsed, journal });
+                return Ok(LoadResult { batches, elapsed, journal });
             }
         }
     }
 
-    fn time(&self, millis: u64) -> Until {
-        Until::Time(Duration::from_millis(self.run.pick(millis, 10)))
+    fn stop_after_millis(&self, millis: u64) -> StopAfter {
+        StopAfter::Time(Duration::from_millis(self.run.pick(millis, 10)))
     }
 
     /// Runs one measured process on `dir`.
-    fn observe(
+    fn run_child(
         &self,
         dir: &Path,
         step: Step,
@@ -438,15 +471,15 @@ impl Bench<'_> {
     }
 
     /// Adds a sample, and prints it at once because the table comes only at the end.
-    fn add(&mut self, what: &str, new: impl FnOnce(Row) -> Row, engine: f64, beside: f64) {
-        eprintln!("{what}: {engine:.0} against {beside:.0}");
-        self.table.row(what, new).add(Sample { engine, beside: Some(beside), cpu: None });
+    fn add_sample(&mut self, label: &str, new: impl FnOnce(Row) -> Row, engine: f64, beside: f64) {
+        eprintln!("{label}: {engine:.0} against {beside:.0}");
+        self.table.row(label, new).add(Sample { engine, beside: Some(beside), cpu: None });
     }
 
-    fn note_laps(&mut self, what: &str, sustained: &Sustained) {
-        let Sustained { batches, elapsed, journal: Some(journal) } = sustained else { return };
+    fn note_laps(&mut self, label: &str, sustained: &LoadResult) {
+        let LoadResult { batches, elapsed, journal: Some(journal) } = sustained else { return };
         self.table.note(format!(
-            "round {}, {what}: {:.1} laps of {:.0} MiB in {elapsed:.1?}, {} of {batches} batches \
+            "round {}, {label}: {:.1} laps of {:.0} MiB in {elapsed:.1?}, {} of {batches} batches \
              journaled, {} drains, {} waits for room",
             self.round + 1,
             journal.laps,
@@ -459,7 +492,7 @@ impl Bench<'_> {
 }
 
 /// The mean of the baseline before and after `measured`, and its result.
-fn around<T>(
+fn with_baseline_around<T>(
     baseline: impl Fn() -> Result<f64, Failed>,
     measured: impl FnOnce() -> Result<T, Failed>,
 ) -> Result<(f64, T), Failed> {
@@ -472,31 +505,36 @@ fn mb_per_s(batches_per_s: f64, batch: &Bytes) -> f64 {
     batches_per_s * batch.len() as f64 / 1e6
 }
 
-fn figure(told: &child::Told, name: &str) -> Result<f64, Failed> {
-    Ok(child::find(told, name).ok_or_else(|| format!("the measured process reported no {name}"))?)
+fn reported_value(reported: &child::Told, name: &str) -> Result<f64, Failed> {
+    Ok(child::find(reported, name)
+        .ok_or_else(|| format!("the measured process reported no {name}"))?)
 }
 
 /// Counts the journals' work from one moment on.
-struct Laps<'a> {
+struct JournalLaps<'a> {
     client: &'a Client,
     began: Instant,
-    before: JournalUse,
+    usage_at_start: JournalUse,
 }
 
-impl<'a> Laps<'a> {
-    fn start(client: &'a Client) -> Result<Laps<'a>, Failed> {
-        Ok(Laps { client, began: Instant::now(), before: Self::so_far(client)? })
+impl<'a> JournalLaps<'a> {
+    fn start(client: &'a Client) -> Result<JournalLaps<'a>, Failed> {
+        Ok(JournalLaps {
+            client,
+            began: Instant::now(),
+            usage_at_start: Self::total_usage(client)?,
+        })
     }
 
-    fn so_far(client: &Client) -> Result<JournalUse, Failed> {
+    fn total_usage(client: &Client) -> Result<JournalUse, Failed> {
         let failure = "the journal did not start; free disk space or lower --journal-bytes";
-        Ok(JournalUse::of(&journals(client)?).ok_or(failure)?)
+        Ok(JournalUse::of(&journal_stats(client)?).ok_or(failure)?)
     }
 
     /// Their work since then, in which time `batches` were appended.
-    fn after(&self, batches: u64) -> Result<JournalUse, Failed> {
-        let journal = Self::so_far(self.client)?.since(self.before);
-        if self.began.elapsed() > BYPASS_PATIENCE && journal.batches < batches / 10 {
+    fn usage_since_start(&self, batches: u64) -> Result<JournalUse, Failed> {
+        let journal = Self::total_usage(self.client)?.since(self.usage_at_start);
+        if self.began.elapsed() > BYPASS_TIMEOUT && journal.batches < batches / 10 {
             let journaled = journal.batches;
             return Err(format!(
                 "only {journaled} of {batches} batches were journaled; raise --partitions or lower \
@@ -508,14 +546,14 @@ impl<'a> Laps<'a> {
     }
 }
 
-fn journals(client: &Client) -> Result<Vec<JournalStats>, Failed> {
+fn journal_stats(client: &Client) -> Result<Vec<JournalStats>, Failed> {
     Ok(client.totals_blocking()?.shards.iter().filter_map(|shard| shard.journal).collect())
 }
 
 /// The measured process.
-fn be_measured(args: &Args, dir: &Path) -> Result<(), Failed> {
+fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
     let (step, partitions) = (args.step, args.partitions);
-    process::limit_descriptors(DESCRIPTORS)?;
+    process::limit_descriptors(OPEN_FILES_MAX)?;
     let batch = micro::batches(1, 1000)?.remove(0);
     let builder = args.engine(dir, !matches!(step, Step::Prepare | Step::Clean));
     let start = Instant::now();
@@ -526,7 +564,7 @@ fn be_measured(args: &Args, dir: &Path) -> Result<(), Failed> {
             many.create(&TopicConfig::default())?;
             child::say("create", ms(start.elapsed()));
             let start = Instant::now();
-            many.append(0..partitions * BATCHES, BATCHES, &batch)?;
+            many.append(0..partitions * BATCHES_PER_PARTITION, BATCHES_PER_PARTITION, &batch)?;
             child::say("write", ms(start.elapsed()));
             let start = Instant::now();
             engine.close_blocking()?;
@@ -544,9 +582,11 @@ fn be_measured(args: &Args, dir: &Path) -> Result<(), Failed> {
         return Err(format!("{last} lacks the acknowledged message at offset {offset}").into());
     }
     drop(records);
-    while step == Step::Recover && !journals(many.client)?.iter().all(|journal| journal.is_active) {
-        if start.elapsed() > RECOVERY_PATIENCE {
-            return Err(format!("the journals were not replayed in {RECOVERY_PATIENCE:?}").into());
+    while step == Step::Recover
+        && !journal_stats(many.client)?.iter().all(|journal| journal.is_active)
+    {
+        if start.elapsed() > RECOVERY_TIMEOUT {
+            return Err(format!("the journals were not replayed in {RECOVERY_TIMEOUT:?}").into());
         }
         thread::sleep(Duration::from_millis(5));
     }
@@ -561,16 +601,16 @@ fn be_measured(args: &Args, dir: &Path) -> Result<(), Failed> {
 
 /// Appends to the partitions in turn until the journals are nearly full, and waits to be killed.
 fn fill_journals(many: Many<'_>, batch: &Bytes) -> Result<(), Failed> {
-    let (laps, mut turns) = (Laps::start(many.client)?, 0);
+    let (laps, mut turns) = (JournalLaps::start(many.client)?, 0);
     loop {
         many.send(0..many.partitions, 1, batch, Ack::Written)?;
         turns += 1;
-        let journal = laps.after(u64::from(turns) * u64::from(many.partitions))?;
-        let used: u64 = journals(many.client)?.iter().map(|journal| journal.used_bytes).sum();
+        let journal = laps.usage_since_start(u64::from(turns) * u64::from(many.partitions))?;
+        let used: u64 = journal_stats(many.client)?.iter().map(|journal| journal.used_bytes).sum();
         let fill = used as f64 / journal.capacity_bytes as f64;
         // Drains may keep the fill lower, so less is accepted with each further lap.
         if fill >= 0.9 - 0.15 * (journal.laps - 1.0).max(0.0) {
-            child::say("batches", f64::from(BATCHES + turns));
+            child::say("batches", f64::from(BATCHES_PER_PARTITION + turns));
             child::say("fill", fill);
             child::say("backlog", mib(journal.backlog_bytes));
             return child::await_kill();

@@ -19,9 +19,9 @@ use corelog_bench::micro::BenchAlloc;
 #[global_allocator]
 static ALLOCATOR: BenchAlloc = BenchAlloc;
 
-type Main = fn() -> ExitCode;
+type EntryPoint = fn() -> ExitCode;
 
-const BENCHMARKS: [(&str, Main); 7] = [
+const BENCHMARKS: [(&str, EntryPoint); 7] = [
     ("allocations", allocations::main),
     ("durable", durable::main),
     ("hop", hop::main),
@@ -32,10 +32,10 @@ const BENCHMARKS: [(&str, Main); 7] = [
 ];
 
 /// Names the benchmark of a child process, and of that one's children.
-const CHILD: &str = "CORELOG_MICRO";
+const CHILD_ENV_VAR: &str = "CORELOG_MICRO";
 
 fn main() -> ExitCode {
-    let child = env::var(CHILD).unwrap_or_default();
+    let child = env::var(CHILD_ENV_VAR).unwrap_or_default();
     if let Some((_, main)) = BENCHMARKS.iter().find(|(name, _)| *name == child) {
         return main();
     }
@@ -66,7 +66,8 @@ fn run(names: impl Iterator<Item = &'static str>, flags: &[&str]) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for name in names {
         let mut command = Command::new(env::current_exe().expect("the executable has a path"));
-        let status = command.env(CHILD, name).args(flags).status().expect("the executable starts");
+        let status =
+            command.env(CHILD_ENV_VAR, name).args(flags).status().expect("the executable starts");
         if !status.success() {
             eprintln!("{name} failed: {status}");
             code = ExitCode::FAILURE;

@@ -19,17 +19,17 @@ use corelog_bench::micro::{
 };
 
 /// Files that the measured process may have open.
-const DESCRIPTORS: u64 = 4096;
+const OPEN_FILES_MAX: u64 = 4096;
 /// Partitions that the others are compared with; they are a topic of their own.
-const FEW: u32 = 8;
+const FEW_PARTITIONS: u32 = 8;
 /// Batches of one message of 1 KB that a partition gets when it is filled.
-const BATCHES: u32 = 10;
+const BATCHES_PER_PARTITION: u32 = 10;
 /// Messages of a large batch, 1 KB each.
-const LARGE: u32 = 100;
+const LARGE_BATCH_MESSAGES: u32 = 100;
 /// Messages of a batch of the append benchmark, 1 KB each.
-const STANDARD: u32 = 1000;
+const STANDARD_BATCH_MESSAGES: u32 = 1000;
 /// Partitions that get one of those in a pair: those that gave up their handles longest ago.
-const VISITED: u32 = 2000;
+const STANDARD_BATCHES_MAX: u32 = 2000;
 /// Files that the raw rings write to: they fit the usual limit of 1,024 descriptors.
 const RAW_FILES: usize = 800;
 
@@ -87,8 +87,8 @@ impl HasOptions for Args {
 pub(crate) fn main() -> ExitCode {
     let args = Args::try_parse();
     if let Ok(args @ Args { open: Some(_), .. }) = &args {
-        let what = format!("{} partitions, {:?}", args.partitions, args.open);
-        return child::be_measured(&args.common, what, || be_measured(args));
+        let label = format!("{} partitions, {:?}", args.partitions, args.open);
+        return child::be_measured(&args.common, label, || child_main(args));
     }
     micro::main("partitions", env!("CARGO_TARGET_TMPDIR"), measure)
 }
@@ -96,18 +96,19 @@ pub(crate) fn main() -> ExitCode {
 fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
     let partitions = run.pick(args.partitions, 40);
     let mut table = Table::new(format!(
-        "{partitions} partitions of {BATCHES} batches of 1 KB, at most {DESCRIPTORS} open files"
+        "{partitions} partitions of {BATCHES_PER_PARTITION} batches of 1 KB, at most {OPEN_FILES_MAX} open files"
     ));
     for _ in run.rounds() {
         let dir = run.fresh_dir(0)?;
         let steps = [Step::Create, Step::Append, Step::Kill, Step::Recover];
         for step in &steps[..if args.no_kill { 2 } else { 4 }] {
             run.place.settle()?;
-            let mut told = observe(run, args, &dir, *step, partitions)?;
-            if let Some(&(_, few)) = told.iter().find(|(name, _)| name == "ten_of_few") {
-                told.extend([("raw".into(), raw(run)?), ("raw_of_few".into(), few)]);
+            let mut reported = run_child(run, args, &dir, *step, partitions)?;
+            if let Some(&(_, few)) = reported.iter().find(|(name, _)| name == "ten_of_few") {
+                reported
+                    .extend([("raw".into(), raw_writes_per_s(run)?), ("raw_of_few".into(), few)]);
             }
-            tell(&mut table, &told);
+            add_rows(&mut table, &reported);
         }
         run.place.remove_round(0)?;
     }
@@ -115,7 +116,7 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
 }
 
 /// The most that a write for each visit allows: a raw ring for each shard, writes a second.
-fn raw(run: &Run<'_>) -> Result<f64, Failed> {
+fn raw_writes_per_s(run: &Run<'_>) -> Result<f64, Failed> {
     let rings = thread::available_parallelism()?.get();
     run.place.settle()?;
     let files = run.pick(RAW_FILES, 8).div_ceil(rings);
@@ -123,16 +124,16 @@ fn raw(run: &Run<'_>) -> Result<f64, Failed> {
 }
 
 /// Puts what a process told into its rows: each row's figure, and what stands beside it.
-fn tell(table: &mut Table, told: &child::Told) {
-    let find = |name: &str| child::find(told, name);
-    for (name, unit, what, reach) in ROWS {
+fn add_rows(table: &mut Table, reported: &child::Told) {
+    let find = |name: &str| child::find(reported, name);
+    for (name, unit, label, goal) in ROWS {
         let Some(engine) = find(name) else { continue };
         let beside = find(&format!("{name}_of_few"));
         let new = |row: Row| {
-            let row = row.unit(unit).reach(reach);
+            let row = row.unit(unit).reach(goal);
             if beside.is_some() { row.beside("8 partitions", Ratio::Percent) } else { row }
         };
-        table.row(what, new).add(Sample { engine, beside, cpu: None });
+        table.row(label, new).add(Sample { engine, beside, cpu: None });
     }
 }
 
@@ -164,42 +165,53 @@ const ROWS: [(&str, Unit, &str, &str); 18] = [
 ];
 
 /// The measured process.
-fn be_measured(args: &Args) -> Result<(), Failed> {
+fn child_main(args: &Args) -> Result<(), Failed> {
     let (step, partitions) = (args.step, args.partitions);
     let dir = args.open.as_deref().ok_or("no directory was given")?;
-    process::limit_descriptors(DESCRIPTORS)?;
+    process::limit_descriptors(OPEN_FILES_MAX)?;
     let start = Instant::now();
     let engine = micro::engine(dir).open()?;
     let opened = start.elapsed();
     let batch = micro::batches(1, 1000)?.remove(0);
     match step {
         Step::Create => {
-            idle()?;
+            measure_idle_cpu()?;
             child::say("empty", mib(process::resident_bytes()?));
-            create(&engine.client(), partitions)?;
-            let (client, count) = (engine.client(), partitions * BATCHES);
-            append(&client, FEW, 0..count, 1, &batch)?;
-            child::say("first", append(&client, partitions, 0..count, BATCHES, &batch)?);
+            create_topics(&engine.client(), partitions)?;
+            let (client, count) = (engine.client(), partitions * BATCHES_PER_PARTITION);
+            append(&client, FEW_PARTITIONS, 0..count, 1, &batch)?;
+            child::say(
+                "first",
+                append(&client, partitions, 0..count, BATCHES_PER_PARTITION, &batch)?,
+            );
         }
         Step::Kill => {
-            append(&engine.client(), partitions, 0..partitions * BATCHES, BATCHES, &batch)?;
+            append(
+                &engine.client(),
+                partitions,
+                0..partitions * BATCHES_PER_PARTITION,
+                BATCHES_PER_PARTITION,
+                &batch,
+            )?;
             return child::await_kill();
         }
         Step::Append | Step::Recover => {
             let after = if step == Step::Append { "clean" } else { "killed" };
             let served = engine.opened().partitions;
-            if served != (partitions + FEW) as usize {
+            if served != (partitions + FEW_PARTITIONS) as usize {
                 let not = &engine.opened().not_clean;
                 let why = not.iter().find(|(_, result)| result.is_err());
-                return Err(format!("{served} of {partitions} + {FEW} opened: {why:?}").into());
+                return Err(
+                    format!("{served} of {partitions} + {FEW_PARTITIONS} opened: {why:?}").into()
+                );
             }
             child::say(&format!("open_{after}"), ms(opened));
-            let busy = idle()?;
+            let busy = measure_idle_cpu()?;
             child::say(&format!("resident_{after}"), mib(process::resident_bytes()?));
             if step == Step::Append {
                 child::say("idle_cpu", busy * 100.0);
                 child::say("descriptors", process::open_descriptors()? as f64);
-                compare(&engine.client(), partitions, &args.rows)?;
+                compare_append_rates(&engine.client(), partitions, &args.rows)?;
                 child::say("resident_used", mib(process::resident_bytes()?));
             }
         }
@@ -213,7 +225,7 @@ fn be_measured(args: &Args) -> Result<(), Failed> {
 }
 
 /// Does nothing for a while, and tells how much of a core the process used in the later half.
-fn idle() -> Result<f64, Failed> {
+fn measure_idle_cpu() -> Result<f64, Failed> {
     let half = Duration::from_millis(if cfg!(debug_assertions) { 50 } else { 1500 });
     thread::sleep(half);
     let before = process::cpu_time();
@@ -222,41 +234,41 @@ fn idle() -> Result<f64, Failed> {
 }
 
 /// Topic 0 with all partitions, a thousand a request, and topic 1 with the few.
-fn create(client: &Client, partitions: u32) -> Result<(), Failed> {
+fn create_topics(client: &Client, partitions: u32) -> Result<(), Failed> {
     let start = Instant::now();
     let longest = Many { client, topic: 0, partitions }.create(&TopicConfig::default())?;
     child::say("create", ms(start.elapsed()));
     child::say("create_longest", ms(longest));
-    Many { client, topic: 1, partitions: FEW }.create(&TopicConfig::default())?;
+    Many { client, topic: 1, partitions: FEW_PARTITIONS }.create(&TopicConfig::default())?;
     Ok(())
 }
 
 /// Appends to all and to the few, in pairs of both orders: small batches, ten in a row to a
 /// partition and one to each in turn, and large ones. Only `rows`, where some are named.
-fn compare(client: &Client, partitions: u32, rows: &[String]) -> Result<(), Failed> {
-    let small = partitions * BATCHES;
-    let ways = [
-        ("append", 1, BATCHES, small),
-        ("ten", BATCHES, 1, 2 * partitions),
+fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Result<(), Failed> {
+    let small = partitions * BATCHES_PER_PARTITION;
+    let cases = [
+        ("append", 1, BATCHES_PER_PARTITION, small),
+        ("ten", BATCHES_PER_PARTITION, 1, 2 * partitions),
         ("scattered", 1, 1, small),
-        ("large", LARGE, 1, partitions),
-        ("standard", STANDARD, 1, partitions.min(VISITED)),
+        ("large", LARGE_BATCH_MESSAGES, 1, partitions),
+        ("standard", STANDARD_BATCH_MESSAGES, 1, partitions.min(STANDARD_BATCHES_MAX)),
     ];
     // The opened ones' first appends allocate their segments, which is no part of any row.
     let first = micro::batches(1, 1000)?.remove(0);
-    for over in [partitions, FEW] {
-        append(client, over, 0..over, 1, &first)?;
+    for partition_count in [partitions, FEW_PARTITIONS] {
+        append(client, partition_count, 0..partition_count, 1, &first)?;
     }
     let is_wanted = |name: &str| rows.is_empty() || rows.iter().any(|row| row == name);
-    for (name, messages, run, count) in ways.into_iter().filter(|way| is_wanted(way.0)) {
+    for (name, messages, run, count) in cases.into_iter().filter(|case| is_wanted(case.0)) {
         let batch = micro::batches(messages, 1000)?.remove(0);
         let mut rates = [0.0, 0.0];
         for pair in 0..2 {
             // The second time not the same partitions, where not all of them have their turn.
             let visits = pair as u32 * count..(pair as u32 + 1) * count;
             for side in [pair, 1 - pair] {
-                let over = if side == 0 { partitions } else { FEW };
-                rates[side] += append(client, over, visits.clone(), run, &batch)? / 2.0;
+                let partition_count = if side == 0 { partitions } else { FEW_PARTITIONS };
+                rates[side] += append(client, partition_count, visits.clone(), run, &batch)? / 2.0;
             }
         }
         child::say(name, rates[0]);
@@ -269,16 +281,21 @@ fn compare(client: &Client, partitions: u32, rows: &[String]) -> Result<(), Fail
 /// and waits until all are written: batches a second.
 fn append(
     client: &Client,
-    over: u32,
+    partition_count: u32,
     numbers: Range<u32>,
     run: u32,
     batch: &Bytes,
 ) -> Result<f64, Failed> {
-    Many { client, topic: u32::from(over == FEW), partitions: over }.append(numbers, run, batch)
+    Many {
+        client,
+        topic: u32::from(partition_count == FEW_PARTITIONS),
+        partitions: partition_count,
+    }
+    .append(numbers, run, batch)
 }
 
 /// Runs one measured process on `dir`: what it told.
-fn observe(
+fn run_child(
     run: &Run<'_>,
     args: &Args,
     dir: &Path,
@@ -292,9 +309,9 @@ fn observe(
     if !args.rows.is_empty() {
         program.arg("--rows").arg(args.rows.join(","));
     }
-    let told = child::observe(program)?;
-    if told.is_empty() && step != Step::Kill {
+    let reported = child::observe(program)?;
+    if reported.is_empty() && step != Step::Kill {
         return Err("the measured process printed no result".into());
     }
-    Ok(told)
+    Ok(reported)
 }

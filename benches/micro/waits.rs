@@ -15,7 +15,7 @@ use corelog_bench::micro::{
 /// Polls that wait.
 const POLLS: u32 = 1000;
 /// Longer than the benchmark takes.
-const WAIT: Duration = Duration::from_secs(3600);
+const MAX_WAIT: Duration = Duration::from_secs(3600);
 
 pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("waits", env!("CARGO_TARGET_TMPDIR"), measure)
@@ -36,20 +36,23 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     catalog.create_topic(0, "one", TopicConfig::default()).wait()?;
     let mut end = [0, 0];
     for _ in run.rounds() {
-        for (topic, over, what) in [(0, polls, "one a partition"), (1, 1, "all on one partition")] {
-            let without = idle(window);
-            let calls = wait_all(&client, topic, over, polls, end[topic as usize])?;
-            let with = idle(window);
+        for (topic, partitions, label) in
+            [(0, polls, "one a partition"), (1, 1, "all on one partition")]
+        {
+            let without = idle_cpu_percent(window);
+            let calls =
+                start_waiting_polls(&client, topic, partitions, polls, end[topic as usize])?;
+            let with = idle_cpu_percent(window);
             let new = |row: Row| row.unit(Unit::Number).beside("% with none", Ratio::None);
-            let name = format!("{what}: CPU while nothing comes, % of one core");
+            let name = format!("{label}: CPU while nothing comes, % of one core");
             let sample = Sample { engine: with, beside: Some(without), cpu: None };
             table.row(&name, new).add(sample);
-            let (took, cpu) = wake_all(&client, topic, over, calls, &batch)?;
+            let (took, cpu) = wake_all(&client, topic, partitions, calls, &batch)?;
             end[topic as usize] += 1;
             let sample = |engine| Sample { engine, beside: None, cpu: None };
-            let name = format!("{what}: from the first append to the last answer");
+            let name = format!("{label}: from the first append to the last answer");
             table.row(&name, |row: Row| row.unit(Unit::Ms)).add(sample(took));
-            let name = format!("{what}: process CPU for it, a poll");
+            let name = format!("{label}: process CPU for it, a poll");
             table.row(&name, |row: Row| row.unit(Unit::Us)).add(sample(cpu / f64::from(polls)));
         }
     }
@@ -58,28 +61,28 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
 }
 
 /// CPU of the process while nothing is asked of it, % of one core.
-fn idle(window: Duration) -> f64 {
+fn idle_cpu_percent(window: Duration) -> f64 {
     thread::sleep(window / 10);
     let before = process::cpu_time();
     thread::sleep(window);
     (process::cpu_time() - before).as_secs_f64() / window.as_secs_f64() * 100.0
 }
 
-type Waiting = Vec<Call<Records, PollError>>;
+type WaitingPolls = Vec<Call<Records, PollError>>;
 
 /// Asks for what comes behind offset `end`, `polls` times, over the partitions in turn.
-fn wait_all(
+fn start_waiting_polls(
     client: &Client,
     topic: u32,
-    over: u32,
+    partitions: u32,
     polls: u32,
     end: u64,
-) -> Result<Waiting, Failed> {
-    let ask = |number| {
-        let poll = Poll::offset(end).max_wait(WAIT);
-        client.poll(partition(topic, number % over), poll)
+) -> Result<WaitingPolls, Failed> {
+    let start_poll = |number| {
+        let poll = Poll::offset(end).max_wait(MAX_WAIT);
+        client.poll(partition(topic, number % partitions), poll)
     };
-    let calls: Waiting = (0..polls).map(ask).collect();
+    let calls: WaitingPolls = (0..polls).map(start_poll).collect();
     match calls.iter().find_map(Call::refusal) {
         Some(error) => Err(format!("a poll was refused: {error}").into()),
         None => Ok(calls),
@@ -91,13 +94,13 @@ fn wait_all(
 fn wake_all(
     client: &Client,
     topic: u32,
-    over: u32,
-    calls: Waiting,
+    partitions: u32,
+    calls: WaitingPolls,
     batch: &Bytes,
 ) -> Result<(f64, f64), Failed> {
     let (start, cpu) = (Instant::now(), process::cpu_time());
     let append = |number| client.append(partition(topic, number), batch.clone(), Ack::Appended);
-    let appends: Vec<_> = (0..over).map(append).collect();
+    let appends: Vec<_> = (0..partitions).map(append).collect();
     for call in calls {
         let records = call.wait()?;
         if records.messages() != 1 {

@@ -19,14 +19,14 @@ pub(crate) struct Mismatch {
     pub(crate) partition: u32,
     /// Offset of the message that was next.
     pub(crate) offset: u64,
-    pub(crate) what: What,
+    pub(crate) kind: MismatchKind,
     /// Where the batch stands, when it was read from a file.
-    pub(crate) file: Option<InFile>,
+    pub(crate) location: Option<BatchLocation>,
 }
 
 /// A batch's place in a segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct InFile {
+pub(crate) struct BatchLocation {
     pub(crate) path: PathBuf,
     /// Of the batch's first byte.
     pub(crate) position: u64,
@@ -34,61 +34,61 @@ pub(crate) struct InFile {
 
 /// What is wrong there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum MismatchKind {
     /// No batch header, or one that this batch cannot have.
-    Header { expected: String, found: String },
+    WrongHeader { expected: String, found: String },
     /// The first frame belongs to another batch than any that could come here.
-    Stranger { found: u128 },
+    UnknownBatch { found: u128 },
     /// A producer's batches came twice, out of order, or with one left out.
-    Order { producer: u16, expected: u32, found: u32 },
+    OutOfOrder { producer: u16, expected: u32, found: u32 },
     /// A byte of a frame, counted from the batch's first frame.
-    Frame { position: usize, expected: u8, found: u8 },
+    WrongFrameByte { position: usize, expected: u8, found: u8 },
     /// Fewer messages than were appended.
-    Missing { appended: u64 },
+    MissingMessages { appended: u64 },
     /// An acknowledged batch of a producer is not there: its batches end before.
-    Lost { producer: u16, acked: u32, found: u32 },
+    LostBatch { producer: u16, acked: u32, found: u32 },
     /// A checksum, or what else a batch must hold by itself.
-    Invalid { error: String },
+    InvalidBatch { error: String },
     /// The reply ended inside of a batch.
-    Cut,
+    TruncatedReply,
     /// The reply says another next offset than its messages do.
-    NextOffset { said: u64 },
+    WrongNextOffset { reported: u64 },
 }
 
 impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Mismatch { partition, offset, what, file } = self;
+        let Mismatch { partition, offset, kind, location } = self;
         write!(f, "partition {partition}, offset {offset}")?;
-        if let Some(InFile { path, position }) = file {
+        if let Some(BatchLocation { path, position }) = location {
             write!(f, " (batch at byte {position} of {})", path.display())?;
         }
         write!(f, ": ")?;
-        match what {
-            What::Header { expected, found } => {
+        match kind {
+            MismatchKind::WrongHeader { expected, found } => {
                 write!(f, "batch header: expected {expected}, found {found}")
             }
-            What::Stranger { found } => {
+            MismatchKind::UnknownBatch { found } => {
                 write!(f, "message id {found:#034x} was not sent in this run to this partition")
             }
-            What::Order { producer, expected, found } => {
+            MismatchKind::OutOfOrder { producer, expected, found } => {
                 write!(f, "expected batch {expected} of producer {producer}, found batch {found}")
             }
-            What::Frame { position, expected, found } => write!(
+            MismatchKind::WrongFrameByte { position, expected, found } => write!(
                 f,
                 "byte {position} of the batch's frames: expected {expected:#04x}, found \
                  {found:#04x}"
             ),
-            What::Missing { appended } => {
+            MismatchKind::MissingMessages { appended } => {
                 write!(f, "the log ends early: {appended} messages were appended")
             }
-            What::Lost { producer, acked, found } => write!(
+            MismatchKind::LostBatch { producer, acked, found } => write!(
                 f,
                 "producer {producer} had {acked} batches acknowledged, but {found} were found"
             ),
-            What::Invalid { error } => write!(f, "invalid batch: {error}"),
-            What::Cut => write!(f, "the response ends inside a batch"),
-            What::NextOffset { said } => {
-                write!(f, "the response ends here but reports {said} as the next offset")
+            MismatchKind::InvalidBatch { error } => write!(f, "invalid batch: {error}"),
+            MismatchKind::TruncatedReply => write!(f, "the response ends inside a batch"),
+            MismatchKind::WrongNextOffset { reported } => {
+                write!(f, "the response ends here but reports {reported} as the next offset")
             }
         }
     }
@@ -103,28 +103,28 @@ pub(crate) struct Checker<'a> {
     /// Offset of the next message; the whole place in the log follows from it.
     next_offset: u64,
     /// Messages that have come.
-    seen: u64,
+    messages_checked: u64,
     /// False until the first batch said where the log begins: its older part may be deleted.
     knows_start: bool,
     /// Whether old messages may be deleted while the log is read: the next batch may be a later one.
-    may_jump: bool,
+    allows_gaps: bool,
     /// Sequence of the next batch of each producer; None until its first one, where that is not
     /// known.
     next_sequence: Vec<Option<u32>>,
     /// The batch that `next_offset` stands in, once its first frame was seen.
-    id: Option<BatchId>,
+    current_batch: Option<BatchId>,
     /// Messages of it that have come.
-    done: u32,
-    state: State,
+    checked_in_batch: u32,
+    state: ParseState,
     /// Batches that have come whole, when somebody wants to know.
-    whole: Option<Vec<BatchId>>,
+    completed_batches: Option<Vec<BatchId>>,
 }
 
 #[derive(Debug)]
-enum State {
+enum ParseState {
     /// Gathers a header, and the first frame's header behind it where the batch's first frame
     /// comes.
-    Head { bytes: Vec<u8> },
+    Header { bytes: Vec<u8> },
     /// Compares frames: bytes of the batch's frames from `at` up to `end`, `count` messages.
     Frames { at: usize, end: usize, count: u32 },
 }
@@ -132,11 +132,11 @@ enum State {
 impl<'a> Checker<'a> {
     /// A checker of `partition` in `round` from its first message on, for `producers` producers.
     pub(crate) fn new(content: &'a Content, round: u32, partition: u32, producers: u16) -> Self {
-        Checker::resumed(content, round, partition, 0, &vec![0; usize::from(producers)])
+        Checker::starting_at(content, round, partition, 0, &vec![0; usize::from(producers)])
     }
 
     /// One from `offset` on, where a batch begins and each producer's next one has this sequence.
-    pub(crate) fn resumed(
+    pub(crate) fn starting_at(
         content: &'a Content,
         round: u32,
         partition: u32,
@@ -148,19 +148,19 @@ impl<'a> Checker<'a> {
             round,
             partition,
             next_offset: offset,
-            seen: 0,
+            messages_checked: 0,
             knows_start: true,
-            may_jump: false,
+            allows_gaps: false,
             next_sequence: sequences.iter().copied().map(Some).collect(),
-            id: None,
-            done: 0,
-            state: State::Head { bytes: Vec::new() },
-            whole: None,
+            current_batch: None,
+            checked_in_batch: 0,
+            state: ParseState::Header { bytes: Vec::new() },
+            completed_batches: None,
         }
     }
 
     /// One of a log whose older part may have been deleted: it begins wherever the first batch says.
-    pub(crate) fn retained(
+    pub(crate) fn with_unknown_start(
         content: &'a Content,
         round: u32,
         partition: u32,
@@ -174,25 +174,25 @@ impl<'a> Checker<'a> {
 
     /// The same checker for a log whose oldest messages are deleted while it is read: where the next
     /// batch begins at a later offset than is due, it goes on there.
-    pub(crate) fn jumping(mut self) -> Self {
-        self.may_jump = true;
+    pub(crate) fn allowing_gaps(mut self) -> Self {
+        self.allows_gaps = true;
         self
     }
 
     /// The same checker, which keeps the batches that have come whole for [`Checker::take_whole`].
-    pub(crate) fn noting(mut self) -> Self {
-        self.whole = Some(Vec::new());
+    pub(crate) fn recording_batches(mut self) -> Self {
+        self.completed_batches = Some(Vec::new());
         self
     }
 
     /// The batches that have come whole since the last call.
-    pub(crate) fn take_whole(&mut self) -> Vec<BatchId> {
-        self.whole.as_mut().map(std::mem::take).unwrap_or_default()
+    pub(crate) fn take_completed_batches(&mut self) -> Vec<BatchId> {
+        self.completed_batches.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Messages that have come.
-    pub(crate) fn seen(&self) -> u64 {
-        self.seen
+    pub(crate) fn messages_checked(&self) -> u64 {
+        self.messages_checked
     }
 
     /// Sequence of each producer's next batch; 0 for one that is not known.
@@ -209,27 +209,29 @@ impl<'a> Checker<'a> {
     pub(crate) fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Mismatch> {
         while !bytes.is_empty() {
             bytes = match self.state {
-                State::Head { .. } => self.feed_head(bytes)?,
-                State::Frames { at, end, count } => self.feed_frames(bytes, at, end, count)?,
+                ParseState::Header { .. } => self.feed_header(bytes)?,
+                ParseState::Frames { at, end, count } => self.feed_frames(bytes, at, end, count)?,
             };
         }
         Ok(())
     }
 
     /// A reply has ended, not inside of a batch, and `said` is the offset it named as the next.
-    pub(crate) fn end_reply(&self, said: u64) -> Result<(), Mismatch> {
+    pub(crate) fn check_reply_end(&self, reported: u64) -> Result<(), Mismatch> {
         match &self.state {
-            State::Head { bytes } if !bytes.is_empty() => Err(self.mismatch(What::Cut)),
-            State::Frames { .. } => Err(self.mismatch(What::Cut)),
-            State::Head { .. } if said != self.next_offset => {
-                Err(self.mismatch(What::NextOffset { said }))
+            ParseState::Header { bytes } if !bytes.is_empty() => {
+                Err(self.mismatch(MismatchKind::TruncatedReply))
             }
-            State::Head { .. } => Ok(()),
+            ParseState::Frames { .. } => Err(self.mismatch(MismatchKind::TruncatedReply)),
+            ParseState::Header { .. } if reported != self.next_offset => {
+                Err(self.mismatch(MismatchKind::WrongNextOffset { reported }))
+            }
+            ParseState::Header { .. } => Ok(()),
         }
     }
 
     /// The log has ended, and each producer had appended this many batches.
-    pub(crate) fn end_log(&self, appended: &[u32]) -> Result<(), Mismatch> {
+    pub(crate) fn check_log_end(&self, appended: &[u32]) -> Result<(), Mismatch> {
         let all = self.next_sequence.iter().zip(appended);
         let is_there = |next: &Option<u32>, appended: &u32| match next {
             Some(next) => next == appended,
@@ -244,39 +246,45 @@ impl<'a> Checker<'a> {
             let first = BatchId { round, producer, partition, sequence: 0 };
             self.content.messages_of(first, *batches)
         });
-        Err(self.mismatch(What::Missing { appended: appended.sum() }))
+        Err(self.mismatch(MismatchKind::MissingMessages { appended: appended.sum() }))
     }
 
     /// The log has ended after a crash: what each producer was answered for is there.
-    pub(crate) fn end_crashed(&self, acked: &[u32]) -> Result<(), Mismatch> {
+    pub(crate) fn check_log_end_after_crash(&self, acked: &[u32]) -> Result<(), Mismatch> {
         for (producer, (found, acked)) in (0..).zip(self.sequences().into_iter().zip(acked)) {
             if found < *acked {
-                return Err(self.mismatch(What::Lost { producer, acked: *acked, found }));
+                return Err(self.mismatch(MismatchKind::LostBatch {
+                    producer,
+                    acked: *acked,
+                    found,
+                }));
             }
         }
         Ok(())
     }
 
-    fn feed_head<'b>(&mut self, bytes: &'b [u8]) -> Result<&'b [u8], Mismatch> {
-        let first = self.done;
+    fn feed_header<'b>(&mut self, bytes: &'b [u8]) -> Result<&'b [u8], Mismatch> {
+        let first = self.checked_in_batch;
         // The first frame says which batch it is, and the header is checked against that.
         let needed = BATCH_HEADER_LEN + if first == 0 { FRAME_HEADER_LEN } else { 0 };
-        let State::Head { bytes: head } = &mut self.state else { unreachable!("asked by feed") };
-        let (now, rest) = bytes.split_at(bytes.len().min(needed - head.len()));
-        head.extend_from_slice(now);
+        let ParseState::Header { bytes: head } = &mut self.state else {
+            unreachable!("asked by feed")
+        };
+        let (chunk, rest) = bytes.split_at(bytes.len().min(needed - head.len()));
+        head.extend_from_slice(chunk);
         if head.len() < needed {
             return Ok(rest);
         }
         let head = std::mem::take(head);
         let (header, frame) = head.split_at(BATCH_HEADER_LEN);
         if first == 0 {
-            self.jump(header);
-            self.meet(frame)?;
+            self.skip_gap(header);
+            self.identify_batch(frame)?;
         }
         let (id, count) = self.check_header(header, first)?;
         let start = self.content.frame_start(id, first);
         let end = self.content.frame_start(id, first + count);
-        self.state = State::Frames { at: start, end, count };
+        self.state = ParseState::Frames { at: start, end, count };
         if first == 0 {
             self.feed_frames(frame, 0, end, count)?;
         }
@@ -284,30 +292,31 @@ impl<'a> Checker<'a> {
     }
 
     /// Goes on at the batch with this header, where what was due before it may have been deleted.
-    fn jump(&mut self, header: &[u8]) {
+    fn skip_gap(&mut self, header: &[u8]) {
         let Ok(BatchHeader { base_offset, .. }) = BatchHeader::parse(header) else { return };
-        if self.may_jump && base_offset > self.next_offset {
+        if self.allows_gaps && base_offset > self.next_offset {
             self.next_offset = base_offset;
             self.next_sequence.fill(None);
         }
     }
 
     /// Learns from a batch's first frame which batch it is.
-    fn meet(&mut self, frame: &[u8]) -> Result<(), Mismatch> {
+    fn identify_batch(&mut self, frame: &[u8]) -> Result<(), Mismatch> {
         let id = frame[frame_header::ID.at..frame_header::ID.end()].try_into();
         let id = u128::from_le_bytes(id.expect("an id has 16 bytes"));
-        let stranger = || self.mismatch(What::Stranger { found: id });
-        let batch = BatchId::decode(id).ok_or_else(stranger)?;
-        let sequence = self.next_sequence.get(usize::from(batch.producer)).ok_or_else(stranger)?;
+        let unknown_batch = || self.mismatch(MismatchKind::UnknownBatch { found: id });
+        let batch = BatchId::decode(id).ok_or_else(unknown_batch)?;
+        let sequence =
+            self.next_sequence.get(usize::from(batch.producer)).ok_or_else(unknown_batch)?;
         if batch.round != self.round || batch.partition != self.partition {
-            return Err(stranger());
+            return Err(unknown_batch());
         }
         if let Some(expected) = sequence.filter(|sequence| *sequence != batch.sequence) {
             let (producer, found) = (batch.producer, batch.sequence);
-            return Err(self.mismatch(What::Order { producer, expected, found }));
+            return Err(self.mismatch(MismatchKind::OutOfOrder { producer, expected, found }));
         }
         self.next_sequence[usize::from(batch.producer)] = Some(batch.sequence + 1);
-        self.id = Some(batch);
+        self.current_batch = Some(batch);
         Ok(())
     }
 
@@ -315,15 +324,16 @@ impl<'a> Checker<'a> {
     fn check_header(&mut self, header: &[u8], first: u32) -> Result<(BatchId, u32), Mismatch> {
         let found = BatchHeader::parse(header).map_err(|error| {
             let expected = "a valid one".to_owned();
-            self.mismatch(What::Header { expected, found: error.to_string() })
+            self.mismatch(MismatchKind::WrongHeader { expected, found: error.to_string() })
         })?;
         if !self.knows_start {
             self.next_offset = found.base_offset;
             self.knows_start = true;
         }
-        let wrong =
-            |expected: String, found: String| self.mismatch(What::Header { expected, found });
-        let id = self.id.expect("the first frame of this batch was met");
+        let wrong = |expected: String, found: String| {
+            self.mismatch(MismatchKind::WrongHeader { expected, found })
+        };
+        let id = self.current_batch.expect("the first frame of this batch was met");
         let left = self.content.message_count(id) - first;
         if found.message_count > left {
             let expected = format!("at most {left} messages");
@@ -348,36 +358,37 @@ impl<'a> Checker<'a> {
         end: usize,
         count: u32,
     ) -> Result<&'b [u8], Mismatch> {
-        let (now, rest) = bytes.split_at(bytes.len().min(end - at));
-        self.compare(now, at)?;
-        let at = at + now.len();
-        self.state = State::Frames { at, end, count };
+        let (chunk, rest) = bytes.split_at(bytes.len().min(end - at));
+        self.compare_frames(chunk, at)?;
+        let at = at + chunk.len();
+        self.state = ParseState::Frames { at, end, count };
         if at == end {
             self.next_offset += u64::from(count);
-            self.seen += u64::from(count);
-            self.done += count;
-            self.end_batch();
-            self.state =
-                State::Head { bytes: Vec::with_capacity(BATCH_HEADER_LEN + FRAME_HEADER_LEN) };
+            self.messages_checked += u64::from(count);
+            self.checked_in_batch += count;
+            self.finish_batch_if_complete();
+            self.state = ParseState::Header {
+                bytes: Vec::with_capacity(BATCH_HEADER_LEN + FRAME_HEADER_LEN),
+            };
         }
         Ok(rest)
     }
 
     /// Lets go of the batch once all of its messages have come.
-    fn end_batch(&mut self) {
-        let id = self.id.expect("the first frame of this batch was met");
-        if self.done == self.content.message_count(id) {
-            self.done = 0;
-            self.id = None;
-            if let Some(whole) = &mut self.whole {
-                whole.push(id);
+    fn finish_batch_if_complete(&mut self) {
+        let id = self.current_batch.expect("the first frame of this batch was met");
+        if self.checked_in_batch == self.content.message_count(id) {
+            self.checked_in_batch = 0;
+            self.current_batch = None;
+            if let Some(completed) = &mut self.completed_batches {
+                completed.push(id);
             }
         }
     }
 
     /// `bytes` are those at `at` of this batch's frames.
-    fn compare(&self, bytes: &[u8], at: usize) -> Result<(), Mismatch> {
-        let id = self.id.expect("the first frame of this batch was met");
+    fn compare_frames(&self, bytes: &[u8], at: usize) -> Result<(), Mismatch> {
+        let id = self.current_batch.expect("the first frame of this batch was met");
         let frame_len = self.content.first_frame(id).len();
         let mut rest = bytes;
         let mut position = at;
@@ -405,12 +416,16 @@ impl<'a> Checker<'a> {
         let mut pairs = found.iter().zip(expected).enumerate();
         let (at, (found, expected)) =
             pairs.find(|(_, (found, expected))| found != expected).expect("the slices differ");
-        self.mismatch(What::Frame { position: position + at, expected: *expected, found: *found })
+        self.mismatch(MismatchKind::WrongFrameByte {
+            position: position + at,
+            expected: *expected,
+            found: *found,
+        })
     }
 
     /// What is wrong at the place where the checker stands.
-    pub(crate) fn mismatch(&self, what: What) -> Mismatch {
-        Mismatch { partition: self.partition, offset: self.next_offset, what, file: None }
+    pub(crate) fn mismatch(&self, kind: MismatchKind) -> Mismatch {
+        Mismatch { partition: self.partition, offset: self.next_offset, kind, location: None }
     }
 }
 

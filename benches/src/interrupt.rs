@@ -10,10 +10,10 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 
 /// A stop that takes longer is explained.
-const STOP_IS_SLOW: Duration = Duration::from_secs(2);
+const SLOW_STOP_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// How often it is looked whether there is one.
-const STOP_LOOK: Duration = Duration::from_millis(100);
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether the user asked to stop. Clones share one flag.
 #[derive(Debug, Clone, Default)]
@@ -37,7 +37,7 @@ impl Interrupt {
 
     /// Until the answer is dropped: where a stop takes long, calls `tell` once. What an engine is
     /// doing, as opening a thousand partitions, cannot be broken off; the user can.
-    pub(crate) fn when_slow(&self, tell: impl FnOnce() + Send + 'static) -> Slow {
+    pub(crate) fn on_slow_stop(&self, notify: impl FnOnce() + Send + 'static) -> SlowStopGuard {
         let over = Arc::new(AtomicBool::new(false));
         let (raised, is_over) = (self.clone(), Arc::clone(&over));
         thread::spawn(move || {
@@ -45,14 +45,14 @@ impl Interrupt {
             while !is_over.load(Ordering::Relaxed) {
                 if raised.is_raised() {
                     let since = *since.get_or_insert_with(Instant::now);
-                    if since.elapsed() > STOP_IS_SLOW {
-                        return tell();
+                    if since.elapsed() > SLOW_STOP_THRESHOLD {
+                        return notify();
                     }
                 }
-                thread::sleep(STOP_LOOK);
+                thread::sleep(STOP_CHECK_INTERVAL);
             }
         });
-        Slow(over)
+        SlowStopGuard(over)
     }
 
     /// True once the user asked to stop.
@@ -82,9 +82,9 @@ fn ignores_hangup() -> bool {
 
 /// Somebody looks whether a stop takes long.
 #[derive(Debug)]
-pub(crate) struct Slow(Arc<AtomicBool>);
+pub(crate) struct SlowStopGuard(Arc<AtomicBool>);
 
-impl Drop for Slow {
+impl Drop for SlowStopGuard {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -102,19 +102,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_stop_is_told_once_and_one_that_ended_never() {
+    fn a_slow_stop_is_reported_once_unless_the_guard_was_dropped() {
         let interrupt = Interrupt::default();
-        let (tell, told) = mpsc::channel();
+        let (notify, notifications) = mpsc::channel();
         let ended = {
-            let tell = tell.clone();
-            interrupt.when_slow(move || tell.send("ended").unwrap())
+            let notify = notify.clone();
+            interrupt.on_slow_stop(move || notify.send("ended").unwrap())
         };
         drop(ended);
-        let _slow = interrupt.when_slow(move || tell.send("slow").unwrap());
+        let _slow = interrupt.on_slow_stop(move || notify.send("slow").unwrap());
         let raised = Instant::now();
         interrupt.raise();
         // Both senders are gone once both threads have ended.
-        assert_eq!(told.iter().collect::<Vec<_>>(), ["slow"]);
-        assert!(raised.elapsed() > STOP_IS_SLOW, "it was not slow yet");
+        assert_eq!(notifications.iter().collect::<Vec<_>>(), ["slow"]);
+        assert!(raised.elapsed() > SLOW_STOP_THRESHOLD, "it was not slow yet");
     }
 }

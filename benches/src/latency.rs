@@ -5,7 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 /// Decimal digits that every recorded value keeps: percentiles are within 0.1 %.
-const DIGITS: u8 = 3;
+const SIGNIFICANT_DIGITS: u8 = 3;
 
 /// How long operations took. Grows with the values it meets; the maximum is exact.
 #[derive(Debug, Clone)]
@@ -16,13 +16,13 @@ pub struct Latency {
 
 impl Default for Latency {
     fn default() -> Latency {
-        Latency { nanos: empty_nanos(), max_nanos: 0 }
+        Latency { nanos: empty_histogram(), max_nanos: 0 }
     }
 }
 
 /// A histogram of nanoseconds without a sample, of the same precision as all others.
-pub(crate) fn empty_nanos() -> Histogram<u64> {
-    Histogram::new(DIGITS).expect("3 digits are within the crate's limits")
+pub(crate) fn empty_histogram() -> Histogram<u64> {
+    Histogram::new(SIGNIFICANT_DIGITS).expect("3 digits are within the crate's limits")
 }
 
 impl Latency {
@@ -68,7 +68,7 @@ mod tests {
     use corelog_io::sim::Rng;
 
     #[test]
-    fn nothing_is_lost_at_either_end() {
+    fn extreme_latencies_are_counted_and_the_maximum_is_exact() {
         let mut latency = Latency::default();
         latency.record(Duration::ZERO);
         latency.record(Duration::from_nanos(1));
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_one_says_zero() {
+    fn an_empty_histogram_reports_zero() {
         let latency = Latency::default();
         assert_eq!((latency.count(), latency.percentile_us(99.0), latency.max_us()), (0, 0.0, 0.0));
     }

@@ -17,7 +17,6 @@
 //! | `report`, `compare`, `doctor` | Reports, comparison of results and environment checks |
 //! | [`micro`] | The micro-benchmark harness |
 
-mod account;
 mod args;
 pub mod ceiling;
 mod check;
@@ -26,6 +25,7 @@ mod compare;
 pub mod content;
 mod crash;
 mod doctor;
+mod engine_adapter;
 pub mod interrupt;
 pub mod latency;
 mod live;
@@ -42,7 +42,7 @@ mod run;
 mod run_error;
 mod size;
 pub mod stats;
-mod subject;
 mod units;
+mod usage;
 
 pub use cli::main;

@@ -12,15 +12,15 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// Counters that only grow. Clones share them; adding costs two uncontended instructions a batch.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Live(Arc<Counters>);
+pub(crate) struct LiveCounters(Arc<Totals>);
 
 #[derive(Debug, Default)]
-struct Counters {
+struct Totals {
     bytes: AtomicU64,
     messages: AtomicU64,
 }
 
-impl Live {
+impl LiveCounters {
     /// So much was answered; the ring, which knows no messages, says 0 of them.
     pub(crate) fn add(&self, bytes: u64, messages: u64) {
         // Relaxed: nobody concludes anything from the two together.
@@ -36,23 +36,23 @@ impl Live {
 
 /// How fast it was over the last second: looked at some times a second, it forgets what is older.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Speed {
+pub(crate) struct RecentThroughput {
     /// Times and totals, the oldest at least a second before the newest, if there is one.
-    looks: VecDeque<(Instant, u64, u64)>,
+    samples: VecDeque<(Instant, u64, u64)>,
 }
 
-impl Speed {
+impl RecentThroughput {
     /// The totals stand so at `now`.
-    pub(crate) fn look(&mut self, now: Instant, (bytes, messages): (u64, u64)) {
-        self.looks.push_back((now, bytes, messages));
-        while self.looks.get(1).is_some_and(|second| now.duration_since(second.0) >= WINDOW) {
-            self.looks.pop_front();
+    pub(crate) fn add_sample(&mut self, now: Instant, (bytes, messages): (u64, u64)) {
+        self.samples.push_back((now, bytes, messages));
+        while self.samples.get(1).is_some_and(|second| now.duration_since(second.0) >= WINDOW) {
+            self.samples.pop_front();
         }
     }
 
     /// Bytes and messages a second; None where nothing moved, or nobody looked twice.
     fn per_s(&self) -> Option<(f64, f64)> {
-        let (first, last) = (self.looks.front()?, self.looks.back()?);
+        let (first, last) = (self.samples.front()?, self.samples.back()?);
         let seconds = last.0.duration_since(first.0).as_secs_f64();
         let (bytes, messages) = (last.1 - first.1, last.2 - first.2);
         let moved = seconds > 0.0 && bytes > 0;
@@ -61,7 +61,7 @@ impl Speed {
 }
 
 /// `, 812 MB/s, 790 k messages/s`, or nothing.
-impl fmt::Display for Speed {
+impl fmt::Display for RecentThroughput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some((bytes, messages)) = self.per_s() else { return Ok(()) };
         let digits = if bytes < 10e6 { 1 } else { 0 };
@@ -80,22 +80,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_last_second_that_counts() {
+    fn throughput_covers_only_the_last_second() {
         let start = Instant::now();
-        let live = Live::default();
-        let mut speed = Speed::default();
-        let mut look = |ms, bytes, messages| {
+        let live = LiveCounters::default();
+        let mut speed = RecentThroughput::default();
+        let mut sample = |ms, bytes, messages| {
             live.clone().add(bytes, messages);
-            speed.look(start + Duration::from_millis(ms), live.total());
+            speed.add_sample(start + Duration::from_millis(ms), live.total());
             speed.to_string()
         };
-        assert_eq!(look(0, 0, 0), "");
-        assert_eq!(look(250, 0, 0), "");
-        assert_eq!(look(500, 100_000_000, 0), ", 200 MB/s (raw)");
-        assert_eq!(look(1000, 400_000_000, 5_000), ", 500 MB/s, 5000 messages/s");
+        assert_eq!(sample(0, 0, 0), "");
+        assert_eq!(sample(250, 0, 0), "");
+        assert_eq!(sample(500, 100_000_000, 0), ", 200 MB/s (raw)");
+        assert_eq!(sample(1000, 400_000_000, 5_000), ", 500 MB/s, 5000 messages/s");
         // The start is more than a second ago: from 500 ms on.
-        assert_eq!(look(1500, 100_000_000, 1_000_000), ", 500 MB/s, 1005 k messages/s");
-        assert_eq!(look(2500, 2_500_000, 20_000_000), ", 2.5 MB/s, 20.0 M messages/s");
-        assert_eq!(look(3500, 0, 0), "");
+        assert_eq!(sample(1500, 100_000_000, 1_000_000), ", 500 MB/s, 1005 k messages/s");
+        assert_eq!(sample(2500, 2_500_000, 20_000_000), ", 2.5 MB/s, 20.0 M messages/s");
+        assert_eq!(sample(3500, 0, 0), "");
     }
 }

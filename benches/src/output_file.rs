@@ -15,7 +15,7 @@ use crate::place;
 const ENGINE_DIRS: [&str; 4] = ["streams", "journal", "cluster", "trash"];
 
 /// Files of a data directory or a partition that may not exist yet.
-const STORED_NAMES: &str = "catalog.redb users root-password clock control.sock cluster-node manifest \
+const DATA_FILE_NAMES: &str = "catalog.redb users root-password clock control.sock cluster-node manifest \
                             consumer_offsets accept-loss tier-manifest tier-owner tier-claim \
                             tier-confirm tier-discard";
 
@@ -27,7 +27,7 @@ const LINKS_MAX: usize = 40;
 
 /// What two names of the same file have in common.
 #[derive(Debug, PartialEq, Eq)]
-enum Identity {
+enum FileIdentity {
     /// The device and inode of a regular file.
     File(u64, u64),
     /// The resolved path of a file that does not exist yet.
@@ -36,12 +36,12 @@ enum Identity {
     Stream(PathBuf),
 }
 
-impl Identity {
-    fn of(path: &Path) -> Identity {
+impl FileIdentity {
+    fn of(path: &Path) -> FileIdentity {
         match fs::metadata(path) {
-            Ok(file) if file.is_file() => Identity::File(file.dev(), file.ino()),
-            Ok(_) => Identity::Stream(path.to_owned()),
-            Err(_) => Identity::New(resolve(path)),
+            Ok(file) if file.is_file() => FileIdentity::File(file.dev(), file.ino()),
+            Ok(_) => FileIdentity::Stream(path.to_owned()),
+            Err(_) => FileIdentity::New(resolve(path)),
         }
     }
 }
@@ -57,9 +57,9 @@ pub(crate) fn check(
     }
     let working_dir = working_dir.map(resolve);
     for (number, output) in outputs.iter().enumerate() {
-        let (name, identity) = (output.display(), Identity::of(output));
-        let is_same = |other: &&&Path| Identity::of(other) == identity;
-        let is_stream = matches!(identity, Identity::Stream(_));
+        let (name, identity) = (output.display(), FileIdentity::of(output));
+        let is_same = |other: &&&Path| FileIdentity::of(other) == identity;
+        let is_stream = matches!(identity, FileIdentity::Stream(_));
         if let Some(input) = inputs.iter().find(is_same).filter(|_| !is_stream) {
             let input = input.display();
             return Err(format!("{name} would overwrite the input {input}; use another file"));
@@ -68,28 +68,29 @@ pub(crate) fn check(
             let other = other.display();
             return Err(format!("two outputs cannot both go to {other}; use different files"));
         }
-        if !is_stream && let Some(owner) = owner(&resolve(output), working_dir.as_deref()) {
+        if !is_stream && let Some(owner) = protected_owner(&resolve(output), working_dir.as_deref())
+        {
             return Err(format!("{name} belongs to {owner}; write the result elsewhere"));
         }
-        probe(output).map_err(|error| cannot_write(output, &error))?;
+        check_writable(output).map_err(|error| cannot_write(output, &error))?;
     }
     Ok(())
 }
 
 /// Whether standard output is redirected to this regular file.
 pub(crate) fn is_stdout(path: &Path) -> bool {
-    let stdout = Identity::of(Path::new("/proc/self/fd/1"));
-    matches!(stdout, Identity::File(..)) && stdout == Identity::of(path)
+    let stdout = FileIdentity::of(Path::new("/proc/self/fd/1"));
+    matches!(stdout, FileIdentity::File(..)) && stdout == FileIdentity::of(path)
 }
 
 /// Describes the directory to whose data the resolved path `file` belongs, if any.
-fn owner(file: &Path, working_dir: Option<&Path>) -> Option<String> {
+fn protected_owner(file: &Path, working_dir: Option<&Path>) -> Option<String> {
     if working_dir.is_some_and(|dir| dir.starts_with(file)) {
         return Some("the path of --dir".to_owned());
     }
     let is_among = |name: &OsStr, names: &[&str]| names.iter().any(|it| name == *it);
     let is_result = file.extension().is_some_and(|end| is_among(end, &RESULT_EXTENSIONS));
-    let replaces_data = file.exists() && !is_result || has_stored_name(file);
+    let replaces_data = file.exists() && !is_result || has_data_file_name(file);
     for dir in file.ancestors().skip(1) {
         let entry = file.strip_prefix(dir).ok()?.iter().next()?;
         let kind =
@@ -108,9 +109,9 @@ fn owner(file: &Path, working_dir: Option<&Path>) -> Option<String> {
 }
 
 /// Whether an engine or a broker would read a file of this name.
-fn has_stored_name(file: &Path) -> bool {
+fn has_data_file_name(file: &Path) -> bool {
     let name = file.file_name().and_then(OsStr::to_str).unwrap_or_default();
-    STORED_NAMES.split(' ').any(|stored| name == stored)
+    DATA_FILE_NAMES.split(' ').any(|stored| name == stored)
         || name.ends_with("-INCOMPLETE")
         || parse_file_name(name).is_some()
 }
@@ -142,7 +143,7 @@ fn resolve(path: &Path) -> PathBuf {
 }
 
 /// Checks that `path` can be written. It leaves no empty file, in case the run fails or is killed.
-fn probe(path: &Path) -> io::Result<()> {
+fn check_writable(path: &Path) -> io::Result<()> {
     let existed = path.exists();
     File::options().append(true).create(true).open(path)?;
     if existed { Ok(()) } else { fs::remove_file(resolve(path)) }

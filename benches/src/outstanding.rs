@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use crate::interrupt::{Interrupt, Interrupted};
 
 /// How long a wait goes on before it looks whether the user stopped it.
-const INTERRUPT_LOOK: Duration = Duration::from_millis(100);
+const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-struct Unpark(Thread);
+struct ThreadWaker(Thread);
 
-impl Wake for Unpark {
+impl Wake for ThreadWaker {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
@@ -29,7 +29,7 @@ pub struct Outstanding<F> {
 impl<F: Future> Outstanding<F> {
     /// None in flight; waits happen on the calling thread only.
     pub fn on_this_thread() -> Outstanding<F> {
-        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
         Outstanding { futures: Vec::new(), waker }
     }
 
@@ -63,7 +63,7 @@ impl<F: Future> Outstanding<F> {
                 return Ok(Some(ended));
             }
             // A wake between the polls and here leaves its token: then this returns at once.
-            thread::park_timeout(INTERRUPT_LOOK);
+            thread::park_timeout(INTERRUPT_CHECK_INTERVAL);
             interrupt.check()?;
         }
         Ok(None)
@@ -106,10 +106,10 @@ mod tests {
 
     /// A future that another thread ends, and its other end.
     #[derive(Clone, Default)]
-    struct Door(Arc<Mutex<(Option<u32>, Option<Waker>)>>);
+    struct ManualFuture(Arc<Mutex<(Option<u32>, Option<Waker>)>>);
 
-    impl Door {
-        fn open(&self, value: u32) {
+    impl ManualFuture {
+        fn complete(&self, value: u32) {
             let mut state = self.0.lock().unwrap();
             state.0 = Some(value);
             if let Some(waker) = state.1.take() {
@@ -118,7 +118,7 @@ mod tests {
         }
     }
 
-    impl Future for Door {
+    impl Future for ManualFuture {
         type Output = u32;
 
         fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<u32> {
@@ -134,20 +134,20 @@ mod tests {
     }
 
     #[test]
-    fn whichever_ends_first_is_returned_first_and_none_is_lost() {
-        let doors: Vec<Door> = (0..100).map(|_| Door::default()).collect();
+    fn futures_are_returned_as_they_complete_and_none_is_lost() {
+        let futures: Vec<ManualFuture> = (0..100).map(|_| ManualFuture::default()).collect();
         let mut outstanding = Outstanding::on_this_thread();
-        for door in &doors {
-            assert!(outstanding.push(Instant::now(), door.clone()).is_none());
+        for future in &futures {
+            assert!(outstanding.push(Instant::now(), future.clone()).is_none());
         }
-        doors[70].open(70);
+        futures[70].complete(70);
         let interrupt = Interrupt::default();
         let mut wait = || outstanding.wait_any(&interrupt).unwrap();
         assert_eq!(wait().unwrap().0, 70);
         let mut seen: Vec<u32> = thread::scope(|scope| {
             scope.spawn(|| {
-                for (number, door) in doors.iter().enumerate().rev() {
-                    door.open(number as u32);
+                for (number, future) in futures.iter().enumerate().rev() {
+                    future.complete(number as u32);
                     thread::yield_now();
                 }
             });
@@ -170,24 +170,24 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_ends_at_its_deadline_or_with_an_answer() {
-        let door = Door::default();
+    fn wait_until_returns_at_the_deadline_or_on_completion() {
+        let future = ManualFuture::default();
         let mut outstanding = Outstanding::on_this_thread();
         assert!(outstanding.wait_until(Instant::now() + Duration::from_secs(60)).is_none());
-        assert!(outstanding.push(Instant::now(), door.clone()).is_none());
+        assert!(outstanding.push(Instant::now(), future.clone()).is_none());
         assert!(outstanding.wait_until(Instant::now() + Duration::from_millis(5)).is_none());
         assert_eq!(outstanding.in_flight(), 1);
         thread::scope(|scope| {
-            scope.spawn(|| door.open(3));
+            scope.spawn(|| future.complete(3));
             let ended = outstanding.wait_until(Instant::now() + Duration::from_secs(60));
             assert_eq!(ended.unwrap().0, 3);
         });
     }
 
     #[test]
-    fn a_wait_for_an_answer_that_never_comes_can_be_stopped() {
+    fn an_interrupt_ends_the_wait_for_a_stuck_future() {
         let mut outstanding = Outstanding::on_this_thread();
-        assert!(outstanding.push(Instant::now(), Door::default()).is_none());
+        assert!(outstanding.push(Instant::now(), ManualFuture::default()).is_none());
         let interrupt = Interrupt::default();
         thread::scope(|scope| {
             scope.spawn(|| interrupt.raise());

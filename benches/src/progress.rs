@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::style::ProgressTracker;
 use indicatif::{HumanDuration, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
-use crate::live::{Live, Speed};
+use crate::live::{LiveCounters, RecentThroughput};
 
 /// How often the clock on the line moves.
 const TICK: Duration = Duration::from_millis(250);
@@ -19,73 +19,77 @@ const TEMPLATE: &str = "{wide_bar} {msg}{speed}, {elapsed} elapsed{left}";
 pub(crate) struct Progress {
     bar: ProgressBar,
     /// What is counted: "round".
-    word: &'static str,
-    count: u64,
+    item_name: &'static str,
+    item_count: u64,
     /// Of each of them.
-    steps: u64,
+    steps_per_item: u64,
 }
 
 impl Progress {
     /// For so many of something; `quiet` draws nothing. Neither does a stderr that is no terminal.
-    pub(crate) fn new(word: &'static str, count: u32, quiet: bool) -> Progress {
+    pub(crate) fn new(item_name: &'static str, item_count: u32, quiet: bool) -> Progress {
         let target = if quiet {
             ProgressDrawTarget::hidden()
         } else {
             ProgressDrawTarget::stderr_with_hz(4)
         };
-        let count = u64::from(count);
-        let bar = ProgressBar::with_draw_target(Some(count), target);
-        bar.set_style(style(Live::default()));
-        Progress { bar, word, count, steps: 1 }
+        let item_count = u64::from(item_count);
+        let bar = ProgressBar::with_draw_target(Some(item_count), target);
+        bar.set_style(style(LiveCounters::default()));
+        Progress { bar, item_name, item_count, steps_per_item: 1 }
     }
 
     /// The same with the speed of what is counted there.
-    pub(crate) fn with_speed_of(self, live: &Live) -> Progress {
+    pub(crate) fn with_speed_of(self, live: &LiveCounters) -> Progress {
         self.bar.set_style(style(live.clone()));
         self
     }
 
     /// The same where each of them has so many steps, at least 1.
-    pub(crate) fn in_steps(mut self, steps: usize) -> Progress {
-        self.steps = steps as u64;
-        self.bar.set_length(self.count * self.steps);
+    pub(crate) fn with_steps(mut self, steps: usize) -> Progress {
+        self.steps_per_item = steps as u64;
+        self.bar.set_length(self.item_count * self.steps_per_item);
         self
     }
 
     /// The next one begins, numbered from 0.
     pub(crate) fn begin(&self, number: u32) {
-        let (word, count) = (self.word, self.count);
-        self.at(number, 0, format!("{word} {} of {count}", u64::from(number) + 1));
+        let (item_name, count) = (self.item_name, self.item_count);
+        self.update(number, 0, format!("{item_name} {} of {count}", u64::from(number) + 1));
     }
 
     /// A step of it begins, numbered from 0, with its name.
     pub(crate) fn begin_step(&self, number: u32, step: usize, name: &str) {
-        let (word, count) = (self.word, self.count);
-        self.at(number, step, format!("{word} {} of {count}: {name}", u64::from(number) + 1));
+        let (item_name, count) = (self.item_name, self.item_count);
+        self.update(
+            number,
+            step,
+            format!("{item_name} {} of {count}: {name}", u64::from(number) + 1),
+        );
     }
 
-    fn at(&self, number: u32, step: usize, message: String) {
+    fn update(&self, number: u32, step: usize, message: String) {
         self.bar.set_message(message);
-        self.bar.set_position(u64::from(number) * self.steps + step as u64);
+        self.bar.set_position(u64::from(number) * self.steps_per_item + step as u64);
         if !self.bar.is_hidden() {
             self.bar.enable_steady_tick(TICK);
         }
     }
 
     /// Prints something else meanwhile, without the line in its way.
-    pub(crate) fn aside<T>(&self, print: impl FnOnce() -> T) -> T {
+    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bar.suspend(print)
     }
 }
 
-fn style(live: Live) -> ProgressStyle {
+fn style(live: LiveCounters) -> ProgressStyle {
     let style = ProgressStyle::with_template(TEMPLATE).expect("the template is ours");
-    let style = style.progress_chars("#>-").with_key("left", left);
-    style.with_key("speed", Now { live, speed: Speed::default() })
+    let style = style.progress_chars("#>-").with_key("left", write_time_left);
+    style.with_key("speed", ThroughputTracker { live, speed: RecentThroughput::default() })
 }
 
 /// How long it will still take; nothing before the first step has ended, which would be no time.
-fn left(state: &ProgressState, to: &mut dyn fmt::Write) {
+fn write_time_left(state: &ProgressState, to: &mut dyn fmt::Write) {
     if state.pos() > 0 {
         let _ = write!(to, ", about {:#} left", HumanDuration(state.eta()));
     }
@@ -93,22 +97,22 @@ fn left(state: &ProgressState, to: &mut dyn fmt::Write) {
 
 /// The speed on the line, looked at whenever its clock moves.
 #[derive(Debug, Clone)]
-struct Now {
-    live: Live,
-    speed: Speed,
+struct ThroughputTracker {
+    live: LiveCounters,
+    speed: RecentThroughput,
 }
 
-impl ProgressTracker for Now {
+impl ProgressTracker for ThroughputTracker {
     fn clone_box(&self) -> Box<dyn ProgressTracker> {
         Box::new(self.clone())
     }
 
     fn tick(&mut self, _: &ProgressState, now: Instant) {
-        self.speed.look(now, self.live.total());
+        self.speed.add_sample(now, self.live.total());
     }
 
     fn reset(&mut self, _: &ProgressState, _: Instant) {
-        self.speed = Speed::default();
+        self.speed = RecentThroughput::default();
     }
 
     fn write(&self, _: &ProgressState, to: &mut dyn fmt::Write) {
@@ -128,14 +132,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_counts_rounds_and_draws_nothing_where_nobody_looks() {
+    fn progress_counts_rounds_and_steps_and_is_hidden_when_quiet() {
         // Tests have no terminal, so both are hidden.
         for quiet in [true, false] {
             let progress = Progress::new("round", 3, quiet);
             progress.begin(1);
             assert_eq!(progress.bar.position(), 1);
             assert_eq!(progress.bar.message(), "round 2 of 3");
-            let progress = progress.in_steps(4);
+            let progress = progress.with_steps(4);
             progress.begin_step(2, 3, "verify");
             assert_eq!((progress.bar.position(), progress.bar.length()), (11, Some(12)));
             assert_eq!(progress.bar.message(), "round 3 of 3: verify");

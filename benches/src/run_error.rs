@@ -9,10 +9,10 @@ use rustix::io::Errno;
 
 use crate::ceiling::{CeilingError, Step};
 use crate::check::Mismatch;
+use crate::engine_adapter::EngineError;
 use crate::interrupt::Interrupted;
 use crate::place::PlaceError;
-use crate::stats::significant;
-use crate::subject::EngineError;
+use crate::stats::format_significant;
 
 /// A run that could not be finished.
 #[derive(Debug, thiserror::Error)]
@@ -24,18 +24,18 @@ pub(crate) enum RunError {
     #[error(
         "at this --rate, appends are {} s apart, which is longer than --duration; raise one of \
          them, or lower {lower}",
-        significant(*.interval_s)
+        format_significant(*.interval_s)
     )]
     RateTooLow { interval_s: f64, lower: &'static str },
     /// The directory.
     #[error("{0}")]
-    Place(PlaceError),
+    WorkDir(PlaceError),
     /// The raw ring.
-    #[error("raw I/O baseline: {0}{advice}", advice = advice(.0))]
-    Ceiling(CeilingError),
+    #[error("raw I/O baseline: {0}{advice}", advice = limit_advice(.0))]
+    Baseline(CeilingError),
     /// The engine refused or failed.
     // `r#source` keeps the cause out of `Error::source`: the message already includes it.
-    #[error("{doing}: {}{}", for_users(.source.as_ref()), advice(.source.as_ref()))]
+    #[error("{doing}: {}{}", user_message(.source.as_ref()), limit_advice(.source.as_ref()))]
     Engine { doing: String, r#source: EngineError },
     /// The bytes that came back are not the ones that were sent.
     #[error("data mismatch: {0}")]
@@ -47,7 +47,7 @@ pub(crate) enum RunError {
 
 impl RunError {
     /// The engine could not be opened, or the user stopped that.
-    pub(crate) fn opening(dir: &Path, source: EngineError) -> RunError {
+    pub(crate) fn open_failed(dir: &Path, source: EngineError) -> RunError {
         if source.is::<Interrupted>() {
             return RunError::Interrupted;
         }
@@ -58,20 +58,20 @@ impl RunError {
     pub(crate) fn is_interrupt(&self) -> bool {
         match self {
             RunError::Interrupted => true,
-            RunError::Ceiling(error) => error.step == Step::Interrupted,
+            RunError::Baseline(error) => error.step == Step::Interrupted,
             _ => false,
         }
     }
 }
 
 /// An engine error, with its advice for embedders replaced by this program's flag.
-pub(crate) fn for_users(error: &dyn Error) -> String {
+pub(crate) fn user_message(error: &dyn Error) -> String {
     let for_embedders = ", or choose DirectIo::Preferred to use the page cache";
     error.to_string().replace(for_embedders, " with --dir")
 }
 
 /// What to do about a limit of this process, which the engine may meet at any file.
-fn advice(error: &(dyn Error + 'static)) -> &'static str {
+fn limit_advice(error: &(dyn Error + 'static)) -> &'static str {
     let mut cause = Some(error);
     let mut errno = None;
     while let Some(error) = cause.filter(|_| errno.is_none()) {
@@ -93,13 +93,13 @@ impl From<BuildError> for RunError {
 
 impl From<PlaceError> for RunError {
     fn from(error: PlaceError) -> RunError {
-        RunError::Place(error)
+        RunError::WorkDir(error)
     }
 }
 
 impl From<CeilingError> for RunError {
     fn from(error: CeilingError) -> RunError {
-        RunError::Ceiling(error)
+        RunError::Baseline(error)
     }
 }
 
@@ -120,27 +120,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_opening_that_the_user_stopped_is_no_fault() {
-        assert!(RunError::opening(Path::new("/x"), Interrupted.into()).is_interrupt());
-        let error = RunError::opening(Path::new("/x"), "no".into());
+    fn an_interrupt_while_opening_the_engine_is_not_a_failure() {
+        assert!(RunError::open_failed(Path::new("/x"), Interrupted.into()).is_interrupt());
+        let error = RunError::open_failed(Path::new("/x"), "no".into());
         assert!(!error.is_interrupt());
         assert_eq!(error.to_string(), "opening the engine in /x: no");
     }
 
     #[test]
-    fn a_refusal_of_direct_io_names_a_flag() {
+    fn a_direct_io_error_suggests_the_dir_flag() {
         let refused = corelog::error::DirectIoError::Refused {
             dir: "/x".into(),
             file_system: "ramfs".into(),
             step: "open",
             source: Errno::INVAL.into(),
         };
-        let error = RunError::opening(Path::new("/x"), refused.into()).to_string();
+        let error = RunError::open_failed(Path::new("/x"), refused.into()).to_string();
         assert!(error.ends_with("with --dir") && !error.contains("::"), "{error}");
     }
 
     #[test]
-    fn limits_that_the_engine_met_come_with_what_to_do() {
+    fn resource_limit_errors_include_advice() {
         for (errno, words) in
             [(Errno::MFILE, "`ulimit -n`"), (Errno::NOSPC, "another --dir"), (Errno::IO, "")]
         {

@@ -28,7 +28,7 @@ impl FromStr for Size {
 impl Size {
     /// The size that fio reads from `text`, in which K, M and G are powers of 1024. None if the text
     /// has no such unit.
-    pub(crate) fn as_in_fio(text: &str) -> Option<Size> {
+    pub(crate) fn parse_like_fio(text: &str) -> Option<Size> {
         let text = text.strip_suffix(['b', 'B']).unwrap_or(text);
         let is_decimal = text.ends_with(['k', 'K', 'm', 'M', 'g', 'G']);
         format!("{text}iB").parse().ok().filter(|_| is_decimal)
@@ -38,14 +38,14 @@ impl Size {
 /// Parses the size of a journal.
 pub fn journal_bytes(text: &str) -> Result<usize, String> {
     let is_fit = |size: &Size| (JOURNAL_BYTES_MIN..=JOURNAL_BYTES_MAX).contains(&size.0);
-    let size = [Some(text.parse()?), Size::as_in_fio(text)].into_iter().flatten().find(is_fit);
+    let size = [Some(text.parse()?), Size::parse_like_fio(text)].into_iter().flatten().find(is_fit);
     size.map(|size| size.0 as usize).ok_or_else(|| "expected a size from 256KiB to 4GiB".to_owned())
 }
 
 const EXAMPLES: &str = "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";
 
 /// Bytes for people: the largest unit of three digits before the point, decimal.
-pub(crate) fn human(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     const UNITS: [(&str, u64); 4] =
         [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1000)];
     match UNITS.iter().find(|(_, unit)| bytes >= *unit) {
@@ -55,7 +55,7 @@ pub(crate) fn human(bytes: u64) -> String {
 }
 
 /// A block size for people: binary where it is whole, as block sizes are.
-pub(crate) fn human_block(bytes: u64) -> String {
+pub(crate) fn format_block_size(bytes: u64) -> String {
     const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     match UNITS.iter().find(|(_, unit)| bytes >= *unit && bytes.is_multiple_of(*unit)) {
         Some((name, unit)) => format!("{} {name}", bytes / unit),
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decimal_and_binary_units() {
+    fn sizes_parse_with_decimal_and_binary_units() {
         for (text, bytes) in [
             ("0", 0),
             ("1", 1),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn malformed_and_overflowing_sizes_are_rejected() {
         for text in [
             "",
             "G",
@@ -111,12 +111,12 @@ mod tests {
     }
 
     #[test]
-    fn sizes_for_people() {
-        assert_eq!(human(999), "999 B");
-        assert_eq!(human(1_048_256), "1.05 MB");
-        assert_eq!(human(4_500_000_000), "4.50 GB");
-        assert_eq!(human_block(4096), "4 KiB");
-        assert_eq!(human_block(1 << 20), "1 MiB");
-        assert_eq!(human_block(1_500), "1500 B");
+    fn sizes_are_formatted_with_a_suitable_unit() {
+        assert_eq!(format_bytes(999), "999 B");
+        assert_eq!(format_bytes(1_048_256), "1.05 MB");
+        assert_eq!(format_bytes(4_500_000_000), "4.50 GB");
+        assert_eq!(format_block_size(4096), "4 KiB");
+        assert_eq!(format_block_size(1 << 20), "1 MiB");
+        assert_eq!(format_block_size(1_500), "1500 B");
     }
 }

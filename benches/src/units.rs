@@ -1,13 +1,14 @@
 //! Formats numbers and times for all reports, so that a value looks the same in each of them.
 
-use crate::stats::significant;
+use crate::stats::format_significant;
 
 /// A number with thousands separators and, unless it is whole, at least three significant digits.
-pub(crate) fn figure(value: f64) -> String {
+pub(crate) fn format_number(value: f64) -> String {
     if !value.is_finite() {
         return "\u{2013}".to_owned();
     }
-    let plain = if value.fract() == 0.0 { format!("{value:.0}") } else { significant(value) };
+    let plain =
+        if value.fract() == 0.0 { format!("{value:.0}") } else { format_significant(value) };
     let (whole, rest) = plain.split_once('.').map_or((&plain[..], None), |(a, b)| (a, Some(b)));
     let (sign, digits) = whole.strip_prefix('-').map_or(("", whole), |digits| ("-", digits));
     let mut grouped = sign.to_owned();
@@ -24,20 +25,20 @@ pub(crate) fn figure(value: f64) -> String {
 }
 
 /// A formatted value and its unit. A time is converted to the unit that suits its size.
-pub(crate) fn scaled(value: f64, unit: &str) -> (String, &str) {
+pub(crate) fn number_and_unit(value: f64, unit: &str) -> (String, &str) {
     let (value, unit) = match unit {
-        "ms" => return scaled(value * 1e3, "us"),
+        "ms" => return number_and_unit(value * 1e3, "us"),
         "us" if value.abs() >= 999_500.0 => (value / 1e6, "s"),
         "us" if value.abs() >= 999.5 => (value / 1e3, "ms"),
         "/s" => (value, "operations/s"),
         _ => (value, unit),
     };
-    (figure(value), unit)
+    (format_number(value), unit)
 }
 
 /// A value with its unit, such as `1,800 MB/s`; a dash if the value is not finite.
 pub(crate) fn quantity(value: f64, unit: &str) -> String {
-    let (number, unit) = scaled(value, unit);
+    let (number, unit) = number_and_unit(value, unit);
     if value.is_finite() { format!("{number} {unit}") } else { number }
 }
 

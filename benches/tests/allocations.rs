@@ -14,32 +14,32 @@ use corelog_bench::micro::{self, BenchAlloc, Blamed, Failed, OneShard, blame, pa
 static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 /// Appends whose allocations are looked into.
-const STEADY: u32 = 100;
+const APPENDS_PER_WINDOW: u32 = 100;
 
 /// So many times so many appends are looked at until they allocate nothing. A list whose length
 /// hangs on how fast the device answers may grow once more after any warm-up; what allocates for an
 /// append does it every time.
-const WINDOWS: u32 = 12;
+const WINDOWS_MAX: u32 = 12;
 
 /// The files of tasks that run on a timer, so that on a slow machine every window has them. Their
 /// allocations count only if there is one per append.
-const PERIODIC: [&str; 4] = [
+const PERIODIC_TASK_FILES: [&str; 4] = [
     "src/partition/checkpoint.rs:",
     "src/partition/timed_sync.rs:",
     "src/resources/scheduler/sync_timer.rs:",
-    "src/worker/removal.rs:",
+    "src/worker/file_checks.rs:",
 ];
 
 /// A way to append, on a topic of its own.
 struct Case {
-    what: &'static str,
+    description: &'static str,
     enforce_fsync: bool,
     ack: Ack,
     messages: u32,
     on_shard: bool,
     /// Until every list and pool has the size that it keeps. Most of it is the cache of dispatched
     /// tail buffers, which holds 4,096 of one block.
-    warm_up: u32,
+    warm_up_appends: u32,
 }
 
 /// Those that are written come first, as they fill the cache for all.
@@ -52,14 +52,14 @@ const CASES: [Case; 5] = [
     Case { on_shard: false, ..case("from another thread, written", Ack::Written, 1, 10_000) },
 ];
 
-const fn case(what: &'static str, ack: Ack, messages: u32, warm_up: u32) -> Case {
-    Case { what, enforce_fsync: false, ack, messages, on_shard: true, warm_up }
+const fn case(description: &'static str, ack: Ack, messages: u32, warm_up_appends: u32) -> Case {
+    Case { description, enforce_fsync: false, ack, messages, on_shard: true, warm_up_appends }
 }
 
 /// A directory that goes with the test.
-struct Dir(PathBuf);
+struct TempDir(PathBuf);
 
-impl Drop for Dir {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -95,7 +95,7 @@ fn append(
 }
 
 /// Who of ours allocated on the shard's thread while so many appends were made, and how often.
-fn ours(
+fn count_own_allocations(
     engine: &OneShard,
     interrupt: &Interrupt,
     case: (u32, &Case),
@@ -105,51 +105,53 @@ fn ours(
     let traces = engine.on_shard(|_| async { Ok(traced(false)) })?;
     let (periodic, rest): (Vec<_>, Vec<_>) = traces.iter().partition(|trace| {
         let frames = trace.to_string();
-        PERIODIC.iter().any(|file| frames.contains(*file))
+        PERIODIC_TASK_FILES.iter().any(|file| frames.contains(*file))
     });
-    let mut ours = authors(&periodic);
+    let mut ours = count_by_call_site(&periodic);
     ours.retain(|_, allocations| *allocations >= count);
-    ours.extend(authors(&rest));
+    ours.extend(count_by_call_site(&rest));
     Ok(ours)
 }
 
 /// How many of these allocations each line of our code made.
-fn authors(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
+fn count_by_call_site(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
     let mut ours = BTreeMap::new();
-    for author in traces.iter().copied().filter_map(blame) {
+    for call_site in traces.iter().copied().filter_map(blame) {
         // Space for 64 MiB of log at a time is asked of the file threads, off the append's path.
-        if author.is_ours() && !author.place.starts_with("fs/file_threads.rs:") {
-            *ours.entry(author).or_default() += 1;
+        if call_site.is_ours() && !call_site.place.starts_with("fs/file_threads.rs:") {
+            *ours.entry(call_site).or_default() += 1;
         }
     }
     ours
 }
 
 #[test]
-fn a_steady_append_allocates_nothing_of_ours() -> Result<(), Failed> {
+fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Failed> {
     let name = format!("allocations-{}", std::process::id());
-    let dir = Dir(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
+    let dir = TempDir(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name));
     let interrupt = Interrupt::on_signals()?;
     let engine = OneShard::open(&dir.0, Limits::default(), &interrupt)?;
     let mut wrong = Vec::new();
     for case in (0..).zip(&CASES) {
-        let (topic, Case { what, enforce_fsync, warm_up, .. }) = case;
+        let (topic, Case { description, enforce_fsync, warm_up_appends, .. }) = case;
         let config = TopicConfig { enforce_fsync: *enforce_fsync, ..TopicConfig::default() };
         engine.topic(topic, config)?;
-        append(&engine, &interrupt, case, *warm_up, false)?;
+        append(&engine, &interrupt, case, *warm_up_appends, false)?;
         // What it costs to bring code to the shard, which shows that authors are found.
-        let own = ours(&engine, &interrupt, case, 0)?;
-        assert!(!own.is_empty(), "{what}: nobody is blamed");
+        let overhead = count_own_allocations(&engine, &interrupt, case, 0)?;
+        assert!(!overhead.is_empty(), "{description}: nobody is blamed");
         let mut found = BTreeMap::new();
-        for _ in 0..WINDOWS {
-            found = ours(&engine, &interrupt, case, STEADY)?;
-            found.retain(|author, count| *count > own.get(author).copied().unwrap_or(0));
+        for _ in 0..WINDOWS_MAX {
+            found = count_own_allocations(&engine, &interrupt, case, APPENDS_PER_WINDOW)?;
+            found.retain(|call_site, count| *count > overhead.get(call_site).copied().unwrap_or(0));
             if found.is_empty() {
                 break;
             }
         }
         for (Blamed { owner, place }, count) in found {
-            wrong.push(format!("{what}: {count} in {STEADY} by {owner}, {place}"));
+            wrong.push(format!(
+                "{description}: {count} in {APPENDS_PER_WINDOW} by {owner}, {place}"
+            ));
         }
     }
     engine.close()?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use crate::logs::Kind;
-use crate::work::{Class, Size};
+use crate::workload::{Class, Size};
 
 /// Compare Corelog with other embedded logs, using the same data and durability guarantee
 #[derive(Debug, Parser)]

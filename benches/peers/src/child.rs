@@ -8,54 +8,63 @@ use futures_lite::future::block_on;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde_json::json;
 
-use crate::Fault;
+use crate::BoxError;
 use crate::args::ChildArgs;
-use crate::cost::{Counters, allocated, peak_memory};
 use crate::logs::{self, Log};
 use crate::producer::{self, Timings, histogram};
-use crate::work::{Checker, Work};
+use crate::usage::{UsageSnapshot, allocated_bytes, peak_memory};
+use crate::workload::{Checker, Workload};
 
 /// Runs the child and prints what it measured.
-pub(crate) fn run(args: &ChildArgs) -> Result<(), Fault> {
+pub(crate) fn run(args: &ChildArgs) -> Result<(), BoxError> {
     // Whoever started this must not leave it behind.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
-    let work = args.class.work(args.size);
+    let workload = args.class.workload(args.size);
     std::fs::create_dir_all(&args.dir)?;
-    let opening =
-        args.log.fills_when_opened(args.class).then(|| (Counters::now(&args.dir), Instant::now()));
-    let log = logs::open(args.log, args.class, work, &args.dir)?;
-    let before = opening.map_or_else(|| Counters::now(&args.dir), |(counters, _)| counters);
-    let producers = append_all(log.as_ref(), work)?;
-    let used = before.until(Counters::now(&args.dir));
+    let before_open = args
+        .log
+        .zero_fills_on_open(args.class)
+        .then(|| (UsageSnapshot::now(&args.dir), Instant::now()));
+    let log = logs::open(args.log, args.class, workload, &args.dir)?;
+    let before =
+        before_open.map_or_else(|| UsageSnapshot::now(&args.dir), |(counters, _)| counters);
+    let producers = run_producers(log.as_ref(), workload)?;
+    let used = before.usage_until(UsageSnapshot::now(&args.dir));
     let begun = producers.iter().map(|one| one.begun).min().expect("at least one producer");
     let ended = producers.iter().map(|one| one.ended).max().expect("at least one producer");
-    let elapsed = ended - opening.map_or(begun, |(_, at)| at);
+    let elapsed = ended - before_open.map_or(begun, |(_, at)| at);
     let synced = Instant::now();
     let has_sync = log.sync()?;
     let until_durable = has_sync.then(|| elapsed + synced.elapsed());
-    let device = before.until(Counters::now(&args.dir)).device_written;
+    let device = before.usage_until(UsageSnapshot::now(&args.dir)).device_written;
     let peak = peak_memory();
     let journal_laps = log.journal_laps()?;
     log.close()?;
-    let on_disk = allocated(&args.dir);
+    let on_disk = allocated_bytes(&args.dir);
     let compared = match args.append_only {
         true => None,
-        false => logs::read(args.log, args.class, work, &args.dir, Checker::new(work))?,
+        false => logs::read_and_verify(
+            args.log,
+            args.class,
+            workload,
+            &args.dir,
+            Checker::new(workload),
+        )?,
     };
     let mut nanos = histogram();
     for producer in &producers {
-        nanos.add(&producer.nanos)?;
+        nanos.add(&producer.latency_nanos)?;
     }
     let us = |percent| nanos.value_at_quantile(percent) as f64 / 1e3;
-    let payload = work.payload_bytes() as f64;
-    let rate = |time: Duration| work.timed_bytes() as f64 / 1e6 / time.as_secs_f64();
+    let payload = workload.payload_bytes() as f64;
+    let rate = |time: Duration| workload.timed_bytes() as f64 / 1e6 / time.as_secs_f64();
     println!(
         "{}",
         json!({
             "log": args.log.name(),
             "class": args.class.to_string(),
-            "payload_bytes": work.payload_bytes(),
-            "batches": work.batches * u64::from(work.producers),
+            "payload_bytes": workload.payload_bytes(),
+            "batches": workload.batches_per_producer * u64::from(workload.producers),
             "compared_bytes": compared,
             "mb_per_s": rate(elapsed),
             "mb_per_s_until_durable": until_durable.map(rate),
@@ -72,29 +81,34 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), Fault> {
 }
 
 /// Runs all producers at once, each on its own thread.
-fn append_all(log: &dyn Log, work: Work) -> Result<Vec<Timings>, Fault> {
-    if let Some(timings) = log.produce_internally(work)? {
+fn run_producers(log: &dyn Log, workload: Workload) -> Result<Vec<Timings>, BoxError> {
+    if let Some(timings) = log.produce_internally(workload)? {
         return Ok(vec![timings]);
     }
-    let warm = Barrier::new(work.producers as usize);
+    let warm = Barrier::new(workload.producers as usize);
     thread::scope(|scope| {
-        let threads: Vec<_> = (0..work.producers)
+        let threads: Vec<_> = (0..workload.producers)
             .map(|producer| {
                 let warm = &warm;
-                scope.spawn(move || append(log, work, producer, warm))
+                scope.spawn(move || run_producer(log, workload, producer, warm))
             })
             .collect();
         threads.into_iter().map(|one| one.join().expect("a producer panicked")).collect()
     })
 }
 
-fn append(log: &dyn Log, work: Work, producer: u32, warm: &Barrier) -> Result<Timings, Fault> {
+fn run_producer(
+    log: &dyn Log,
+    workload: Workload,
+    producer: u32,
+    warm: &Barrier,
+) -> Result<Timings, BoxError> {
     let warmed_up = || {
         warm.wait();
-        log.settle()
+        log.wait_for_in_flight()
     };
     let append = async |lane, first, records: &[&[u8]]| log.append(lane, first, records);
-    let timings = block_on(producer::run(work, producer, warmed_up, append))?;
-    log.settle()?;
+    let timings = block_on(producer::run(workload, producer, warmed_up, append))?;
+    log.wait_for_in_flight()?;
     Ok(Timings { ended: Instant::now(), ..timings })
 }

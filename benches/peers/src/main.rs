@@ -6,21 +6,21 @@
 
 mod args;
 mod child;
-mod cost;
 mod logs;
 mod producer;
 mod rounds;
 mod table;
 #[cfg(test)]
 mod tests;
-mod work;
+mod usage;
+mod workload;
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
 /// Any failure; printed, never matched.
-type Fault = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
     let done = match args::Cli::parse().command {

@@ -4,14 +4,14 @@ use std::time::Instant;
 
 use hdrhistogram::Histogram;
 
-use crate::Fault;
-use crate::work::{Work, fill};
+use crate::BoxError;
+use crate::workload::{Workload, fill_record};
 
 /// The timings of one producer.
 pub(crate) struct Timings {
     pub(crate) begun: Instant,
     pub(crate) ended: Instant,
-    pub(crate) nanos: Histogram<u64>,
+    pub(crate) latency_nanos: Histogram<u64>,
 }
 
 pub(crate) fn histogram() -> Histogram<u64> {
@@ -21,28 +21,28 @@ pub(crate) fn histogram() -> Histogram<u64> {
 /// Passes the batches of `producer` to `append`, with their lane and first record number. The first
 /// batch is not timed. `warmed_up` is called after it, even if it has failed.
 pub(crate) async fn run(
-    work: Work,
+    workload: Workload,
     producer: u32,
-    warmed_up: impl Fn() -> Result<(), Fault>,
-    append: impl AsyncFn(u32, u64, &[&[u8]]) -> Result<(), Fault>,
-) -> Result<Timings, Fault> {
-    let mut bytes = vec![0; work.record_bytes * work.records as usize];
-    let (mut nanos, mut begun) = (histogram(), Instant::now());
-    for batch in 0..work.batches {
-        let (lane, first) = work.place(producer, batch);
-        for (number, record) in (first..).zip(bytes.chunks_mut(work.record_bytes)) {
-            fill(record, lane, number);
+    warmed_up: impl Fn() -> Result<(), BoxError>,
+    append: impl AsyncFn(u32, u64, &[&[u8]]) -> Result<(), BoxError>,
+) -> Result<Timings, BoxError> {
+    let mut bytes = vec![0; workload.record_bytes * workload.records_per_batch as usize];
+    let (mut latency_nanos, mut begun) = (histogram(), Instant::now());
+    for batch in 0..workload.batches_per_producer {
+        let (lane, first) = workload.locate_batch(producer, batch);
+        for (number, record) in (first..).zip(bytes.chunks_mut(workload.record_bytes)) {
+            fill_record(record, lane, number);
         }
-        let records: Vec<&[u8]> = bytes.chunks(work.record_bytes).collect();
+        let records: Vec<&[u8]> = bytes.chunks(workload.record_bytes).collect();
         let start = Instant::now();
         let result = append(lane, first, &records).await;
         if batch == 0 {
             warmed_up()?;
             begun = Instant::now();
         } else {
-            nanos.record(start.elapsed().as_nanos() as u64)?;
+            latency_nanos.record(start.elapsed().as_nanos() as u64)?;
         }
         result?;
     }
-    Ok(Timings { begun, ended: Instant::now(), nanos })
+    Ok(Timings { begun, ended: Instant::now(), latency_nanos })
 }

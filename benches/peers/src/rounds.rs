@@ -8,19 +8,19 @@ use std::process::Command;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use crate::Fault;
+use crate::BoxError;
 use crate::args::RunArgs;
-use crate::cost::ext4_journal;
 use crate::logs::Kind;
 use crate::table::{self, Row};
-use crate::work::{Class, Size};
+use crate::usage::has_ext4_journal;
+use crate::workload::{Class, Size};
 
 /// Measures and prints.
-pub(crate) fn run(args: &RunArgs) -> Result<(), Fault> {
+pub(crate) fn run(args: &RunArgs) -> Result<(), BoxError> {
     if args.dir.exists() && fs::read_dir(&args.dir)?.next().is_some() {
         return Err(format!("{} is not empty: name another --dir", args.dir.display()).into());
     }
-    let mut classes = chosen(&args.classes);
+    let mut classes = selected_or_all(&args.classes);
     let is_spread = args.size.partitions.is_some();
     if args.classes.is_empty() {
         classes.retain(|class| (*class == Class::DurableSpread) == is_spread);
@@ -28,25 +28,25 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), Fault> {
         return Err("--partitions applies only to --class durable-spread; omit one of them".into());
     }
     fs::create_dir_all(&args.dir)?;
-    if ext4_journal(&args.dir) == Some(false) {
+    if has_ext4_journal(&args.dir) == Some(false) {
         println!("This ext4 has no journal, which makes metadata updates cheap for every log.");
     }
     let mut tables = Vec::new();
     for class in classes {
         let logs: Vec<Kind> =
-            chosen(&args.logs).into_iter().filter(|log| log.offers(class)).collect();
+            selected_or_all(&args.logs).into_iter().filter(|log| log.supports(class)).collect();
         let rows = measure(args, class, &logs)?;
-        print!("{}", table::markdown(class, class.work(args.size), &rows));
+        print!("{}", table::markdown(class, class.workload(args.size), &rows));
         tables.push(json!({
             "class": class.to_string(),
-            "partitions": (class == Class::DurableSpread).then(|| class.work(args.size).lanes),
-            "journal_bytes": class.work(args.size).journal_bytes,
+            "partitions": (class == Class::DurableSpread).then(|| class.workload(args.size).lanes),
+            "journal_bytes": class.workload(args.size).journal_bytes,
             "rows": rows.iter().map(Row::to_json).collect::<Vec<_>>(),
         }));
     }
     if let Some(path) = &args.json {
         let all = json!({ "schema": 1, "rounds": args.rounds, "scale": args.size.scale,
-                          "machine": machine(&args.dir), "classes": tables });
+                          "machine": describe_machine(&args.dir), "classes": tables });
         fs::write(path, format!("{all:#}\n"))
             .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
@@ -55,37 +55,48 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), Fault> {
 }
 
 /// Those that were asked for, or all.
-fn chosen<T: ValueEnum + Clone>(asked: &[T]) -> Vec<T> {
-    if asked.is_empty() { T::value_variants().to_vec() } else { asked.to_vec() }
+fn selected_or_all<T: ValueEnum + Clone>(selected: &[T]) -> Vec<T> {
+    if selected.is_empty() { T::value_variants().to_vec() } else { selected.to_vec() }
 }
 
-fn measure(args: &RunArgs, class: Class, logs: &[Kind]) -> Result<Vec<Row>, Fault> {
+fn measure(args: &RunArgs, class: Class, logs: &[Kind]) -> Result<Vec<Row>, BoxError> {
     let mut rows: Vec<Row> = logs.iter().map(|log| Row::new(*log)).collect();
     for round in 0..args.rounds as usize {
         for turn in 0..rows.len() {
             let at = (turn + round) % logs.len();
-            let measured = child(args, class, logs[at], false)?;
-            rows[at].add(measured);
+            let measured = run_child(args, class, logs[at], false)?;
+            rows[at].add_round(measured);
         }
     }
     for row in &mut rows {
-        row.calls_a_batch = calls(args, class, row.log)?;
+        row.syscalls_per_batch = syscalls_per_batch(args, class, row.log)?;
     }
     Ok(rows)
 }
 
 /// Runs one child on a directory of its own and a flushed file system: what it printed.
-fn child(args: &RunArgs, class: Class, log: Kind, append_only: bool) -> Result<Value, Fault> {
+fn run_child(
+    args: &RunArgs,
+    class: Class,
+    log: Kind,
+    append_only: bool,
+) -> Result<Value, BoxError> {
     let (dir, program) = (args.dir.join("log"), std::env::current_exe()?);
     let mut command = Command::new(program);
-    command.args(words(args, class, log, &dir, append_only));
-    let printed = finish(&mut command, &dir, log)?;
+    command.args(child_arguments(args, class, log, &dir, append_only));
+    let printed = run_and_clean_up(&mut command, &dir, log)?;
     Ok(serde_json::from_str(printed.trim())?)
 }
 
-fn words(args: &RunArgs, class: Class, log: Kind, dir: &Path, append_only: bool) -> Vec<String> {
+fn child_arguments(
+    args: &RunArgs,
+    class: Class,
+    log: Kind,
+    dir: &Path,
+    append_only: bool,
+) -> Vec<String> {
     let value = log.to_possible_value().expect("no log is hidden");
-    let mut words = vec![
+    let mut arguments = vec![
         "child".to_owned(),
         format!("--log={}", value.get_name()),
         format!("--class={class}"),
@@ -93,12 +104,12 @@ fn words(args: &RunArgs, class: Class, log: Kind, dir: &Path, append_only: bool)
         format!("--scale={}", args.size.scale),
         format!("--journal-mib={}", args.size.journal_mib),
     ];
-    words.extend(args.size.partitions.map(|partitions| format!("--partitions={partitions}")));
-    words.extend(append_only.then(|| "--append-only".to_owned()));
-    words
+    arguments.extend(args.size.partitions.map(|partitions| format!("--partitions={partitions}")));
+    arguments.extend(append_only.then(|| "--append-only".to_owned()));
+    arguments
 }
 
-fn finish(command: &mut Command, dir: &Path, log: Kind) -> Result<String, Fault> {
+fn run_and_clean_up(command: &mut Command, dir: &Path, log: Kind) -> Result<String, BoxError> {
     let parent = dir.parent().expect("a directory in the one of the run");
     rustix::fs::syncfs(fs::File::open(parent)?)?;
     command.env("WALRUS_QUIET", "1").env("WALRUS_DATA_DIR", dir);
@@ -107,34 +118,34 @@ fn finish(command: &mut Command, dir: &Path, log: Kind) -> Result<String, Fault>
         fs::remove_dir_all(dir)?;
     }
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{}: {}: {said}", log.name(), output.status).into());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{}: {}: {stderr}", log.name(), output.status).into());
     }
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// System calls of a batch, by `perf`: those of a child that only appends, without those of one
 /// that appends next to nothing. None without `perf`.
-fn calls(args: &RunArgs, class: Class, log: Kind) -> Result<Option<f64>, Fault> {
+fn syscalls_per_batch(args: &RunArgs, class: Class, log: Kind) -> Result<Option<f64>, BoxError> {
     let least = RunArgs { size: Size { scale: 1, ..args.size }, ..args.clone() };
-    let (all, opening) = (counted(args, class, log)?, counted(&least, class, log)?);
-    Ok(all.zip(opening).and_then(|((calls, batches), (of_opening, fewest))| {
+    let (all, minimal) = (count_syscalls(args, class, log)?, count_syscalls(&least, class, log)?);
+    Ok(all.zip(minimal).and_then(|((calls, batches), (startup_calls, fewest))| {
         let more = batches - fewest;
-        (more > 0.0).then(|| (calls - of_opening).max(0.0) / more)
+        (more > 0.0).then(|| (calls - startup_calls).max(0.0) / more)
     }))
 }
 
 /// System calls and batches of a child.
-fn counted(args: &RunArgs, class: Class, log: Kind) -> Result<Option<(f64, f64)>, Fault> {
-    let (dir, told) = (args.dir.join("log"), args.dir.join("perf"));
+fn count_syscalls(args: &RunArgs, class: Class, log: Kind) -> Result<Option<(f64, f64)>, BoxError> {
+    let (dir, perf_output) = (args.dir.join("log"), args.dir.join("perf"));
     let mut command = Command::new("perf");
     let event = ["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-o"];
-    command.args(event).arg(&told).arg("--").arg(std::env::current_exe()?);
-    command.args(words(args, class, log, &dir, true));
-    let done = finish(&mut command, &dir, log);
-    let text = fs::read_to_string(&told).unwrap_or_default();
-    if told.exists() {
-        fs::remove_file(&told)?;
+    command.args(event).arg(&perf_output).arg("--").arg(std::env::current_exe()?);
+    command.args(child_arguments(args, class, log, &dir, true));
+    let done = run_and_clean_up(&mut command, &dir, log);
+    let text = fs::read_to_string(&perf_output).unwrap_or_default();
+    if perf_output.exists() {
+        fs::remove_file(&perf_output)?;
     }
     let Ok(printed) = done else { return Ok(None) };
     let batches = serde_json::from_str::<Value>(printed.trim())?["batches"].as_f64();
@@ -144,7 +155,7 @@ fn counted(args: &RunArgs, class: Class, log: Kind) -> Result<Option<(f64, f64)>
 }
 
 /// The machine in a few words.
-fn machine(dir: &Path) -> Value {
+fn describe_machine(dir: &Path) -> Value {
     let read = |path| fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let cpu = read("/proc/cpuinfo").and_then(|text| {
         let line = text.lines().find(|line| line.starts_with("model name"))?;
@@ -152,5 +163,5 @@ fn machine(dir: &Path) -> Value {
     });
     let cpus = std::thread::available_parallelism().ok().map(usize::from);
     json!({ "cpu": cpu, "cpus": cpus, "kernel": read("/proc/sys/kernel/osrelease"),
-            "ext4_journal": ext4_journal(dir) })
+            "ext4_journal": has_ext4_journal(dir) })
 }

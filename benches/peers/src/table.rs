@@ -5,10 +5,10 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 
 use crate::logs::Kind;
-use crate::work::{Class, Work};
+use crate::workload::{Class, Workload};
 
 /// The figures of a round whose medians are shown, by their keys.
-const KEYS: [&str; 8] = [
+const METRIC_KEYS: [&str; 8] = [
     "mb_per_s",
     "mb_per_s_until_durable",
     "p50_us",
@@ -25,16 +25,16 @@ pub(crate) struct Row {
     pub(crate) log: Kind,
     rounds: Vec<Value>,
     /// None where nobody counted.
-    pub(crate) calls_a_batch: Option<f64>,
+    pub(crate) syscalls_per_batch: Option<f64>,
 }
 
 impl Row {
     pub(crate) fn new(log: Kind) -> Row {
-        Row { log, rounds: Vec::new(), calls_a_batch: None }
+        Row { log, rounds: Vec::new(), syscalls_per_batch: None }
     }
 
     /// Takes what a child printed.
-    pub(crate) fn add(&mut self, round: Value) {
+    pub(crate) fn add_round(&mut self, round: Value) {
         self.rounds.push(round);
     }
 
@@ -53,16 +53,16 @@ impl Row {
 
     /// Payload bytes that were read back and compared, in each round the same; None where a round
     /// compared none, or others.
-    fn compared(&self) -> Option<u64> {
+    fn compared_bytes(&self) -> Option<u64> {
         let mut all = self.rounds.iter().map(|round| round["compared_bytes"].as_u64());
         let first = all.next()??;
         all.all(|one| one == Some(first)).then_some(first)
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let mut row = json!({ "log": self.log.name(), "compared_bytes": self.compared(),
-                              "calls_a_batch": self.calls_a_batch });
-        for key in KEYS {
+        let mut row = json!({ "log": self.log.name(), "compared_bytes": self.compared_bytes(),
+                              "calls_a_batch": self.syscalls_per_batch });
+        for key in METRIC_KEYS {
             row[key] = json!(self.median(key));
         }
         row["rounds"] = json!(self.rounds);
@@ -71,14 +71,14 @@ impl Row {
 }
 
 /// One table, with what everybody was given above it.
-pub(crate) fn markdown(class: Class, work: Work, rows: &[Row]) -> String {
+pub(crate) fn markdown(class: Class, workload: Workload, rows: &[Row]) -> String {
     let mut table = format!(
         "\n### {}\n\n{} batches of {} x {} B from each of {} producers.\n\n",
         class.title(),
-        work.batches,
-        work.records,
-        work.record_bytes,
-        work.producers,
+        workload.batches_per_producer,
+        workload.records_per_batch,
+        workload.record_bytes,
+        workload.producers,
     );
     table.push_str(
         "| log | MB/s with the final sync | burst MB/s | p50 us | p99 us | on disk \
@@ -86,40 +86,40 @@ pub(crate) fn markdown(class: Class, work: Work, rows: &[Row]) -> String {
          | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
     );
     for row in rows {
-        let figure = |key: &str| words(row.median(key));
+        let cell = |key: &str| format_number(row.median(key));
         let memory = row.median("peak_memory_bytes").map(|bytes| bytes / 1e6);
-        let equal = row.compared() == Some(work.payload_bytes());
+        let equal = row.compared_bytes() == Some(workload.payload_bytes());
         let _ = writeln!(
             table,
             "| {} | {} | {} | {} | {} | {} | {} | {} | {} | {} MB | {} |",
             row.log.name(),
-            figure(KEYS[1]),
-            figure(KEYS[0]),
-            figure(KEYS[2]),
-            figure(KEYS[3]),
-            figure(KEYS[4]),
-            figure(KEYS[5]),
-            figure(KEYS[6]),
-            words(row.calls_a_batch),
-            words(memory),
+            cell(METRIC_KEYS[1]),
+            cell(METRIC_KEYS[0]),
+            cell(METRIC_KEYS[2]),
+            cell(METRIC_KEYS[3]),
+            cell(METRIC_KEYS[4]),
+            cell(METRIC_KEYS[5]),
+            cell(METRIC_KEYS[6]),
+            format_number(row.syscalls_per_batch),
+            format_number(memory),
             if equal { "equal" } else { "NOT equal" },
         );
     }
-    if let Some(bytes) = work.journal_bytes {
+    if let Some(bytes) = workload.journal_bytes {
         let laps = rows.iter().filter_map(|row| row.median("journal_laps")).reduce(f64::min);
         let _ = writeln!(
             table,
             "\n{} partitions or Raft groups. Laps of Corelog's journal of {} MiB: {}.",
-            work.lanes,
+            workload.lanes,
             bytes >> 20,
-            words(laps),
+            format_number(laps),
         );
     }
     table
 }
 
 /// Three digits that mean something.
-fn words(value: Option<f64>) -> String {
+fn format_number(value: Option<f64>) -> String {
     match value {
         None => "-".to_owned(),
         Some(value) if value < 10.0 => format!("{value:.2}"),

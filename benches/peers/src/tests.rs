@@ -8,13 +8,13 @@ use serde_json::json;
 
 use crate::logs::{self, Kind};
 use crate::table::{self, Row};
-use crate::work::{Checker, Class, RECORD_BYTES, Size, Work, fill};
+use crate::workload::{Checker, Class, RECORD_BYTES, Size, Workload, fill_record};
 
-const WORK: Work = Work::new(2, 3, 4);
-const FULL: Size = Size { scale: 1000, partitions: None, journal_mib: 256 };
+const WORKLOAD: Workload = Workload::new(2, 3, 4);
+const FULL_SIZE: Size = Size { scale: 1000, partitions: None, journal_mib: 256 };
 
 /// An empty directory on the build's disk.
-fn dir(name: &str) -> PathBuf {
+fn empty_dir(name: &str) -> PathBuf {
     let binary = std::env::current_exe().unwrap();
     let target = binary.ancestors().nth(3).expect("target/PROFILE/deps/BINARY");
     let path = target.join("tmp/peers").join(name);
@@ -25,18 +25,21 @@ fn dir(name: &str) -> PathBuf {
 
 fn record(producer: u32, number: u64) -> Vec<u8> {
     let mut record = vec![0; RECORD_BYTES];
-    fill(&mut record, producer, number);
+    fill_record(&mut record, producer, number);
     record
 }
 
 /// Appends all of it, producer after producer.
-fn append(kind: Kind, class: Class, work: Work, dir: &Path) {
-    let log = logs::open(kind, class, work, dir).unwrap();
-    for producer in 0..work.producers {
-        for batch in 0..work.batches {
-            let (lane, first) = work.place(producer, batch);
-            let mut records = vec![vec![0; work.record_bytes]; work.records as usize];
-            (first..).zip(&mut records).for_each(|(number, record)| fill(record, lane, number));
+fn append_workload(kind: Kind, class: Class, workload: Workload, dir: &Path) {
+    let log = logs::open(kind, class, workload, dir).unwrap();
+    for producer in 0..workload.producers {
+        for batch in 0..workload.batches_per_producer {
+            let (lane, first) = workload.locate_batch(producer, batch);
+            let mut records =
+                vec![vec![0; workload.record_bytes]; workload.records_per_batch as usize];
+            (first..)
+                .zip(&mut records)
+                .for_each(|(number, record)| fill_record(record, lane, number));
             let slices: Vec<&[u8]> = records.iter().map(Vec::as_slice).collect();
             log.append(lane, first, &slices).unwrap();
         }
@@ -46,17 +49,18 @@ fn append(kind: Kind, class: Class, work: Work, dir: &Path) {
 }
 
 /// walrus reads its directory from the environment, so it is held to this by the run itself.
-fn kinds() -> impl Iterator<Item = Kind> {
+fn testable_kinds() -> impl Iterator<Item = Kind> {
     Kind::value_variants().iter().copied().filter(|kind| *kind != Kind::Walrus)
 }
 
 #[test]
-fn every_log_gives_back_what_everyone_was_given() {
-    for kind in kinds() {
-        for class in Class::value_variants().iter().copied().filter(|class| kind.offers(*class)) {
-            let dir = dir(&format!("{kind:?}-{class}"));
-            append(kind, class, WORK, &dir);
-            let compared = logs::read(kind, class, WORK, &dir, Checker::new(WORK)).unwrap();
+fn every_log_returns_the_records_that_were_appended() {
+    for kind in testable_kinds() {
+        for class in Class::value_variants().iter().copied().filter(|class| kind.supports(*class)) {
+            let dir = empty_dir(&format!("{kind:?}-{class}"));
+            append_workload(kind, class, WORKLOAD, &dir);
+            let compared =
+                logs::read_and_verify(kind, class, WORKLOAD, &dir, Checker::new(WORKLOAD)).unwrap();
             assert_eq!(compared, Some(2 * 3 * 4 * RECORD_BYTES as u64), "{kind:?} {class}");
             fs::remove_dir_all(dir).unwrap();
         }
@@ -64,40 +68,44 @@ fn every_log_gives_back_what_everyone_was_given() {
 }
 
 #[test]
-fn partitions_and_groups_give_back_their_records_and_a_missing_one_is_seen() {
+fn spread_workload_reads_back_and_missing_records_are_detected() {
     let class = Class::DurableSpread;
     // Six producers have two lanes, and these get different numbers of batches.
-    let work =
-        Work { batches: 3, ..class.work(Size { partitions: Some(70), journal_mib: 1, ..FULL }) };
-    assert_eq!([0, 1, 2].map(|batch| work.place(5, batch)), [(5, 0), (69, 0), (5, 1)]);
-    for kind in kinds().filter(|kind| kind.offers(class)) {
-        let dir = dir(&format!("spread-{kind:?}"));
-        append(kind, class, work, &dir);
-        let read = |work| logs::read(kind, class, work, &dir, Checker::new(work));
-        assert_eq!(read(work).unwrap(), Some(64 * 3 * 100), "{kind:?}");
-        assert!(read(Work { batches: 4, ..work }).is_err(), "{kind:?}");
+    let workload = Workload {
+        batches_per_producer: 3,
+        ..class.workload(Size { partitions: Some(70), journal_mib: 1, ..FULL_SIZE })
+    };
+    assert_eq!([0, 1, 2].map(|batch| workload.locate_batch(5, batch)), [(5, 0), (69, 0), (5, 1)]);
+    for kind in testable_kinds().filter(|kind| kind.supports(class)) {
+        let dir = empty_dir(&format!("spread-{kind:?}"));
+        append_workload(kind, class, workload, &dir);
+        let read =
+            |workload| logs::read_and_verify(kind, class, workload, &dir, Checker::new(workload));
+        assert_eq!(read(workload).unwrap(), Some(64 * 3 * 100), "{kind:?}");
+        assert!(read(Workload { batches_per_producer: 4, ..workload }).is_err(), "{kind:?}");
         fs::remove_dir_all(dir).unwrap();
     }
 }
 
 #[test]
-fn a_log_that_lacks_a_batch_is_no_equal() {
-    let less = Work { batches: WORK.batches - 1, ..WORK };
-    for kind in kinds().filter(|kind| kind.offers(Class::Durable)) {
-        let dir = dir(&format!("less-{kind:?}"));
-        append(kind, Class::Durable, less, &dir);
-        let read = logs::read(kind, Class::Durable, WORK, &dir, Checker::new(WORK));
+fn a_log_with_a_missing_batch_fails_verification() {
+    let less = Workload { batches_per_producer: WORKLOAD.batches_per_producer - 1, ..WORKLOAD };
+    for kind in testable_kinds().filter(|kind| kind.supports(Class::Durable)) {
+        let dir = empty_dir(&format!("less-{kind:?}"));
+        append_workload(kind, Class::Durable, less, &dir);
+        let read =
+            logs::read_and_verify(kind, Class::Durable, WORKLOAD, &dir, Checker::new(WORKLOAD));
         assert!(read.is_err(), "{kind:?}: {read:?}");
         fs::remove_dir_all(dir).unwrap();
     }
 }
 
 #[test]
-fn the_checker_names_what_differs() {
+fn checker_errors_describe_the_mismatch() {
     let after = |records: &[Vec<u8>]| {
-        let mut checker = Checker::new(Work::new(2, 1, 2));
+        let mut checker = Checker::new(Workload::new(2, 1, 2));
         let fed = records.iter().try_for_each(|record| checker.feed(record));
-        fed.and_then(|()| checker.end()).map_err(|error| error.to_string())
+        fed.and_then(|()| checker.finish()).map_err(|error| error.to_string())
     };
     let all = [record(0, 0), record(1, 0), record(0, 1), record(1, 1)];
     assert_eq!(after(&all), Ok(4 * RECORD_BYTES as u64));
@@ -115,7 +123,7 @@ fn the_checker_names_what_differs() {
 }
 
 #[test]
-fn no_two_records_are_alike() {
+fn record_contents_are_distinct_reproducible_and_random() {
     assert_ne!(record(0, 1)[16..], record(1, 0)[16..]);
     assert_eq!(record(3, 7), record(3, 7));
     let zeros = record(0, 0).iter().filter(|byte| **byte == 0).count();
@@ -123,33 +131,36 @@ fn no_two_records_are_alike() {
 }
 
 #[test]
-fn a_table_is_medians_and_says_where_bytes_were_not_equal() {
-    let work = Class::Durable.work(FULL);
+fn the_table_shows_medians_and_flags_failed_verification() {
+    let workload = Class::Durable.workload(FULL_SIZE);
     let mut row = Row::new(Kind::WalDb);
     for (mb_per_s, compared) in [(10.0, 1), (1234.0, 1), (11.0, 1)] {
-        row.add(json!({"mb_per_s": mb_per_s, "compared_bytes": compared,
+        row.add_round(json!({"mb_per_s": mb_per_s, "compared_bytes": compared,
                        "mb_per_s_until_durable": null}));
     }
-    let other = table::markdown(Class::Durable, work, &[row]);
+    let other = table::markdown(Class::Durable, workload, &[row]);
     assert!(other.contains("| wal-db 1.1.0 | - | 11.0 |"), "{other}");
     assert!(other.contains("NOT equal"), "{other}");
     let mut row = Row::new(Kind::WalDb);
-    row.add(json!({"compared_bytes": work.payload_bytes()}));
-    assert!(!table::markdown(Class::Durable, work, &[row]).contains("NOT"));
+    row.add_round(json!({"compared_bytes": workload.payload_bytes()}));
+    assert!(!table::markdown(Class::Durable, workload, &[row]).contains("NOT"));
     let mut row = Row::new(Kind::WalDb);
-    row.add(json!({"compared_bytes": work.payload_bytes()}));
-    row.add(json!({"compared_bytes": null}));
-    assert!(table::markdown(Class::Durable, work, &[row]).contains("NOT"));
+    row.add_round(json!({"compared_bytes": workload.payload_bytes()}));
+    row.add_round(json!({"compared_bytes": null}));
+    assert!(table::markdown(Class::Durable, workload, &[row]).contains("NOT"));
 }
 
 #[test]
-fn classes_give_all_logs_the_same() {
+fn every_class_has_a_fixed_workload_and_several_logs() {
     for class in Class::value_variants() {
-        let work = class.work(FULL);
-        assert_eq!(work, class.work(FULL));
-        assert!(work.timed_bytes() < work.payload_bytes() && work.timed_bytes() > 0);
-        assert_eq!(class.work(Size { scale: 0, journal_mib: 1, ..FULL }).batches, 2);
-        let logs = Kind::value_variants().iter().filter(|kind| kind.offers(*class)).count();
+        let workload = class.workload(FULL_SIZE);
+        assert_eq!(workload, class.workload(FULL_SIZE));
+        assert!(workload.timed_bytes() < workload.payload_bytes() && workload.timed_bytes() > 0);
+        assert_eq!(
+            class.workload(Size { scale: 0, journal_mib: 1, ..FULL_SIZE }).batches_per_producer,
+            2
+        );
+        let logs = Kind::value_variants().iter().filter(|kind| kind.supports(*class)).count();
         assert!(logs >= if *class == Class::DurableSpread { 3 } else { 4 }, "{class}: {logs}");
     }
 }

@@ -3,28 +3,28 @@
 use std::str::FromStr;
 
 use crate::ceiling::BLOCK_BYTES;
-use crate::size::{Size, human_block};
+use crate::size::{Size, format_block_size};
 
 /// A block size that O_DIRECT accepts. K, M and G are powers of 1000 if that gives a valid block size
 /// (`512k`), as in every other size, and otherwise powers of 1024 (`4k`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Block {
+pub(crate) struct BlockSize {
     pub(crate) bytes: usize,
     /// Set if fio would read a different valid size from the same text.
     pub(crate) warning: Option<String>,
 }
 
-impl FromStr for Block {
+impl FromStr for BlockSize {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Block, String> {
+    fn from_str(text: &str) -> Result<BlockSize, String> {
         let text = text.trim();
         let valid = |Size(bytes)| {
             let is_valid =
                 (1..=1 << 30).contains(&bytes) && bytes.is_multiple_of(BLOCK_BYTES as u64);
             is_valid.then_some(bytes)
         };
-        let (decimal, binary) = (valid(text.parse()?), Size::as_in_fio(text).and_then(valid));
+        let (decimal, binary) = (valid(text.parse()?), Size::parse_like_fio(text).and_then(valid));
         let bytes = decimal.or(binary).ok_or_else(|| {
             format!(
                 "the block size must be a multiple of {BLOCK_BYTES} (O_DIRECT) and at most 1GiB; \
@@ -32,9 +32,9 @@ impl FromStr for Block {
             )
         })?;
         let warning = decimal.and(binary).map(|binary| {
-            let spelling = human_block(binary).replace(' ', "");
+            let spelling = format_block_size(binary).replace(' ', "");
             format!("block size {text} is {bytes} bytes; write {spelling} for {binary}, as in fio")
         });
-        Ok(Block { bytes: bytes as usize, warning })
+        Ok(BlockSize { bytes: bytes as usize, warning })
     }
 }

@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use super::units::Time;
-use super::{Block, PlaceArgs};
+use super::units::DurationArg;
+use super::{BlockSize, PlaceArgs};
 use crate::ceiling::{Layout, Many, Method, Shape};
 use crate::size::Size;
 
@@ -23,10 +23,10 @@ pub(crate) struct CeilingArgs {
         value_delimiter = ',',
         default_value = "4KiB,64KiB,256KiB,1MiB"
     )]
-    pub(crate) blocks: Vec<Block>,
+    pub(crate) blocks: Vec<BlockSize>,
 
     /// Queue depths to measure
-    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,4,16", value_parser = depth)]
+    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,4,16", value_parser = parse_depth)]
     pub(crate) depths: Vec<u16>,
 
     /// Number of rings, each with its own thread and file
@@ -45,18 +45,18 @@ pub(crate) struct CeilingArgs {
 
     /// Block sizes for concurrent synced writes
     #[arg(long, value_name = "SIZE,..", value_delimiter = ',', default_value = "4KiB,64KiB")]
-    pub(crate) synced_blocks: Vec<Block>,
+    pub(crate) synced_blocks: Vec<BlockSize>,
 
     /// Queue depths for concurrent synced writes
-    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,8,64", value_parser = depth)]
+    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,8,64", value_parser = parse_depth)]
     pub(crate) synced_depths: Vec<u16>,
 
     /// Duration of each concurrent synced write measurement; 0s skips them
     #[arg(long, value_name = "TIME", default_value = "200ms")]
-    pub(crate) synced_time: Time,
+    pub(crate) synced_time: DurationArg,
 }
 
-fn depth(text: &str) -> Result<u16, &'static str> {
+fn parse_depth(text: &str) -> Result<u16, &'static str> {
     let depth = text.trim().parse().ok().filter(|depth| (1..=1024).contains(depth));
     depth.ok_or("expected a number in 1..=1024")
 }
@@ -72,7 +72,7 @@ impl CeilingArgs {
 
     /// Synced writes of every block size at every depth by every method, in the order they are
     /// shown; one file for all that are in flight.
-    pub(crate) fn synced(&self) -> Vec<Many> {
+    pub(crate) fn synced_cases(&self) -> Vec<Many> {
         if self.synced_time.0.is_zero() {
             return Vec::new();
         }
@@ -91,7 +91,7 @@ impl CeilingArgs {
     pub(crate) fn shapes(&self) -> Vec<Shape> {
         let rings = usize::from(self.rings);
         let depths = || self.depths.iter().map(|depth| usize::from(*depth));
-        let one = |block: &Block| {
+        let one = |block: &BlockSize| {
             let block = block.bytes;
             depths().map(move |depth| Shape { block, depth, rings }).collect::<Vec<_>>()
         };

@@ -13,11 +13,11 @@ use crate::report::schema::Document;
 pub(crate) struct CompareArgs {
     /// Result of `run --json` before the change; separate several files with commas
     #[arg(value_name = "A")]
-    pub(crate) a: Files,
+    pub(crate) a: FileList,
 
     /// Results after the change, in the same form
     #[arg(value_name = "B")]
-    pub(crate) b: Files,
+    pub(crate) b: FileList,
 
     /// Exit with status 1 if EXPR holds: a change such as `append.mb_per_s<-5%`, or an absolute
     /// limit such as `value:append.mb_per_s<1000`; repeatable
@@ -29,7 +29,7 @@ pub(crate) struct CompareArgs {
     pub(crate) fail_if: Vec<Gate>,
 
     /// Confidence level of the intervals, in percent
-    #[arg(long, value_name = "PERCENT", default_value = "99", value_parser = confidence)]
+    #[arg(long, value_name = "PERCENT", default_value = "99", value_parser = parse_confidence)]
     pub(crate) confidence: f64,
 
     /// Print JSON
@@ -42,14 +42,14 @@ pub(crate) struct CompareArgs {
 pub(crate) struct MovedArgs {
     /// Results of `--json` before the change: a file, a comma-separated list or a directory
     #[arg(value_name = "A")]
-    pub(crate) a: Files,
+    pub(crate) a: FileList,
 
     /// Results after the change, in the same form
     #[arg(value_name = "B")]
-    pub(crate) b: Files,
+    pub(crate) b: FileList,
 
     /// Confidence level in percent; at 99, expect one false result per hundred rows
-    #[arg(long, value_name = "PERCENT", default_value = "99.9", value_parser = confidence)]
+    #[arg(long, value_name = "PERCENT", default_value = "99.9", value_parser = parse_confidence)]
     pub(crate) confidence: f64,
 
     /// Ignore changes smaller than this percentage, even if they are significant
@@ -63,15 +63,15 @@ pub(crate) struct MovedArgs {
 
 /// Names of files with commas in between.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Files(pub(crate) Vec<PathBuf>);
+pub(crate) struct FileList(pub(crate) Vec<PathBuf>);
 
-impl FromStr for Files {
+impl FromStr for FileList {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Files, String> {
+    fn from_str(text: &str) -> Result<FileList, String> {
         let files: Vec<PathBuf> = text.split(',').map(PathBuf::from).collect();
         match files.iter().all(|file| !file.as_os_str().is_empty()) {
-            true => Ok(Files(files)),
+            true => Ok(FileList(files)),
             false => Err("a file name is empty".to_owned()),
         }
     }
@@ -109,7 +109,7 @@ pub(crate) struct SchemaArgs {
     pub(crate) of: Document,
 }
 
-fn confidence(text: &str) -> Result<f64, String> {
+fn parse_confidence(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(percent) if (50.0..100.0).contains(&percent) => Ok(percent / 100.0),
         _ => Err("expected a percentage of at least 50 and below 100".to_owned()),
@@ -123,7 +123,7 @@ mod tests {
     use crate::args::{Cli, Command};
 
     #[test]
-    fn sides_conditions_and_confidence() {
+    fn compare_parses_files_conditions_and_confidence() {
         let parse = |flags: &str| {
             let words = format!("corelog-bench compare {flags}");
             Cli::try_parse_from(words.split_whitespace()).map_err(|error| error.to_string())

@@ -9,12 +9,12 @@ use super::PlaceArgs;
 use super::journal::JournalArgs;
 use super::log::LogArgs;
 use super::run::{default_shards, sizes};
-use super::units::Span;
+use super::units::RangeArg;
 use crate::ceiling::Shape;
+use crate::engine_adapter::Ack;
 use crate::phases::schedule::Arrivals;
 use crate::run::Settings;
 use crate::run::preset::Preset;
-use crate::subject::Ack;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CrashArgs {
@@ -60,11 +60,11 @@ pub(crate) struct CrashArgs {
         default_value = "1..20",
         default_value_if("journal", "true", "1..8")
     )]
-    batch_messages: Span<u32>,
+    batch_messages: RangeArg<u32>,
 
     /// Payload bytes per message, or a range A..B
     #[arg(long, value_name = "SIZE|A..B", default_value = "1..2000")]
-    message_size: Span<u64>,
+    message_size: RangeArg<u64>,
 
     /// User headers per message
     #[arg(long, value_name = "N", default_value_t = 0,
@@ -116,8 +116,8 @@ impl CrashArgs {
             producers: self.producers,
             in_flight: self.in_flight,
             consumers: 1,
-            tail: 0,
-            catch_up: 0,
+            tail_consumers: 0,
+            catch_up_consumers: 0,
             shuffle: true,
             skew: 0.0,
             sizes: sizes(self.batch_messages.0.clone(), self.message_size.0.clone(), self.headers)?,
@@ -136,7 +136,7 @@ impl CrashArgs {
             durable_samples: 0,
             durable_producers: 1,
             durable_time: None,
-            shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
+            baseline_shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
             seed: self.seed,
         })
     }
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_kill_may_take_is_not_checked_for() {
+    fn crash_rejects_flags_that_allow_data_loss() {
         assert_eq!(settings(""), Ok(2));
         assert_eq!(settings("--ack durable --producers 3"), Ok(3));
         assert_eq!(settings("--ack appended --enforce-fsync"), Ok(2));

@@ -6,20 +6,20 @@ use std::env;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches};
 
-use super::{Cli, Given};
+use super::{Cli, GivenOptions};
 
 impl Cli {
     /// Parses the command line, or exits with a usage error.
-    pub(crate) fn parse_with_hints() -> (Cli, Given) {
+    pub(crate) fn parse_with_hints() -> (Cli, GivenOptions) {
         Cli::parse_given().unwrap_or_else(|error| with_hint(&error).unwrap_or(error).exit())
     }
 
-    fn parse_given() -> Result<(Cli, Given), clap::Error> {
+    fn parse_given() -> Result<(Cli, GivenOptions), clap::Error> {
         let mut program = Cli::command();
         let matches = program.try_get_matches_from_mut(env::args_os())?;
         let (name, options) = matches.subcommand().expect("a command is required");
         let command = program.find_subcommand(name).expect("the command was matched");
-        Ok((Cli::from_arg_matches(&matches)?, Given::new(command, options)))
+        Ok((Cli::from_arg_matches(&matches)?, GivenOptions::new(command, options)))
     }
 }
 
@@ -37,8 +37,8 @@ fn with_hint(error: &clap::Error) -> Option<clap::Error> {
     };
     let command = env::args_os().nth(1)?.into_string().ok()?;
     let hint = match command.starts_with('-') {
-        true => format!("the 'run' command with {}", equivalent("run", option)?),
-        false => equivalent(&command, option)?.to_owned(),
+        true => format!("the 'run' command with {}", equivalent_of_fio_option("run", option)?),
+        false => equivalent_of_fio_option(&command, option)?.to_owned(),
     };
     let message = format!(
         "{problem}\n\n  tip: for fio's '--{option}', use {hint}\n\n\
@@ -47,7 +47,7 @@ fn with_hint(error: &clap::Error) -> Option<clap::Error> {
     Some(clap::Error::raw(error.kind(), message))
 }
 
-fn equivalent(command: &str, option: &str) -> Option<&'static str> {
+fn equivalent_of_fio_option(command: &str, option: &str) -> Option<&'static str> {
     Some(match (command, option) {
         ("run" | "ceiling", "size" | "filesize" | "io_size") => "'--total'",
         ("crash", "size" | "filesize" | "io_size") => "'--batches'",

@@ -9,65 +9,65 @@ pub(super) const CRASH_OPTIONS: &str =
     "dir keep json lives batches shards partitions batch-messages message-size ack journal";
 
 /// Hides all options but the `common` ones from `-h`. `--help` still lists them.
-pub(super) fn only(common: &'static str) -> impl Fn(Arg) -> Arg {
+pub(super) fn short_help_only(common: &'static str) -> impl Fn(Arg) -> Arg {
     move |arg| {
         let is_tuning = arg.get_long().is_some_and(|name| common.split(' ').all(|it| it != name));
         arg.hide_short_help(is_tuning)
     }
 }
 
-pub(super) const PROGRAM: &str = "\
+pub(super) const PROGRAM_EXAMPLES: &str = "\
 Examples:
   corelog-bench doctor --dir /mnt/disk
   corelog-bench run --dir /mnt/disk/bench --json a.json --html a.html
   corelog-bench compare a.json b.json";
 
-pub(super) const RUN: &str = "\
+pub(super) const RUN_EXAMPLES: &str = "\
 Examples:
   corelog-bench run --dir /mnt/disk/bench --json a.json --html a.html
   corelog-bench run mixed --duration 30s --rate 200MB/s
 
 --help also lists the options for shards, rounds, the journal and topics.";
 
-pub(super) const CEILING: &str = "\
+pub(super) const CEILING_EXAMPLES: &str = "\
 Examples:
   corelog-bench ceiling --dir /mnt/disk/bench --blocks 4k,1m --depths 1,32";
 
-pub(super) const CRASH: &str = "\
+pub(super) const CRASH_EXAMPLES: &str = "\
 Examples:
   corelog-bench crash --dir /mnt/disk/bench --lives 100 --journal
 
 --help also lists the tuning and topic options.";
 
-pub(super) const VERIFY: &str = "\
+pub(super) const VERIFY_EXAMPLES: &str = "\
 Examples:
   corelog-bench run --dir /mnt/disk/bench --total 1G --keep
   corelog-bench verify /mnt/disk/bench";
 
-pub(super) const COMPARE: &str = "\
+pub(super) const COMPARE_EXAMPLES: &str = "\
 Examples:
   corelog-bench compare a.json b.json --fail-if 'append.mb_per_s<-5%'";
 
-pub(super) const MOVED: &str = "\
+pub(super) const MOVED_EXAMPLES: &str = "\
 Examples:
   corelog-bench moved .bench-baseline target/bench-results";
 
-pub(super) const DOCTOR: &str = "\
+pub(super) const DOCTOR_EXAMPLES: &str = "\
 Examples:
   corelog-bench doctor --dir /mnt/disk";
 
-pub(super) const REPORT: &str = "\
+pub(super) const REPORT_EXAMPLES: &str = "\
 Examples:
   corelog-bench report a.json --html a.html";
 
-pub(super) const SCHEMA: &str = "\
+pub(super) const SCHEMA_EXAMPLES: &str = "\
 Examples:
   corelog-bench schema compare";
 
-pub(super) const COMPLETIONS: &str = "\
+pub(super) const COMPLETIONS_EXAMPLES: &str = "\
 Examples:
   corelog-bench completions bash > corelog-bench.bash";
 
-pub(super) const MAN: &str = "\
+pub(super) const MAN_EXAMPLES: &str = "\
 Examples:
   corelog-bench man run | man -l -";

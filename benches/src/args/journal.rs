@@ -2,8 +2,8 @@
 
 use clap::Args;
 
+use crate::engine_adapter::JournalOptions;
 use crate::size::journal_bytes;
-use crate::subject::JournalOptions;
 
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Journal options")]

@@ -2,9 +2,9 @@
 
 use clap::Args;
 
-use super::units::Time;
+use super::units::DurationArg;
+use crate::engine_adapter::LogOptions;
 use crate::size::Size;
-use crate::subject::LogOptions;
 
 /// How the topic's logs are kept; what is not given is the engine's default.
 #[derive(Debug, Clone, Default, Args)]
@@ -15,7 +15,7 @@ pub(crate) struct LogArgs {
     enforce_fsync: bool,
 
     /// Seal segments at this size: a multiple of 512 from 1MiB to 1GiB
-    #[arg(long, value_name = "SIZE", value_parser = segment_size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_segment_size)]
     segment_size: Option<Size>,
 
     /// Start a write once this many messages are buffered
@@ -23,12 +23,12 @@ pub(crate) struct LogArgs {
     messages_required_to_save: Option<u32>,
 
     /// Start a write once this many bytes are buffered
-    #[arg(long, value_name = "SIZE", value_parser = save_size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_write_threshold)]
     size_of_messages_required_to_save: Option<Size>,
 
     /// Start a write once data has been buffered for this long
-    #[arg(long, value_name = "TIME", value_parser = flush_after)]
-    flush_after: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = parse_flush_after)]
+    flush_after: Option<DurationArg>,
 
     /// Preallocate each segment in full when it is created
     #[arg(long)]
@@ -40,7 +40,7 @@ pub(crate) struct LogArgs {
 
     /// Delete sealed segments older than this
     #[arg(long, value_name = "TIME")]
-    retention_time: Option<Time>,
+    retention_time: Option<DurationArg>,
 
     /// Serve polls without verifying checksums
     #[arg(long)]
@@ -66,13 +66,13 @@ impl LogArgs {
     }
 }
 
-fn segment_size(text: &str) -> Result<Size, String> {
+fn parse_segment_size(text: &str) -> Result<Size, String> {
     let is_fit = |size: &Size| (1 << 20..=1 << 30).contains(&size.0) && size.0.is_multiple_of(512);
-    let size = [Some(text.parse()?), Size::as_in_fio(text)].into_iter().flatten().find(is_fit);
+    let size = [Some(text.parse()?), Size::parse_like_fio(text)].into_iter().flatten().find(is_fit);
     size.ok_or_else(|| "expected a multiple of 512 from 1MiB to 1GiB".to_owned())
 }
 
-fn save_size(text: &str) -> Result<Size, String> {
+fn parse_write_threshold(text: &str) -> Result<Size, String> {
     let size: Size = text.parse()?;
     if (1..=1 << 30).contains(&size.0) {
         Ok(size)
@@ -81,8 +81,8 @@ fn save_size(text: &str) -> Result<Size, String> {
     }
 }
 
-fn flush_after(text: &str) -> Result<Time, String> {
-    let time: Time = text.parse()?;
+fn parse_flush_after(text: &str) -> Result<DurationArg, String> {
+    let time: DurationArg = text.parse()?;
     if (1..=60_000_000).contains(&time.0.as_micros()) {
         return Ok(time);
     }

@@ -5,39 +5,41 @@ mod block;
 mod ceiling;
 mod compare;
 mod crash;
-mod effects;
 mod fio;
 mod help;
+mod ineffective;
 mod journal;
 mod log;
 mod output;
 mod percentiles;
-mod place;
 mod rate;
 mod run;
 mod units;
 mod verify;
+mod work_dir;
 
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
-pub(crate) use self::block::Block;
+pub(crate) use self::block::BlockSize;
 pub(crate) use self::ceiling::CeilingArgs;
-pub(crate) use self::compare::{CompareArgs, DoctorArgs, Files, MovedArgs, ReportArgs, SchemaArgs};
+pub(crate) use self::compare::{
+    CompareArgs, DoctorArgs, FileList, MovedArgs, ReportArgs, SchemaArgs,
+};
 pub(crate) use self::crash::CrashArgs;
-pub(crate) use self::effects::Given;
+pub(crate) use self::ineffective::GivenOptions;
 pub(crate) use self::output::OutputArgs;
 pub(crate) use self::percentiles::Percentiles;
-pub(crate) use self::place::PlaceArgs;
 pub(crate) use self::run::RunArgs;
-pub(crate) use self::units::Span;
+pub(crate) use self::units::RangeArg;
 pub(crate) use self::verify::VerifyArgs;
+pub(crate) use self::work_dir::PlaceArgs;
 use crate::crash::ChildArgs;
 
 /// Benchmark Corelog against the raw I/O baseline of the same disk, in one run
 #[derive(Debug, Parser)]
 #[command(name = "corelog-bench", version = env!("CORELOG_VERSION"), max_term_width = 100)]
-#[command(after_help = help::PROGRAM)]
+#[command(after_help = help::PROGRAM_EXAMPLES)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -48,20 +50,20 @@ pub(crate) enum Command {
     /// Append, poll and verify every byte, and compare with raw io_uring on the same disk
     ///
     /// Exit status: 0 success, 1 data mismatch, 2 usage or I/O error, 130 interrupted.
-    #[command(after_help = help::RUN, mut_args = help::only(help::RUN_OPTIONS))]
+    #[command(after_help = help::RUN_EXAMPLES, mut_args = help::short_help_only(help::RUN_OPTIONS))]
     Run(Box<RunArgs>),
     /// Measure the raw I/O baseline: throughput by block size and queue depth, and synced writes
-    #[command(after_help = help::CEILING)]
+    #[command(after_help = help::CEILING_EXAMPLES)]
     Ceiling(CeilingArgs),
     /// Repeatedly kill a writer and verify that every acknowledged append survives
     ///
     /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.
-    #[command(after_help = help::CRASH, mut_args = help::only(help::CRASH_OPTIONS))]
+    #[command(after_help = help::CRASH_EXAMPLES, mut_args = help::short_help_only(help::CRASH_OPTIONS))]
     Crash(CrashArgs),
     /// Verify every byte and checksum in the files that --keep left, without the engine
     ///
     /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.
-    #[command(after_help = help::VERIFY)]
+    #[command(after_help = help::VERIFY_EXAMPLES)]
     Verify(VerifyArgs),
     /// The process that `crash` and `run recovery` kill
     #[command(name = APPEND_UNTIL_KILLED, hide = true)]
@@ -70,34 +72,34 @@ pub(crate) enum Command {
     ///
     /// Exit status: 0 success, also if the runs are too noisy to tell; 1 a --fail-if condition
     /// holds; 2 usage error or a --fail-if metric is missing.
-    #[command(after_help = help::COMPARE)]
+    #[command(after_help = help::COMPARE_EXAMPLES)]
     Compare(CompareArgs),
     /// List the micro-benchmark rows that changed between two sets of results
     ///
     /// Exit status: 0 no regression, 1 a row is worse or missing, 2 usage error or no results.
-    #[command(after_help = help::MOVED)]
+    #[command(after_help = help::MOVED_EXAMPLES)]
     Moved(MovedArgs),
     /// Check that this machine and a directory are suitable, and suggest fixes
     ///
     /// Exit status: 0 suitable (possibly with warnings), 1 the engine cannot run here, 2 usage or
     /// I/O error, 130 interrupted.
-    #[command(after_help = help::DOCTOR)]
+    #[command(after_help = help::DOCTOR_EXAMPLES)]
     Doctor(DoctorArgs),
     /// Render a JSON result as an HTML report
-    #[command(after_help = help::REPORT)]
+    #[command(after_help = help::REPORT_EXAMPLES)]
     Report(ReportArgs),
     /// Print the JSON Schema of a command's --json output
-    #[command(after_help = help::SCHEMA)]
+    #[command(after_help = help::SCHEMA_EXAMPLES)]
     Schema(SchemaArgs),
     /// Print a completion script for a shell
-    #[command(after_help = help::COMPLETIONS)]
+    #[command(after_help = help::COMPLETIONS_EXAMPLES)]
     Completions {
         /// The shell to generate completions for
         #[arg(value_name = "SHELL")]
         shell: Shell,
     },
     /// Print the manual page for the program or for one command
-    #[command(after_help = help::MAN)]
+    #[command(after_help = help::MAN_EXAMPLES)]
     Man {
         /// The command, such as `run`
         #[arg(value_name = "COMMAND")]
@@ -115,12 +117,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definition_holds_together() {
+    fn the_cli_definition_passes_claps_checks() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn a_heading_is_for_its_own_flags() {
+    fn the_topic_options_heading_covers_only_the_topic_flags() {
         for (command, flags) in [("run", 9), ("crash", 9)] {
             let mut cli = Cli::command();
             let command = cli.find_subcommand_mut(command).unwrap();

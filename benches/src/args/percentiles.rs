@@ -40,7 +40,7 @@ impl FromStr for Percentiles {
 
 impl Percentiles {
     /// `p50 120 us, p99 480 us, max 1.20 ms`.
-    pub(crate) fn line(&self, latency: &Latency) -> String {
+    pub(crate) fn format_line(&self, latency: &Latency) -> String {
         let one = |percent: &f64| format!("p{percent} {}, ", time(latency.percentile_us(*percent)));
         let all: String = self.0.iter().map(one).collect();
         format!("{all}max {}", time(latency.max_us()))
@@ -54,16 +54,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_are_told_as_they_were_asked_for() {
+    fn the_line_shows_the_requested_percentiles_and_the_maximum() {
         let mut latency = Latency::default();
         (1..=1000).for_each(|us| latency.record(Duration::from_micros(us)));
-        let line = |text: &str| text.parse().map(|asked: Percentiles| asked.line(&latency));
-        assert_eq!(Percentiles::default().line(&latency), line("50,99,99.9").unwrap());
+        let line = |text: &str| {
+            text.parse().map(|percentiles: Percentiles| percentiles.format_line(&latency))
+        };
+        assert_eq!(Percentiles::default().format_line(&latency), line("50,99,99.9").unwrap());
         assert_eq!(line("0, 25,99.95").unwrap(), "p0 1 us, p25 250 us, p99.95 1 ms, max 1 ms");
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_percentile_lists_are_rejected() {
         for (text, word) in [
             ("", "`` is not a number"),
             ("50,", "`` is not a number"),

@@ -12,7 +12,7 @@ impl FromStr for Rate {
 
     fn from_str(text: &str) -> Result<Rate, String> {
         let text = text.trim();
-        let per_second = strip(text, &["/s", "/sec", "/second", "ps"]);
+        let per_second = strip_any_suffix(text, &["/s", "/sec", "/second", "ps"]);
         let amount = per_second.unwrap_or(text);
         if amount.contains('/') {
             return Err(format!("the rate must be per second; {EXAMPLES}"));
@@ -24,12 +24,14 @@ impl FromStr for Rate {
             Ok(Size(count)) => Ok(count),
             Err(_) => Err(format!("not a rate; {EXAMPLES}")),
         };
-        let rate = if let Some(messages) = strip(amount, &["msg", "msgs", "message", "messages"]) {
+        let rate = if let Some(messages) =
+            strip_any_suffix(amount, &["msg", "msgs", "message", "messages"])
+        {
             Rate::Messages(count(messages)?)
-        } else if let Some(bits) = strip(amount, &["bit", "bits"]) {
+        } else if let Some(bits) = strip_any_suffix(amount, &["bit", "bits"]) {
             Rate::Bytes(count(bits)?.div_ceil(8))
         } else {
-            Rate::Bytes(count(strip(amount, &["byte", "bytes"]).unwrap_or(amount))?)
+            Rate::Bytes(count(strip_any_suffix(amount, &["byte", "bytes"]).unwrap_or(amount))?)
         };
         match rate {
             Rate::Bytes(0) | Rate::Messages(0) => Err("the rate must be greater than 0".to_owned()),
@@ -56,7 +58,7 @@ fn check_unambiguous(text: &str, amount: &str) -> Result<(), String> {
 }
 
 /// `text` without one of the suffixes, in any case, and without the spaces before it.
-fn strip<'a>(text: &'a str, suffixes: &[&str]) -> Option<&'a str> {
+fn strip_any_suffix<'a>(text: &'a str, suffixes: &[&str]) -> Option<&'a str> {
     suffixes.iter().find_map(|suffix| {
         let (rest, end) = text.split_at_checked(text.len().checked_sub(suffix.len())?)?;
         end.eq_ignore_ascii_case(suffix).then(|| rest.trim_end())
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_bytes_or_messages() {
+    fn rates_parse_as_bytes_or_messages_per_second() {
         for text in [
             "200M",
             "200Mb",

@@ -8,15 +8,15 @@ use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 
 use super::journal::JournalArgs;
 use super::log::LogArgs;
-use super::units::{Span, Time};
-use super::{Block, OutputArgs, Percentiles, PlaceArgs};
+use super::units::{DurationArg, RangeArg};
+use super::{BlockSize, OutputArgs, Percentiles, PlaceArgs};
 use crate::ceiling::Shape;
 use crate::content::Sizes;
+use crate::engine_adapter::Ack;
 use crate::phases::schedule::Arrivals;
 use crate::run::preset::{Preset, Step};
 use crate::run::{Rate, Settings};
 use crate::size::Size;
-use crate::subject::Ack;
 
 /// Bytes of a user header: two kinds, two lengths, a key like `key-10`, and a number.
 const USER_HEADER_BYTES: u64 = 2 * 5 + 9 + 8;
@@ -64,11 +64,11 @@ pub(crate) struct RunArgs {
 
     /// Append for this long per round, or until the disk is full, instead of --total: 10s, 2m
     #[arg(long, value_name = "TIME")]
-    pub(crate) duration: Option<Time>,
+    pub(crate) duration: Option<DurationArg>,
 
     /// Exclude appends acknowledged during this initial period from the results
     #[arg(long, value_name = "TIME", default_value = "0s")]
-    pub(crate) warm_up: Time,
+    pub(crate) warm_up: DurationArg,
 
     /// Send at a fixed rate, such as 200MB/s, 1Gbit/s or 50000msg/s
     ///
@@ -88,11 +88,11 @@ pub(crate) struct RunArgs {
 
     /// Messages per batch, or a range A..B sampled per batch [default: 1000]
     #[arg(long, value_name = "N|A..B")]
-    pub(crate) batch_messages: Option<Span<u32>>,
+    pub(crate) batch_messages: Option<RangeArg<u32>>,
 
     /// Payload bytes per message, or a range A..B sampled per message [default: 1K]
     #[arg(long, value_name = "SIZE|A..B")]
-    pub(crate) message_size: Option<Span<u64>>,
+    pub(crate) message_size: Option<RangeArg<u64>>,
 
     /// User headers per message
     #[arg(long, value_name = "N", default_value_t = 0,
@@ -117,7 +117,7 @@ pub(crate) struct RunArgs {
     pub(crate) shuffle: bool,
 
     /// Like --shuffle, with a Zipf distribution: partition K has weight (K+1)^-S (YCSB uses 0.99)
-    #[arg(long, value_name = "S", value_parser = skew)]
+    #[arg(long, value_name = "S", value_parser = parse_skew)]
     pub(crate) skew: Option<f64>,
 
     /// Appends in flight per producer [default: 4]
@@ -158,12 +158,12 @@ pub(crate) struct RunArgs {
     pub(crate) durable_producers: u16,
 
     /// Duration of each concurrent phase of the fsync preset, from 10ms to 10s [default: 1s]
-    #[arg(long, value_name = "TIME", value_parser = durable_time)]
-    pub(crate) durable_time: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = parse_durable_time)]
+    pub(crate) durable_time: Option<DurationArg>,
 
     /// Request size of the raw I/O baseline, a multiple of 4KiB; 4k and 1m are read as in fio
     #[arg(long, value_name = "SIZE", default_value = "1MiB")]
-    pub(crate) ceiling_block: Block,
+    pub(crate) ceiling_block: BlockSize,
 
     /// Requests in flight per ring for the raw I/O baseline
     #[arg(long, value_name = "N", default_value_t = 4,
@@ -183,7 +183,7 @@ pub(crate) struct RunArgs {
 }
 
 /// Rounds unless given: enough for an interval, few enough for a minute.
-const ROUNDS: u32 = 9;
+const DEFAULT_ROUNDS: u32 = 9;
 
 /// Shards per CPU that are accepted on any machine.
 const SHARDS_PER_CPU: usize = 16;
@@ -196,10 +196,10 @@ const SHARD_BYTES_MIN: usize = 32 << 20;
 
 /// Partitions that consumers beside producers have at most: with 5,000 of them their waits took the
 /// CPU, and the appends came to 1 MB/s.
-const FOLLOWED_MAX: u32 = 1000;
+const PARTITIONS_WITH_CONSUMERS_MAX: u32 = 1000;
 
 /// Counts of four bytes that the producers keep together at most: 1 GB of them.
-const COUNTS_MAX: u64 = 250_000_000;
+const PRODUCER_COUNTERS_MAX: u64 = 250_000_000;
 
 /// Longest that a run goes on whose length the user did not say.
 const TIME_LIMIT: Duration = Duration::from_secs(50);
@@ -220,9 +220,9 @@ impl RunArgs {
         check_shards(shards, cpus, Resources::detect().memory_bytes)?;
         let producers = self.producers.unwrap_or(workload.producers);
         let is_default = self.total.is_none() && self.rounds.is_none() && self.duration.is_none();
-        let rounds = if self.duration.is_some() { 1 } else { ROUNDS };
+        let rounds = if self.duration.is_some() { 1 } else { DEFAULT_ROUNDS };
         let mut log = self.log.options();
-        if workload.steps.contains(&Step::Opening) {
+        if workload.steps.contains(&Step::Startup) {
             // The check after the kill would report deleted data as lost.
             (log.max_topic_size, log.message_expiry) = (None, None);
         }
@@ -235,8 +235,8 @@ impl RunArgs {
             producers,
             in_flight: self.in_flight.unwrap_or(workload.in_flight),
             consumers: self.consumers.unwrap_or_else(|| producers.into()),
-            tail: self.tail.unwrap_or(workload.tail),
-            catch_up: self.catch_up.unwrap_or(workload.catch_up),
+            tail_consumers: self.tail.unwrap_or(workload.tail_consumers),
+            catch_up_consumers: self.catch_up.unwrap_or(workload.catch_up_consumers),
             shuffle: self.shuffle || self.skew.is_some() || workload.shuffle,
             skew: self.skew.unwrap_or(0.0),
             sizes: self.sizes()?,
@@ -255,14 +255,14 @@ impl RunArgs {
             durable_samples: self.durable_samples,
             durable_producers: self.durable_producers,
             durable_time: self.durable_time.map(|time| time.0),
-            shape: Shape {
+            baseline_shape: Shape {
                 block: self.ceiling_block.bytes,
                 depth: usize::from(self.ceiling_depth),
                 rings: usize::from(shards),
             },
             seed: self.seed,
         };
-        check_together(&settings)?;
+        check_flag_combinations(&settings)?;
         Ok(settings)
     }
 
@@ -287,15 +287,15 @@ impl RunArgs {
     }
 }
 
-fn durable_time(text: &str) -> Result<Time, String> {
-    let time: Time = text.parse()?;
+fn parse_durable_time(text: &str) -> Result<DurationArg, String> {
+    let time: DurationArg = text.parse()?;
     if (Duration::from_millis(10)..=Duration::from_secs(10)).contains(&time.0) {
         return Ok(time);
     }
     Err("expected a duration from 10ms to 10s".to_owned())
 }
 
-fn skew(text: &str) -> Result<f64, String> {
+fn parse_skew(text: &str) -> Result<f64, String> {
     let exponent = text.parse::<f64>().ok().filter(|exponent| (0.0..=10.0).contains(exponent));
     exponent.ok_or_else(|| "expected a number from 0 to 10".to_owned())
 }
@@ -338,12 +338,12 @@ fn check_shards(shards: u16, cpus: usize, memory_bytes: usize) -> Result<(), Str
     if usize::from(shards) <= most {
         return Ok(());
     }
-    let memory = crate::size::human(memory_bytes as u64);
+    let memory = crate::size::format_bytes(memory_bytes as u64);
     Err(format!("{cpus} CPUs and {memory} of memory allow at most {most} shards; lower --shards"))
 }
 
 /// Refuses what contradicts itself.
-fn check_together(settings: &Settings) -> Result<(), String> {
+fn check_flag_combinations(settings: &Settings) -> Result<(), String> {
     let Settings { preset, steps, log, ack, .. } = settings;
     if steps.is_empty() {
         return Err("nothing to measure; raise --durable-samples".to_owned());
@@ -356,24 +356,26 @@ fn check_together(settings: &Settings) -> Result<(), String> {
              have"
         ));
     }
-    if log.has_retention() && settings.tail + settings.catch_up > 0 {
+    if log.has_retention() && settings.tail_consumers + settings.catch_up_consumers > 0 {
         return Err("--retention-size and --retention-time delete the data that --tail and \
                     --catch-up read; use either retention or those consumers"
             .to_owned());
     }
-    if steps.contains(&Step::Opening) && *ack == Ack::Appended && !log.enforce_fsync {
+    if steps.contains(&Step::Startup) && *ack == Ack::Appended && !log.enforce_fsync {
         return Err("--ack appended does not guarantee that data survives a kill, which the \
                     recovery preset verifies; use written or durable"
             .to_owned());
     }
     let (producers, partitions) = (settings.producers, settings.partitions);
-    if settings.tail + settings.catch_up > 0 && partitions > FOLLOWED_MAX {
+    if settings.tail_consumers + settings.catch_up_consumers > 0
+        && partitions > PARTITIONS_WITH_CONSUMERS_MAX
+    {
         return Err(format!(
             "--partitions {partitions} is too many for --tail or --catch-up, whose consumers \
-             wait at every partition; use at most {FOLLOWED_MAX}"
+             wait at every partition; use at most {PARTITIONS_WITH_CONSUMERS_MAX}"
         ));
     }
-    if u64::from(producers).pow(2) * u64::from(partitions) > COUNTS_MAX {
+    if u64::from(producers).pow(2) * u64::from(partitions) > PRODUCER_COUNTERS_MAX {
         return Err(format!(
             "--producers {producers} with --partitions {partitions} needs gigabytes of memory \
              for per-partition counters; lower one of them"
@@ -395,9 +397,9 @@ mod tests {
 
     use super::*;
     use crate::args::{Cli, Command};
-    use crate::subject::LogOptions;
+    use crate::engine_adapter::LogOptions;
 
-    fn run(flags: &str) -> Result<(RunArgs, Settings), String> {
+    fn parse_run(flags: &str) -> Result<(RunArgs, Settings), String> {
         let words = format!("corelog-bench run {flags}");
         let cli =
             Cli::try_parse_from(words.split_whitespace()).map_err(|error| error.to_string())?;
@@ -407,8 +409,8 @@ mod tests {
     }
 
     #[test]
-    fn no_arguments_are_needed() {
-        let (args, settings) = run("").unwrap();
+    fn run_without_arguments_uses_the_defaults() {
+        let (args, settings) = parse_run("").unwrap();
         assert_eq!((args.place.dir.as_ref(), args.place.json.as_ref()), (None, None));
         assert!(!args.place.keep);
         assert_eq!((settings.partitions, settings.producers, settings.rounds), (4, 4, 9));
@@ -425,29 +427,31 @@ mod tests {
     }
 
     #[test]
-    fn every_flag_that_scripts_rely_on() {
-        let (args, settings) = run("--dir /x/y --keep --shards 3 --partitions 5 --total 64MiB \
+    fn flags_that_scripts_rely_on_are_parsed() {
+        let (args, settings) = parse_run(
+            "--dir /x/y --keep --shards 3 --partitions 5 --total 64MiB \
                                     --batch-messages 10 --message-size 100 --producers 2 \
-                                    --rounds 7 --json out.json")
+                                    --rounds 7 --json out.json",
+        )
         .unwrap();
         assert_eq!(args.place.dir, Some("/x/y".into()));
         assert!(args.place.keep);
         assert_eq!(args.place.json, Some("out.json".into()));
         assert_eq!((settings.shards, settings.partitions, settings.producers), (3, 5, 2));
-        assert_eq!(settings.shape.rings, 3);
+        assert_eq!(settings.baseline_shape.rings, 3);
         assert_eq!((settings.total_bytes, settings.rounds), (64 << 20, 7));
         assert_eq!(settings.sizes, Sizes::fixed(10, 100));
     }
 
     #[test]
-    fn who_says_how_much_gets_all_of_it() {
-        assert_eq!(run("--total 1G").unwrap().1.time_limit, None);
-        assert_eq!(run("--rounds 2").unwrap().1.time_limit, None);
+    fn an_explicit_total_or_round_count_removes_the_time_limit() {
+        assert_eq!(parse_run("--total 1G").unwrap().1.time_limit, None);
+        assert_eq!(parse_run("--rounds 2").unwrap().1.time_limit, None);
     }
 
     #[test]
-    fn a_preset_decides_what_the_user_does_not_say() {
-        let of = |flags: &str| run(flags).unwrap().1;
+    fn a_preset_supplies_defaults_that_flags_override() {
+        let of = |flags: &str| parse_run(flags).unwrap().1;
         let many = of("many-partitions");
         assert_eq!((many.partitions, many.sizes), (1000, Sizes::fixed(10, 1000)));
         let fewer = of("many-partitions --partitions 10 --batch-messages 2..5");
@@ -457,7 +461,7 @@ mod tests {
         assert!(of("--verify").steps.contains(&Step::Verify));
         assert_eq!(of("--durable-samples 0").steps, [Step::Append, Step::Poll]);
         let mixed = of("mixed --tail 5");
-        assert_eq!((mixed.tail, mixed.catch_up), (5, 2));
+        assert_eq!((mixed.tail_consumers, mixed.catch_up_consumers), (5, 2));
         assert!(of("shuffle").shuffle && of("--shuffle").shuffle && !of("").shuffle);
         let skewed = of("--skew 0.99 --entropy 25");
         assert_eq!((skewed.shuffle, skewed.skew, skewed.sizes.entropy_percent), (true, 0.99, 25));
@@ -472,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_its_flag() {
+    fn invalid_flags_are_rejected_with_a_specific_message() {
         for (flags, word) in [
             ("--total 0", "--total"),
             ("--total 1X", "not a size"),
@@ -509,7 +513,7 @@ mod tests {
             ("--skew=-1", "--skew"),
             ("--skew NaN", "--skew"),
         ] {
-            let error = run(flags).unwrap_err();
+            let error = parse_run(flags).unwrap_err();
             assert!(error.contains(word), "{flags}: {error}");
         }
     }
@@ -517,16 +521,16 @@ mod tests {
     #[test]
     fn the_largest_batch_is_allowed() {
         // One message that fills the 64 MiB to the byte, and one byte more.
-        assert!(run("--batch-messages 1 --message-size 67108560").is_ok());
-        assert!(run("--batch-messages 1 --message-size 67108561").is_err());
+        assert!(parse_run("--batch-messages 1 --message-size 67108560").is_ok());
+        assert!(parse_run("--batch-messages 1 --message-size 67108561").is_err());
     }
 
     #[test]
-    fn shards_have_cpus_to_run_on() {
-        let (args, _) = run("--shards 129").unwrap();
+    fn the_shard_count_is_limited_by_cpus_and_memory() {
+        let (args, _) = parse_run("--shards 129").unwrap();
         let error = args.settings(2).unwrap_err();
         assert!(error.contains("2 CPUs") && error.contains("lower --shards"), "{error}");
-        assert!(run("--shards 32").unwrap().0.settings(2).is_ok());
+        assert!(parse_run("--shards 32").unwrap().0.settings(2).is_ok());
         assert!(check_shards(64, 2, 2 << 30).is_ok() && check_shards(64, 2, 1 << 30).is_err());
     }
 }

@@ -44,7 +44,7 @@ impl Pages {
 /// A slot's bytes are reached through `unsafe` only: the kernel reads and writes them while a
 /// request is in flight, and only the owner (`Ring`) knows which slots those are.
 #[derive(Debug)]
-pub(crate) struct Slots {
+pub(crate) struct BufferSlots {
     map: *mut u8,
     map_bytes: usize,
     base: *mut u8,
@@ -53,11 +53,11 @@ pub(crate) struct Slots {
     pages: Pages,
 }
 
-impl Slots {
+impl BufferSlots {
     /// Maps and touches the slots.
     ///
     /// `slot_bytes` is a positive multiple of [`BLOCK_BYTES`] and `count` at least 1 (asserted).
-    pub(crate) fn new(count: usize, slot_bytes: usize) -> io::Result<Slots> {
+    pub(crate) fn new(count: usize, slot_bytes: usize) -> io::Result<BufferSlots> {
         assert!(count > 0 && slot_bytes > 0 && slot_bytes.is_multiple_of(BLOCK_BYTES));
         let bytes = count
             .checked_mul(slot_bytes)
@@ -68,7 +68,7 @@ impl Slots {
             && populate(map, bytes).is_ok()
         {
             let pages = Pages::Reserved;
-            return Ok(Slots { map, map_bytes: bytes, base: map, slot_bytes, count, pages });
+            return Ok(BufferSlots { map, map_bytes: bytes, base: map, slot_bytes, count, pages });
         }
 
         // One page more than needed, so that an aligned start lies inside.
@@ -78,12 +78,12 @@ impl Slots {
         // SAFETY: `skip < HUGE_PAGE_BYTES`, and the map is that much longer than `bytes`.
         let base = unsafe { map.add(skip) };
         let mut slots =
-            Slots { map, map_bytes, base, slot_bytes, count, pages: Pages::Transparent };
+            BufferSlots { map, map_bytes, base, slot_bytes, count, pages: Pages::Transparent };
         // SAFETY: the range is inside of the map, which nobody else knows yet.
         // Advice is only that: a kernel without huge pages refuses it, and `huge_bytes` tells.
         let _ = unsafe { madvise(base.cast(), bytes, Advice::LinuxHugepage) };
         populate(base, bytes)?;
-        if huge_bytes(base as usize).is_none_or(|huge| huge < bytes) {
+        if huge_page_bytes_at(base as usize).is_none_or(|huge| huge < bytes) {
             slots.pages = Pages::Small;
         }
         Ok(slots)
@@ -127,7 +127,7 @@ impl Slots {
     }
 }
 
-impl Drop for Slots {
+impl Drop for BufferSlots {
     fn drop(&mut self) {
         // SAFETY: ours since `new`, unmapped once. The owner has drained its requests, or forgets
         // the slots instead of dropping them. An error could only mean a wrong range: leaked then.
@@ -159,12 +159,12 @@ fn populate(base: *mut u8, bytes: usize) -> io::Result<()> {
 }
 
 /// Bytes on transparent huge pages in the mapping that holds `address`; None when unknown.
-fn huge_bytes(address: usize) -> Option<usize> {
-    huge_bytes_in(&fs::read_to_string("/proc/self/smaps").ok()?, address)
+fn huge_page_bytes_at(address: usize) -> Option<usize> {
+    parse_huge_page_bytes(&fs::read_to_string("/proc/self/smaps").ok()?, address)
 }
 
 /// The same, from the text of an `smaps` file.
-fn huge_bytes_in(smaps: &str, address: usize) -> Option<usize> {
+fn parse_huge_page_bytes(smaps: &str, address: usize) -> Option<usize> {
     let mut inside = false;
     for line in smaps.lines() {
         let first = line.split_whitespace().next()?;
@@ -185,8 +185,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_aligned_apart_and_writable() {
-        let mut slots = Slots::new(3, 3 * BLOCK_BYTES).unwrap();
+    fn slots_are_aligned_disjoint_and_writable() {
+        let mut slots = BufferSlots::new(3, 3 * BLOCK_BYTES).unwrap();
         for slot in 0..3 {
             assert_eq!(slots.pointer(slot) as usize % BLOCK_BYTES, 0);
             // SAFETY: no request was ever made.
@@ -204,22 +204,22 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "slot 2 of 2")]
-    fn a_slot_out_of_range_is_a_bug() {
-        Slots::new(2, BLOCK_BYTES).unwrap().pointer(2);
+    fn a_slot_index_out_of_range_panics() {
+        BufferSlots::new(2, BLOCK_BYTES).unwrap().pointer(2);
     }
 
     #[test]
-    fn more_memory_than_there_is_is_an_error() {
-        assert!(Slots::new(usize::MAX / BLOCK_BYTES, BLOCK_BYTES).is_err());
-        assert!(Slots::new(1 << 40, BLOCK_BYTES).is_err());
+    fn mapping_too_much_memory_returns_an_error() {
+        assert!(BufferSlots::new(usize::MAX / BLOCK_BYTES, BLOCK_BYTES).is_err());
+        assert!(BufferSlots::new(1 << 40, BLOCK_BYTES).is_err());
     }
 
     #[test]
-    fn smaps_names_the_mapping_of_an_address() {
+    fn huge_page_bytes_come_from_the_mapping_containing_the_address() {
         let smaps = "1000-3000 rw-p 00000000 00:00 0\nRss: 4 kB\nAnonHugePages: 0 kB\n\
                      7f0000200000-7f0000600000 rw-p 00000000 00:00 0\nAnonHugePages:  4096 kB\n";
-        assert_eq!(huge_bytes_in(smaps, 0x2fff), Some(0));
-        assert_eq!(huge_bytes_in(smaps, 0x7f00_0030_0000), Some(4 << 20));
-        assert_eq!(huge_bytes_in(smaps, 0x3000), None);
+        assert_eq!(parse_huge_page_bytes(smaps, 0x2fff), Some(0));
+        assert_eq!(parse_huge_page_bytes(smaps, 0x7f00_0030_0000), Some(4 << 20));
+        assert_eq!(parse_huge_page_bytes(smaps, 0x3000), None);
     }
 }

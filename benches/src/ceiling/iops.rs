@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use corelog_io::sim::Rng;
 
-use super::ring::{Ring, Sync};
-use super::{BLOCK_BYTES, Ceiling, CeilingError, Shape, Slots, Step, file, together};
+use super::ring::{Ring, WriteSync};
+use super::{BLOCK_BYTES, BufferSlots, Ceiling, CeilingError, Shape, Step, file, parallel};
 
 const DEPTH: usize = 32;
 /// Blocks in each ring's file.
@@ -15,7 +15,7 @@ const BLOCKS: usize = 2048;
 const STRIDE: usize = 37;
 /// Not counted: a throttled volume allows a short burst.
 const WARM_UP: Duration = Duration::from_millis(200);
-const COUNTED: Duration = Duration::from_millis(300);
+const MEASURED_TIME: Duration = Duration::from_millis(300);
 
 /// Scattered 4 KiB requests per second.
 #[derive(Debug, Clone, Copy)]
@@ -29,20 +29,23 @@ impl Iops {
     pub(crate) fn measure(ceiling: &Ceiling, rings: usize) -> Result<Iops, CeilingError> {
         let bytes = (rings * BLOCKS * BLOCK_BYTES) as u64;
         ceiling.write_once(bytes, Shape { block: 1 << 20, depth: 2, rings })?;
-        let iops = Iops { read: rate(ceiling, rings, false)?, write: rate(ceiling, rings, true)? };
+        let iops = Iops {
+            read: requests_per_s(ceiling, rings, false)?,
+            write: requests_per_s(ceiling, rings, true)?,
+        };
         ceiling.remove_files(rings)?;
         Ok(iops)
     }
 }
 
-fn rate(ceiling: &Ceiling, rings: usize, writes: bool) -> Result<f64, CeilingError> {
+fn requests_per_s(ceiling: &Ceiling, rings: usize, writes: bool) -> Result<f64, CeilingError> {
     let paths: Vec<_> = (0..rings).map(|ring| ceiling.sequential_path(ring)).collect();
     let total = AtomicU64::new(0);
-    together::run(
+    parallel::run(
         &paths,
         |path| {
             let failed = |step| move |error| CeilingError::new(step, path, error);
-            let slots = Slots::new(DEPTH, BLOCK_BYTES).map_err(failed(Step::Map))?;
+            let slots = BufferSlots::new(DEPTH, BLOCK_BYTES).map_err(failed(Step::Map))?;
             let mut ring = Ring::new(file::reopen(path)?, slots).map_err(failed(Step::Ring))?;
             (0..DEPTH).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot(slot)));
             Ok(ring)
@@ -51,18 +54,18 @@ fn rate(ceiling: &Ceiling, rings: usize, writes: bool) -> Result<f64, CeilingErr
             let failed = |error| CeilingError::new(Step::Ring, path, error);
             let mut idle: Vec<usize> = (0..DEPTH).collect();
             let (start, mut block, mut count) = (Instant::now(), 0, 0);
-            while start.elapsed() < WARM_UP + COUNTED {
+            while start.elapsed() < WARM_UP + MEASURED_TIME {
                 ceiling.check_interrupt(path)?;
                 for slot in idle.drain(..) {
                     block = (block + STRIDE) % BLOCKS;
                     let position = (block * BLOCK_BYTES) as u64;
                     match writes {
-                        true => ring.write(slot, position, Sync::No),
+                        true => ring.write(slot, position, WriteSync::Unsynced),
                         false => ring.read(slot, position),
                     }
                 }
                 ring.submit(1).map_err(failed)?;
-                while let Some(done) = ring.ended() {
+                while let Some(done) = ring.next_completion() {
                     done.result.map_err(failed)?;
                     idle.push(done.slot);
                 }
@@ -74,5 +77,5 @@ fn rate(ceiling: &Ceiling, rings: usize, writes: bool) -> Result<f64, CeilingErr
             Ok(())
         },
     )?;
-    Ok(total.into_inner().max(1) as f64 / COUNTED.as_secs_f64())
+    Ok(total.into_inner().max(1) as f64 / MEASURED_TIME.as_secs_f64())
 }

@@ -12,9 +12,9 @@ use std::path::PathBuf;
 use corelog_format::checksum::xxh3;
 use corelog_io::sim::Rng;
 
-use super::buffers::Slots;
-use super::ring::{Ring, Sync};
-use super::{Ceiling, CeilingError, Shape, Step, file, together};
+use super::buffers::BufferSlots;
+use super::ring::{Ring, WriteSync};
+use super::{Ceiling, CeilingError, Shape, Step, file, parallel};
 use crate::stats::mb_per_s;
 
 /// Fits into the descriptors that an open engine leaves to the rest of the process.
@@ -27,31 +27,31 @@ const BUFFERS: usize = DEPTH + 1;
 /// A stored message with 1,000 bytes of payload.
 const FRAME_BYTES: usize = 1048;
 /// A block starts with its number, and each frame after that with its checksum.
-const WORD: usize = 8;
+const PREFIX_BYTES: usize = 8;
 
 /// The dimensions of the matched baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Matched {
+pub(crate) struct MatchedBaseline {
     pub(crate) files: usize,
     rings: usize,
     block: usize,
     blocks_per_ring: usize,
 }
 
-impl Matched {
+impl MatchedBaseline {
     /// For `bytes` over `partitions`, beside a raw baseline of this shape. Like a shard, a ring
     /// without a partition does nothing.
-    pub(crate) fn new(bytes: u64, partitions: u32, raw: Shape) -> Matched {
+    pub(crate) fn new(bytes: u64, partitions: u32, raw: Shape) -> MatchedBaseline {
         let block = raw.block.min(BLOCK_MAX);
         let blocks = bytes.div_ceil(block as u64).max(1) as usize;
         let files = (partitions as usize).min(FILES_MAX.max(raw.rings)).min(blocks);
         let rings = raw.rings.min(files);
-        Matched { files, rings, block, blocks_per_ring: blocks.div_ceil(rings) }
+        MatchedBaseline { files, rings, block, blocks_per_ring: blocks.div_ceil(rings) }
     }
 
     /// Writes new, preallocated files, and returns MB/s. They are synced after the clock stops.
     pub(crate) fn write(self, ceiling: &Ceiling) -> Result<f64, CeilingError> {
-        let rate = self.measure(ceiling, Some(&framed(self.block)))?;
+        let rate = self.measure(ceiling, Some(&checksummed_block(self.block)))?;
         for path in self.paths(ceiling) {
             let synced = file::reopen(&path)?.sync_all();
             synced.map_err(|error| CeilingError::new(Step::Sync, &path, error))?;
@@ -73,7 +73,7 @@ impl Matched {
     }
 
     fn measure(self, ceiling: &Ceiling, source: Option<&[u8]>) -> Result<f64, CeilingError> {
-        let job = |ring| Job {
+        let job = |ring| MatchedJob {
             ceiling,
             paths: self.paths(ceiling).skip(ring).step_by(self.rings).collect(),
             block: self.block,
@@ -81,31 +81,32 @@ impl Matched {
             source,
         };
         let jobs: Vec<_> = (0..self.rings).map(job).collect();
-        let spans = together::run(&jobs, Job::prepare, Job::transfer)?;
+        let spans = parallel::run(&jobs, MatchedJob::prepare, MatchedJob::transfer)?;
         let bytes = self.rings * self.blocks_per_ring * self.block;
-        Ok(mb_per_s(bytes as u64, together::elapsed(&spans)))
+        Ok(mb_per_s(bytes as u64, parallel::elapsed(&spans)))
     }
 }
 
 /// A block of random frames with their checksums.
-fn framed(bytes: usize) -> Vec<u8> {
+fn checksummed_block(bytes: usize) -> Vec<u8> {
     let mut block = vec![0; bytes];
     Rng::new(0).fill(&mut block);
-    for frame in block[WORD..].chunks_mut(FRAME_BYTES) {
-        let (checksum, body) = frame.split_at_mut(WORD);
+    for frame in block[PREFIX_BYTES..].chunks_mut(FRAME_BYTES) {
+        let (checksum, body) = frame.split_at_mut(PREFIX_BYTES);
         checksum.copy_from_slice(&xxh3(body).to_le_bytes());
     }
     block
 }
 
 fn is_intact(block: &[u8], number: usize) -> bool {
-    let is_valid = |frame: &[u8]| frame[..WORD] == xxh3(&frame[WORD..]).to_le_bytes();
-    block[..WORD] == (number as u64).to_le_bytes()
-        && block[WORD..].chunks(FRAME_BYTES).all(is_valid)
+    let is_valid =
+        |frame: &[u8]| frame[..PREFIX_BYTES] == xxh3(&frame[PREFIX_BYTES..]).to_le_bytes();
+    block[..PREFIX_BYTES] == (number as u64).to_le_bytes()
+        && block[PREFIX_BYTES..].chunks(FRAME_BYTES).all(is_valid)
 }
 
 /// One ring's share. Its blocks go to its files in turn.
-struct Job<'a> {
+struct MatchedJob<'a> {
     ceiling: &'a Ceiling,
     paths: Vec<PathBuf>,
     block: usize,
@@ -114,7 +115,7 @@ struct Job<'a> {
     source: Option<&'a [u8]>,
 }
 
-impl Job<'_> {
+impl MatchedJob<'_> {
     fn prepare(&self) -> Result<Ring, CeilingError> {
         let failed = |step| move |error| CeilingError::new(step, &self.paths[0], error);
         let bytes = self.blocks.div_ceil(self.paths.len()) * self.block;
@@ -123,8 +124,9 @@ impl Job<'_> {
             None => file::reopen(path),
         });
         let files = files.collect::<Result<_, _>>()?;
-        let slots = Slots::new(BUFFERS.min(self.blocks), self.block).map_err(failed(Step::Map))?;
-        Ring::over_files(files, slots).map_err(failed(Step::Ring))
+        let slots =
+            BufferSlots::new(BUFFERS.min(self.blocks), self.block).map_err(failed(Step::Map))?;
+        Ring::with_files(files, slots).map_err(failed(Step::Ring))
     }
 
     fn transfer(&self, ring: &mut Ring) -> Result<(), CeilingError> {
@@ -138,12 +140,13 @@ impl Job<'_> {
             {
                 let slot = idle.pop_front().expect("there are more buffers than requests");
                 numbers[slot] = number;
-                self.submit(ring, slot, number).map_err(|error| self.failed(number, error))?;
+                self.submit(ring, slot, number)
+                    .map_err(|error| self.error_at_block(number, error))?;
             }
             if let Some(slot) = completed.take() {
                 if self.source.is_none() && !is_intact(ring.idle_slot(slot), numbers[slot]) {
-                    let what = "the block read back differs from the block written";
-                    return Err(self.failed(numbers[slot], io::Error::other(what)));
+                    let message = "the block read back differs from the block written";
+                    return Err(self.error_at_block(numbers[slot], io::Error::other(message)));
                 }
                 self.ceiling.live.add(self.block as u64, 0);
                 idle.push_back(slot);
@@ -152,16 +155,17 @@ impl Job<'_> {
                 return Ok(());
             }
             self.ceiling.check_interrupt(&self.paths[0])?;
-            let Some(done) = ring.ended() else {
+            let Some(done) = ring.next_completion() else {
                 let waited = ring.submit(1);
                 waited.map_err(|error| CeilingError::new(Step::Ring, &self.paths[0], error))?;
                 continue;
             };
             let number = numbers[done.slot];
-            let moved = done.result.map_err(|error| self.failed(number, error))?;
-            if moved as usize != self.block {
-                let what = format!("only {moved} bytes of {} were transferred", self.block);
-                return Err(self.failed(number, io::Error::other(what)));
+            let transferred = done.result.map_err(|error| self.error_at_block(number, error))?;
+            if transferred as usize != self.block {
+                let message =
+                    format!("only {transferred} bytes of {} were transferred", self.block);
+                return Err(self.error_at_block(number, io::Error::other(message)));
             }
             completed = Some(done.slot);
         }
@@ -169,13 +173,13 @@ impl Job<'_> {
 
     fn submit(&self, ring: &mut Ring, slot: usize, number: usize) -> io::Result<()> {
         let (file, position) = self.locate(number);
-        ring.assign(slot, file);
+        ring.set_slot_file(slot, file);
         match self.source {
             Some(source) => {
                 let buffer = ring.idle_slot(slot);
                 buffer.copy_from_slice(source);
-                buffer[..WORD].copy_from_slice(&(number as u64).to_le_bytes());
-                ring.write(slot, position, Sync::No);
+                buffer[..PREFIX_BYTES].copy_from_slice(&(number as u64).to_le_bytes());
+                ring.write(slot, position, WriteSync::Unsynced);
             }
             None => ring.read(slot, position),
         }
@@ -187,7 +191,7 @@ impl Job<'_> {
         (number % self.paths.len(), (number / self.paths.len() * self.block) as u64)
     }
 
-    fn failed(&self, number: usize, error: io::Error) -> CeilingError {
+    fn error_at_block(&self, number: usize, error: io::Error) -> CeilingError {
         let (file, position) = self.locate(number);
         let step = match self.source {
             Some(_) => Step::Write { position },
@@ -205,14 +209,14 @@ mod tests {
     use crate::interrupt::Interrupt;
     use crate::place::tests::test_dir;
 
-    const RAW: Shape = Shape { block: 4096, depth: 4, rings: 2 };
+    const RAW_SHAPE: Shape = Shape { block: 4096, depth: 4, rings: 2 };
 
     #[test]
-    fn files_follow_the_partitions_within_bounds() {
+    fn there_is_one_file_per_partition_up_to_a_limit() {
         for (bytes, partitions, expected) in
             [(1 << 30, 1, (1, 1)), (1 << 30, 5, (5, 2)), (1 << 30, 999, (64, 2)), (9000, 9, (3, 2))]
         {
-            let matched = Matched::new(bytes, partitions, RAW);
+            let matched = MatchedBaseline::new(bytes, partitions, RAW_SHAPE);
             assert_eq!((matched.files, matched.rings), expected);
         }
     }
@@ -222,8 +226,13 @@ mod tests {
         let dir = test_dir("matched-buffers");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let paths = vec![ceiling.dir.join("only")];
-        let job =
-            Job { ceiling: &ceiling, paths, block: 4096, blocks: 100, source: Some(&[0; 4096]) };
+        let job = MatchedJob {
+            ceiling: &ceiling,
+            paths,
+            block: 4096,
+            blocks: 100,
+            source: Some(&[0; 4096]),
+        };
         let mut ring = job.prepare().unwrap();
         job.transfer(&mut ring).unwrap();
         assert_eq!(ring.slots(), DEPTH + 1);
@@ -233,7 +242,7 @@ mod tests {
     fn a_read_verifies_whole_blocks_in_every_file() {
         let dir = test_dir("matched");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
-        let matched = Matched::new(96 * 4096, 5, RAW);
+        let matched = MatchedBaseline::new(96 * 4096, 5, RAW_SHAPE);
         matched.write(&ceiling).unwrap();
         matched.read(&ceiling).unwrap();
         for (path, at) in matched.paths(&ceiling).zip([0, 8, 1000, 3000, 4095]) {

@@ -6,20 +6,20 @@
 //! engine's phases, so that a device that drifts drifts for both.
 
 mod buffers;
-mod cadence;
 mod file;
 mod iops;
 mod matched;
 pub(crate) mod pairs;
+mod parallel;
 mod probe;
 mod ring;
 mod scattered;
 mod sequential;
 pub(crate) mod sweep;
+mod sync_schedule;
 mod synced;
 mod synced_many;
 mod threads;
-mod together;
 
 use std::fmt;
 use std::io;
@@ -27,16 +27,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::interrupt::Interrupt;
-use crate::live::Live;
+use crate::live::LiveCounters;
 
 pub use buffers::Pages;
-pub(crate) use buffers::{BLOCK_BYTES, Slots};
-pub(crate) use cadence::Cadence;
+pub(crate) use buffers::{BLOCK_BYTES, BufferSlots};
 pub(crate) use iops::Iops;
-pub(crate) use matched::Matched;
-pub(crate) use probe::{Abilities, abilities};
+pub(crate) use matched::MatchedBaseline;
+pub(crate) use probe::{UringCapabilities, uring_capabilities};
 pub use ring::Granted;
 pub(crate) use ring::Ring;
+pub(crate) use sync_schedule::SyncPlan;
 pub use synced::{Method, Synced};
 pub use synced_many::{Layout, Many, ManySynced};
 
@@ -78,17 +78,17 @@ pub struct Measured {
 pub struct Ceiling {
     dir: PathBuf,
     interrupt: Interrupt,
-    live: Live,
+    live: LiveCounters,
 }
 
 impl Ceiling {
     /// A probe that keeps its files in `dir`, which exists.
     pub fn new(dir: PathBuf, interrupt: Interrupt) -> Ceiling {
-        Ceiling { dir, interrupt, live: Live::default() }
+        Ceiling { dir, interrupt, live: LiveCounters::default() }
     }
 
     /// The same, telling `live` of each block that the sequential phases move.
-    pub(crate) fn telling(self, live: &Live) -> Ceiling {
+    pub(crate) fn with_live_counters(self, live: &LiveCounters) -> Ceiling {
         Ceiling { live: live.clone(), ..self }
     }
 
@@ -124,11 +124,11 @@ impl Ceiling {
     }
 
     /// `write_durably` with further syncs during the write. Also returns how many of those it made.
-    pub(crate) fn write_syncing(
+    pub(crate) fn write_with_periodic_syncs(
         &self,
         bytes: u64,
         shape: Shape,
-        cadence: Cadence,
+        cadence: SyncPlan,
     ) -> Result<(Measured, u64), CeilingError> {
         sequential::write_syncing(self, bytes, shape, cadence)
     }
@@ -187,7 +187,7 @@ impl Ceiling {
     pub fn remove_files(&self, rings: usize) -> Result<(), CeilingError> {
         (0..rings).try_for_each(|ring| {
             file::remove(&self.sequential_path(ring))?;
-            file::remove(&self.beside_path(ring))
+            file::remove(&self.mixed_read_path(ring))
         })
     }
 
@@ -196,7 +196,7 @@ impl Ceiling {
     }
 
     /// The file that is read while the other one is written.
-    fn beside_path(&self, ring: usize) -> PathBuf {
+    fn mixed_read_path(&self, ring: usize) -> PathBuf {
         self.dir.join(format!("beside-{ring}"))
     }
 

@@ -6,34 +6,34 @@
 use crate::place::{Place, PlaceError};
 
 /// Runs both, the ceiling first in even rounds, each on a flushed file system.
-pub(crate) fn pair<C, E, F: From<PlaceError>>(
-    place: &Place,
+pub(crate) fn run_pair<C, E, F: From<PlaceError>>(
+    work_dir: &Place,
     round: u32,
     ceiling: impl FnOnce() -> Result<C, F>,
     engine: impl FnOnce() -> Result<E, F>,
 ) -> Result<(C, E), F> {
-    place.settle()?;
+    work_dir.settle()?;
     if round.is_multiple_of(2) {
         let measured = ceiling()?;
-        place.settle()?;
+        work_dir.settle()?;
         return Ok((measured, engine()?));
     }
     let measured = engine()?;
-    place.settle()?;
+    work_dir.settle()?;
     Ok((ceiling()?, measured))
 }
 
 /// The ceiling before the engine's phase and after it, each on a flushed file system.
-pub(crate) fn around<C, E, F: From<PlaceError>>(
-    place: &Place,
+pub(crate) fn run_baseline_around<C, E, F: From<PlaceError>>(
+    work_dir: &Place,
     ceiling: impl Fn() -> Result<C, F>,
     engine: impl FnOnce() -> Result<E, F>,
 ) -> Result<([C; 2], E), F> {
-    place.settle()?;
+    work_dir.settle()?;
     let before = ceiling()?;
-    place.settle()?;
+    work_dir.settle()?;
     let measured = engine()?;
-    place.settle()?;
+    work_dir.settle()?;
     Ok(([before, ceiling()?], measured))
 }
 
@@ -45,28 +45,28 @@ mod tests {
     use crate::place::tests::test_dir;
 
     #[test]
-    fn who_goes_first_changes_from_round_to_round() {
-        let place = test_dir("pairs");
+    fn the_order_of_baseline_and_engine_alternates_between_rounds() {
+        let work_dir = test_dir("pairs");
         for (round, order) in [(0, ["ceiling", "engine"]), (1, ["engine", "ceiling"])] {
             let begun = RefCell::new(Vec::new());
-            let begin = |who: &'static str| {
-                begun.borrow_mut().push(who);
-                Ok::<_, PlaceError>(who)
+            let begin = |name: &'static str| {
+                begun.borrow_mut().push(name);
+                Ok::<_, PlaceError>(name)
             };
-            let both = pair(&place, round, || begin("ceiling"), || begin("engine")).unwrap();
+            let both = run_pair(&work_dir, round, || begin("ceiling"), || begin("engine")).unwrap();
             assert_eq!(both, ("ceiling", "engine"));
             assert_eq!(begun.into_inner(), order);
         }
     }
 
     #[test]
-    fn the_ceiling_can_be_on_both_sides() {
-        let (place, begun) = (test_dir("pairs-around"), RefCell::new(Vec::new()));
-        let begin = |who: &'static str| {
-            begun.borrow_mut().push(who);
+    fn the_baseline_runs_before_and_after_the_engine() {
+        let (work_dir, begun) = (test_dir("pairs-around"), RefCell::new(Vec::new()));
+        let begin = |name: &'static str| {
+            begun.borrow_mut().push(name);
             Ok::<_, PlaceError>(begun.borrow().len())
         };
-        let all = around(&place, || begin("ceiling"), || begin("engine")).unwrap();
+        let all = run_baseline_around(&work_dir, || begin("ceiling"), || begin("engine")).unwrap();
         assert_eq!(all, ([1, 3], 2));
         assert_eq!(begun.into_inner(), ["ceiling", "engine", "ceiling"]);
     }

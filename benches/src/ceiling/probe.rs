@@ -7,7 +7,7 @@ use io_uring::{IoUring, Probe};
 
 /// A ring's abilities.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Abilities {
+pub(crate) struct UringCapabilities {
     /// `IORING_FEAT_*`, in lower case, as the kernel reports them at setup.
     pub(crate) features: Vec<&'static str>,
     /// Of the operations that the engine needs, and the ceiling with it, those that it has not.
@@ -19,7 +19,7 @@ pub(crate) struct Abilities {
 }
 
 /// Asks the kernel. The error is its refusal to make a ring at all.
-pub(crate) fn abilities() -> io::Result<Abilities> {
+pub(crate) fn uring_capabilities() -> io::Result<UringCapabilities> {
     let ring = IoUring::new(8)?;
     let mut probe = Probe::new();
     ring.submitter().register_probe(&mut probe)?;
@@ -42,7 +42,7 @@ pub(crate) fn abilities() -> io::Result<Abilities> {
     let missing = |(code, name): &(u8, &'static str)| (!probe.is_supported(*code)).then_some(*name);
     let deferred: io::Result<IoUring> =
         IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(8);
-    Ok(Abilities {
+    Ok(UringCapabilities {
         features: features.iter().filter(|(has, _)| *has).map(|(_, name)| *name).collect(),
         missing_operations: URING_OPERATIONS.iter().filter_map(missing).collect(),
         needed_operations: URING_OPERATIONS.len(),
@@ -56,9 +56,9 @@ mod tests {
 
     #[test]
     fn this_kernel_can_run_the_engine() {
-        let abilities = abilities().unwrap();
-        assert_eq!(abilities.missing_operations, [""; 0]);
-        assert!(abilities.features.contains(&"nodrop"), "{abilities:?}");
-        assert!(abilities.needed_operations > 20, "{abilities:?}");
+        let capabilities = uring_capabilities().unwrap();
+        assert_eq!(capabilities.missing_operations, [""; 0]);
+        assert!(capabilities.features.contains(&"nodrop"), "{capabilities:?}");
+        assert!(capabilities.needed_operations > 20, "{capabilities:?}");
     }
 }

@@ -14,17 +14,17 @@ use std::os::fd::AsRawFd;
 use io_uring::squeue::Flags;
 use io_uring::{IoUring, opcode, types};
 
-use super::buffers::{Pages, Slots};
-use super::threads::{self, Request, Threads};
+use super::buffers::{BufferSlots, Pages};
+use super::threads::{self, BlockingIoPool, Request};
 
 /// Set in `user_data` for the sync half of a linked pair; the rest is the slot.
 const SYNC_BIT: u64 = 1 << 32;
 
 /// How a write becomes durable, if at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sync {
+pub(crate) enum WriteSync {
     /// Not: written only.
-    No,
+    Unsynced,
     /// RWF_DSYNC on the write itself.
     Dsync,
     /// A second request, linked: fdatasync of the file after the write.
@@ -44,7 +44,7 @@ pub struct Granted {
 
 /// A request that ended.
 #[derive(Debug)]
-pub(crate) struct Done {
+pub(crate) struct IoCompletion {
     /// The slot it was about.
     pub(crate) slot: usize,
     /// True for the sync half of a linked pair.
@@ -53,47 +53,51 @@ pub(crate) struct Done {
     pub(crate) result: io::Result<u32>,
 }
 
-enum Interface {
+enum Backend {
     Uring(Box<IoUring>),
-    Threads(Threads),
+    Threads(BlockingIoPool),
 }
 
 /// A ring, its file and its slots; stays on the thread that made it.
 pub(crate) struct Ring {
-    interface: Interface,
+    backend: Backend,
     files: Vec<File>,
-    slots: ManuallyDrop<Slots>,
+    slots: ManuallyDrop<BufferSlots>,
     busy: Vec<bool>,
     /// The index of each slot's file.
-    targets: Vec<usize>,
+    slot_files: Vec<usize>,
     in_flight: usize,
     granted: Granted,
-    _stays_on_its_thread: PhantomData<*const ()>,
+    _not_send: PhantomData<*const ()>,
 }
 
 impl Ring {
     /// A ring over `file` with these slots. Errors say which step the kernel refused.
-    pub(crate) fn new(file: File, slots: Slots) -> io::Result<Ring> {
-        Ring::over(vec![file], slots, true)
+    pub(crate) fn new(file: File, slots: BufferSlots) -> io::Result<Ring> {
+        Ring::with_options(vec![file], slots, true)
     }
 
     /// The same over several files (at least one): slot `n` belongs to file `n` modulo their count.
-    pub(crate) fn over_files(files: Vec<File>, slots: Slots) -> io::Result<Ring> {
-        Ring::over(files, slots, true)
+    pub(crate) fn with_files(files: Vec<File>, slots: BufferSlots) -> io::Result<Ring> {
+        Ring::with_options(files, slots, true)
     }
 
     /// The same; without `register_buffers` as under a memlock limit that forbids it.
-    fn over(files: Vec<File>, slots: Slots, register_buffers: bool) -> io::Result<Ring> {
+    fn with_options(
+        files: Vec<File>,
+        slots: BufferSlots,
+        register_buffers: bool,
+    ) -> io::Result<Ring> {
         if threads::is_fallback() {
-            return Ring::on_threads(files, slots);
+            return Ring::with_thread_pool(files, slots);
         }
         // Twice the slots: a linked pair is two entries.
         let entries = (slots.count() * 2).next_power_of_two() as u32;
-        let (ring, deferred_taskrun) = build(entries)?;
+        let (ring, deferred_taskrun) = build_uring(entries)?;
         let fds: Vec<_> = files.iter().map(AsRawFd::as_raw_fd).collect();
         ring.submitter()
             .register_files(&fds)
-            .map_err(|error| told("registering files with io_uring", &error))?;
+            .map_err(|error| error_with_hint("registering files with io_uring", &error))?;
         let (base, bytes) = slots.region();
         let region = [libc::iovec { iov_base: base.cast(), iov_len: bytes }];
         // SAFETY: the region stays mapped as long as the ring: `Ring` owns both, and unmaps only
@@ -101,27 +105,32 @@ impl Ring {
         let registered_buffers =
             register_buffers && unsafe { ring.submitter().register_buffers(&region) }.is_ok();
         let granted = Granted { deferred_taskrun, registered_buffers, pages: slots.pages() };
-        Ok(Ring::on(Interface::Uring(Box::new(ring)), files, slots, granted))
+        Ok(Ring::from_parts(Backend::Uring(Box::new(ring)), files, slots, granted))
     }
 
-    fn on_threads(files: Vec<File>, slots: Slots) -> io::Result<Ring> {
-        let threads =
-            Threads::start(slots.count()).map_err(|error| told("starting threads", &error))?;
+    fn with_thread_pool(files: Vec<File>, slots: BufferSlots) -> io::Result<Ring> {
+        let threads = BlockingIoPool::start(slots.count())
+            .map_err(|error| error_with_hint("starting threads", &error))?;
         let granted =
             Granted { deferred_taskrun: false, registered_buffers: false, pages: slots.pages() };
-        Ok(Ring::on(Interface::Threads(threads), files, slots, granted))
+        Ok(Ring::from_parts(Backend::Threads(threads), files, slots, granted))
     }
 
-    fn on(interface: Interface, files: Vec<File>, slots: Slots, granted: Granted) -> Ring {
+    fn from_parts(
+        backend: Backend,
+        files: Vec<File>,
+        slots: BufferSlots,
+        granted: Granted,
+    ) -> Ring {
         Ring {
-            interface,
-            targets: (0..slots.count()).map(|slot| slot % files.len()).collect(),
+            backend,
+            slot_files: (0..slots.count()).map(|slot| slot % files.len()).collect(),
             files,
             busy: vec![false; slots.count()],
             slots: ManuallyDrop::new(slots),
             in_flight: 0,
             granted,
-            _stays_on_its_thread: PhantomData,
+            _not_send: PhantomData,
         }
     }
 
@@ -154,12 +163,12 @@ impl Ring {
     }
 
     /// Directs the slot's later requests to the file with this index.
-    pub(super) fn assign(&mut self, slot: usize, file: usize) {
-        self.targets[slot] = file;
+    pub(super) fn set_slot_file(&mut self, slot: usize, file: usize) {
+        self.slot_files[slot] = file;
     }
 
     /// Queues a write of the whole slot to `position`, a multiple of 4096. Sent by `submit`.
-    pub(crate) fn write(&mut self, slot: usize, position: u64, sync: Sync) {
+    pub(crate) fn write(&mut self, slot: usize, position: u64, sync: WriteSync) {
         self.push(slot, position, Some(sync));
     }
 
@@ -169,16 +178,16 @@ impl Ring {
     }
 
     /// Sends what is queued and waits until at least `ended` requests have ended.
-    pub(crate) fn submit(&mut self, ended: usize) -> io::Result<()> {
-        let ring = match &mut self.interface {
-            Interface::Uring(ring) => ring,
-            Interface::Threads(threads) => {
-                threads.submit(ended);
+    pub(crate) fn submit(&mut self, min_completions: usize) -> io::Result<()> {
+        let ring = match &mut self.backend {
+            Backend::Uring(ring) => ring,
+            Backend::Threads(threads) => {
+                threads.submit(min_completions);
                 return Ok(());
             }
         };
         loop {
-            match ring.submit_and_wait(ended) {
+            match ring.submit_and_wait(min_completions) {
                 Ok(_) => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -188,17 +197,17 @@ impl Ring {
 
     /// The next request that has ended, if one has. Its slot is idle again once both halves of a
     /// linked pair were seen (the write's completion comes first).
-    pub(crate) fn ended(&mut self) -> Option<Done> {
-        let done = match &mut self.interface {
-            Interface::Uring(ring) => ring.completion().next().map(|completion| Done {
+    pub(crate) fn next_completion(&mut self) -> Option<IoCompletion> {
+        let done = match &mut self.backend {
+            Backend::Uring(ring) => ring.completion().next().map(|completion| IoCompletion {
                 slot: (completion.user_data() & !SYNC_BIT) as usize,
                 is_sync: completion.user_data() & SYNC_BIT != 0,
                 result: u32::try_from(completion.result())
                     .map_err(|_| io::Error::from_raw_os_error(-completion.result())),
             }),
-            Interface::Threads(threads) => threads.completion(),
+            Backend::Threads(threads) => threads.completion(),
         }?;
-        let Done { slot, is_sync, .. } = done;
+        let IoCompletion { slot, is_sync, .. } = done;
         // Counted before anything can panic: `Drop` waits until none is left.
         self.in_flight = self.in_flight.checked_sub(1).expect("a completion of no request");
         // The sync half does not touch the slot, so the data half alone sets it free.
@@ -210,17 +219,17 @@ impl Ring {
     }
 
     /// Queues a write, or a read if `write` is `None`.
-    fn push(&mut self, slot: usize, position: u64, write: Option<Sync>) {
+    fn push(&mut self, slot: usize, position: u64, write: Option<WriteSync>) {
         assert!(!self.busy[slot], "slot {slot} already has a request in flight");
         self.busy[slot] = true;
         let (pointer, len, target) =
-            (self.slots.pointer(slot), self.slots.slot_bytes(), self.targets[slot]);
-        let is_linked = write == Some(Sync::LinkedFdatasync);
-        match &mut self.interface {
-            Interface::Uring(ring) => {
+            (self.slots.pointer(slot), self.slots.slot_bytes(), self.slot_files[slot]);
+        let is_linked = write == Some(WriteSync::LinkedFdatasync);
+        match &mut self.backend {
+            Backend::Uring(ring) => {
                 let len = u32::try_from(len).expect("a slot is at most 1 GiB");
                 let file = types::Fixed(u32::try_from(target).expect("files are few"));
-                let flags = if write == Some(Sync::Dsync) { libc::RWF_DSYNC } else { 0 };
+                let flags = if write == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
                 let entry = match (write, self.granted.registered_buffers) {
                     (Some(_), true) => opcode::WriteFixed::new(file, pointer, len, 0)
                         .offset(position)
@@ -247,7 +256,7 @@ impl Ring {
                 unsafe { ring.submission().push_multiple(entries) }
                     .expect("the ring has two entries per slot");
             }
-            Interface::Threads(threads) => {
+            Backend::Threads(threads) => {
                 let memory = libc::iovec { iov_base: pointer.cast(), iov_len: len };
                 let fd = self.files[target].as_raw_fd();
                 // SAFETY: as above.
@@ -265,7 +274,7 @@ impl Drop for Ring {
                 // The kernel may still write to the slots: leak them rather than unmap them.
                 return;
             }
-            while self.ended().is_some() {}
+            while self.next_completion().is_some() {}
         }
         // SAFETY: dropped once, here; no request is in flight.
         unsafe { ManuallyDrop::drop(&mut self.slots) };
@@ -273,19 +282,21 @@ impl Drop for Ring {
 }
 
 /// A ring with the cheapest completion path this kernel has, and whether it is that.
-fn build(entries: u32) -> io::Result<(IoUring, bool)> {
+fn build_uring(entries: u32) -> io::Result<(IoUring, bool)> {
     let deferred = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(entries);
     match deferred {
         Ok(ring) => Ok((ring, true)),
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
             let plain = IoUring::builder().build(entries);
-            plain.map(|ring| (ring, false)).map_err(|error| told("setting up io_uring", &error))
+            plain
+                .map(|ring| (ring, false))
+                .map_err(|error| error_with_hint("setting up io_uring", &error))
         }
-        Err(error) => Err(told("setting up io_uring", &error)),
+        Err(error) => Err(error_with_hint("setting up io_uring", &error)),
     }
 }
 
-fn told(step: &str, error: &io::Error) -> io::Error {
+fn error_with_hint(step: &str, error: &io::Error) -> io::Error {
     let hint = match error.raw_os_error() {
         Some(libc::EPERM | libc::ENOSYS) => {
             "; io_uring is blocked here (seccomp, sysctl kernel.io_uring_disabled, or the kernel)"
@@ -308,42 +319,44 @@ mod tests {
     use crate::place::tests::test_dir;
 
     /// A ring of two slots over a fresh file of 16 blocks, and the place that holds the file.
-    fn ring(name: &str, register_buffers: bool) -> (Ring, crate::place::Place) {
-        let place = test_dir(name);
-        let path = place.ceiling_dir().unwrap().join("file");
+    fn test_ring(name: &str, register_buffers: bool) -> (Ring, crate::place::Place) {
+        let dir = test_dir(name);
+        let path = dir.ceiling_dir().unwrap().join("file");
         let file = file::create(&path, 16 * BLOCK_BYTES as u64).unwrap();
-        let slots = Slots::new(2, BLOCK_BYTES).unwrap();
-        (Ring::over(vec![file], slots, register_buffers).unwrap(), place)
+        let slots = BufferSlots::new(2, BLOCK_BYTES).unwrap();
+        (Ring::with_options(vec![file], slots, register_buffers).unwrap(), dir)
     }
 
-    fn end_all(ring: &mut Ring) {
+    fn complete_all(ring: &mut Ring) {
         while ring.in_flight() > 0 {
             ring.submit(1).unwrap();
-            while let Some(done) = ring.ended() {
-                let moved = if done.is_sync { 0 } else { BLOCK_BYTES as u32 };
-                assert_eq!(done.result.unwrap(), moved, "slot {}", done.slot);
+            while let Some(done) = ring.next_completion() {
+                let transferred = if done.is_sync { 0 } else { BLOCK_BYTES as u32 };
+                assert_eq!(done.result.unwrap(), transferred, "slot {}", done.slot);
             }
         }
     }
 
     #[test]
-    fn bytes_go_and_come_back_registered_or_not_in_every_way_of_syncing() {
+    fn writes_read_back_with_every_sync_mode_and_buffer_type() {
         for register_buffers in [true, false] {
             // Without root, concurrent tests share one budget of locked memory: wait for a turn.
-            let attempt = || ring(&format!("ring-{register_buffers}"), register_buffers);
+            let attempt = || test_ring(&format!("ring-{register_buffers}"), register_buffers);
             let is_granted =
                 |(ring, _): &(Ring, _)| ring.granted().registered_buffers == register_buffers;
-            let (Ok((mut ring, _place)) | Err((mut ring, _place))) =
-                within(LIMIT, attempt, is_granted);
+            let (Ok((mut ring, _dir)) | Err((mut ring, _dir))) = within(LIMIT, attempt, is_granted);
             assert_eq!(ring.granted().registered_buffers, register_buffers);
-            for (number, sync) in [Sync::No, Sync::Dsync, Sync::LinkedFdatasync].iter().enumerate()
+            for (number, sync) in
+                [WriteSync::Unsynced, WriteSync::Dsync, WriteSync::LinkedFdatasync]
+                    .iter()
+                    .enumerate()
             {
                 let position = (number * BLOCK_BYTES) as u64;
                 ring.idle_slot(0).fill(number as u8 + 1);
                 ring.write(0, position, *sync);
-                end_all(&mut ring);
+                complete_all(&mut ring);
                 ring.read(1, position);
-                end_all(&mut ring);
+                complete_all(&mut ring);
                 assert!(ring.idle_slot(1).iter().all(|byte| *byte == number as u8 + 1));
             }
         }
@@ -351,44 +364,44 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "slot 1 is the kernel's")]
-    fn a_slot_in_flight_is_not_lent() {
-        let (mut ring, _place) = ring("ring-busy", true);
-        ring.write(1, 0, Sync::No);
+    fn borrowing_a_slot_with_a_request_in_flight_panics() {
+        let (mut ring, _dir) = test_ring("ring-busy", true);
+        ring.write(1, 0, WriteSync::Unsynced);
         ring.idle_slot(1);
     }
 
     #[test]
     #[should_panic(expected = "slot 1 already has a request")]
-    fn a_slot_has_one_request_at_a_time() {
-        let (mut ring, _place) = ring("ring-twice", true);
-        ring.write(1, 0, Sync::No);
+    fn a_second_request_on_a_busy_slot_panics() {
+        let (mut ring, _dir) = test_ring("ring-twice", true);
+        ring.write(1, 0, WriteSync::Unsynced);
         ring.read(1, 0);
     }
 
     #[test]
-    fn dropping_waits_for_what_is_in_flight_or_still_queued() {
-        let (mut ring, place) = ring("ring-drop", true);
+    fn dropping_a_ring_completes_submitted_and_queued_requests() {
+        let (mut ring, dir) = test_ring("ring-drop", true);
         ring.idle_slot(0).fill(7);
         ring.idle_slot(1).fill(8);
-        ring.write(0, 0, Sync::LinkedFdatasync);
+        ring.write(0, 0, WriteSync::LinkedFdatasync);
         ring.submit(0).unwrap();
-        ring.write(1, BLOCK_BYTES as u64, Sync::No);
+        ring.write(1, BLOCK_BYTES as u64, WriteSync::Unsynced);
         drop(ring);
-        let bytes = fs::read(place.ceiling_dir().unwrap().join("file")).unwrap();
+        let bytes = fs::read(dir.ceiling_dir().unwrap().join("file")).unwrap();
         assert_eq!(bytes[..BLOCK_BYTES], [7; BLOCK_BYTES]);
         assert_eq!(bytes[BLOCK_BYTES..2 * BLOCK_BYTES], [8; BLOCK_BYTES]);
     }
 
     #[test]
-    fn an_error_of_the_kernel_comes_with_its_slot() {
-        let (mut ring, _place) = ring("ring-error", true);
+    fn a_failed_write_reports_its_slot_and_cancels_the_linked_sync() {
+        let (mut ring, _dir) = test_ring("ring-error", true);
         // Not aligned: O_DIRECT refuses it.
-        ring.write(1, 1, Sync::LinkedFdatasync);
+        ring.write(1, 1, WriteSync::LinkedFdatasync);
         ring.submit(2).unwrap();
-        let write = ring.ended().unwrap();
+        let write = ring.next_completion().unwrap();
         assert_eq!((write.slot, write.is_sync), (1, false));
         assert_eq!(write.result.unwrap_err().raw_os_error(), Some(libc::EINVAL));
-        let sync = ring.ended().unwrap();
+        let sync = ring.next_completion().unwrap();
         assert!(sync.is_sync);
         assert_eq!(sync.result.unwrap_err().raw_os_error(), Some(libc::ECANCELED));
     }

@@ -7,38 +7,38 @@ use std::path::PathBuf;
 
 use corelog_io::sim::Rng;
 
-use super::buffers::Slots;
-use super::ring::{Ring, Sync};
-use super::{Ceiling, CeilingError, Shape, Step, file, together};
+use super::buffers::BufferSlots;
+use super::ring::{Ring, WriteSync};
+use super::{Ceiling, CeilingError, Shape, Step, file, parallel};
 
 /// Writes that each file gets.
-const VISITS: usize = 16;
+const WRITES_PER_FILE: usize = 16;
 
 /// Writes a second of all rings together, each over `files` files of its own.
 pub(super) fn measure(ceiling: &Ceiling, files: usize, shape: Shape) -> Result<f64, CeilingError> {
     let path = |number| ceiling.dir.join(format!("scattered-{number}"));
     let paths: Vec<PathBuf> = (0..files * shape.rings).map(path).collect();
-    let spans = together::run(
+    let spans = parallel::run(
         &paths.chunks(files).collect::<Vec<_>>(),
         |paths| prepare(paths, shape.block),
-        |paths, ring| visit(ceiling, ring, paths, shape),
+        |paths, ring| write_round_robin(ceiling, ring, paths, shape),
     );
     paths.iter().try_for_each(|path| file::remove(path))?;
-    Ok((paths.len() * VISITS) as f64 / together::elapsed(&spans?).as_secs_f64())
+    Ok((paths.len() * WRITES_PER_FILE) as f64 / parallel::elapsed(&spans?).as_secs_f64())
 }
 
 /// Fresh, allocated files, a slot for each.
 fn prepare(paths: &[PathBuf], block: usize) -> Result<Ring, CeilingError> {
     let failed = |step| move |error| CeilingError::new(step, &paths[0], error);
-    let files = paths.iter().map(|path| file::create(path, (block * VISITS) as u64));
+    let files = paths.iter().map(|path| file::create(path, (block * WRITES_PER_FILE) as u64));
     let files = files.collect::<Result<_, _>>()?;
-    let slots = Slots::new(paths.len(), block).map_err(failed(Step::Map))?;
-    let mut ring = Ring::over_files(files, slots).map_err(failed(Step::Ring))?;
+    let slots = BufferSlots::new(paths.len(), block).map_err(failed(Step::Map))?;
+    let mut ring = Ring::with_files(files, slots).map_err(failed(Step::Ring))?;
     (0..paths.len()).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot(slot)));
     Ok(ring)
 }
 
-fn visit(
+fn write_round_robin(
     ceiling: &Ceiling,
     ring: &mut Ring,
     paths: &[PathBuf],
@@ -50,15 +50,15 @@ fn visit(
         while ring.in_flight() < shape.depth
             && let Some(slot) = idle.pop_front()
         {
-            ring.write(slot, positions[slot], Sync::No);
+            ring.write(slot, positions[slot], WriteSync::Unsynced);
         }
         ceiling.check_interrupt(&paths[0])?;
         ring.submit(1).map_err(|error| CeilingError::new(Step::Ring, &paths[0], error))?;
-        while let Some(done) = ring.ended() {
+        while let Some(done) = ring.next_completion() {
             let (position, path) = (positions[done.slot], &paths[done.slot]);
             let failed = |error| CeilingError::new(Step::Write { position }, path, error);
             positions[done.slot] += u64::from(done.result.map_err(failed)?);
-            if positions[done.slot] < (shape.block * VISITS) as u64 {
+            if positions[done.slot] < (shape.block * WRITES_PER_FILE) as u64 {
                 idle.push_back(done.slot);
             }
         }
@@ -77,20 +77,21 @@ mod tests {
     const SHAPE: Shape = Shape { block: 12 << 10, depth: 2, rings: 2 };
 
     #[test]
-    fn each_file_gets_the_writes_that_are_counted() {
+    fn each_file_receives_the_expected_number_of_writes() {
         let dir = test_dir("scattered");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let paths = ["a", "b", "c"].map(|name| ceiling.dir.join(name));
-        visit(&ceiling, &mut prepare(&paths, SHAPE.block).unwrap(), &paths, SHAPE).unwrap();
+        write_round_robin(&ceiling, &mut prepare(&paths, SHAPE.block).unwrap(), &paths, SHAPE)
+            .unwrap();
         for (path, seed) in paths.iter().zip(0..) {
             let mut block = vec![0; SHAPE.block];
             Rng::new(seed).fill(&mut block);
-            assert!(fs::read(path).unwrap() == block.repeat(VISITS), "{path:?}");
+            assert!(fs::read(path).unwrap() == block.repeat(WRITES_PER_FILE), "{path:?}");
         }
     }
 
     #[test]
-    fn an_interrupt_ends_it_and_leaves_no_file() {
+    fn an_interrupt_stops_the_measurement_and_removes_its_files() {
         let (dir, interrupt) = (test_dir("scattered-stopped"), Interrupt::default());
         interrupt.raise();
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), interrupt);

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use corelog_io::sim::Rng;
 
-use super::buffers::Slots;
-use super::cadence::{Cadence, SyncSchedule};
-use super::ring::{Ring, Sync};
-use super::together::{self, Span};
+use super::buffers::BufferSlots;
+use super::parallel::{self, RingTiming};
+use super::ring::{Ring, WriteSync};
+use super::sync_schedule::{SyncPlan, SyncSchedule};
 use super::{Ceiling, CeilingError, Chores, Measured, Shape, Step, file};
 
 /// Which way the bytes go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum Direction {
     Write,
     Read,
 }
@@ -28,12 +28,12 @@ pub(super) fn write(
     shape: Shape,
     chores: Chores,
 ) -> Result<(Measured, Duration), CeilingError> {
-    let mut jobs = jobs(shape, Way::Write, |ring| ceiling.sequential_path(ring));
+    let mut jobs = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
     for job in &mut jobs {
         job.slots = shape.depth.max(chores.memory / shape.block);
-        job.step = chores.allocation_step;
-        job.source = vec![0; chores.sources * shape.block];
-        Rng::new(u64::MAX).fill(&mut job.source);
+        job.allocation_step = chores.allocation_step;
+        job.source_blocks = vec![0; chores.sources * shape.block];
+        Rng::new(u64::MAX).fill(&mut job.source_blocks);
     }
     let measured = measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
     let written = Instant::now();
@@ -47,13 +47,14 @@ pub(super) fn write_syncing(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
-    cadence: Cadence,
+    cadence: SyncPlan,
 ) -> Result<(Measured, u64), CeilingError> {
     // A ring has one entry for a sync per slot.
-    let cadence = Cadence { concurrent: cadence.concurrent.min(shape.depth as u64), ..cadence };
-    let mut jobs = jobs(shape, Way::Write, |ring| ceiling.sequential_path(ring));
+    let cadence =
+        SyncPlan { in_flight_max: cadence.in_flight_max.min(shape.depth as u64), ..cadence };
+    let mut jobs = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
     for (ring, job) in jobs.iter_mut().enumerate() {
-        job.syncs = SyncSchedule::new(cadence, ring, shape.rings, blocks_each(bytes, shape));
+        job.syncs = SyncSchedule::new(cadence, ring, shape.rings, blocks_per_ring(bytes, shape));
     }
     let mut measured = measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
     let written = Instant::now();
@@ -68,7 +69,7 @@ pub(super) fn read(
     shape: Shape,
     slots: usize,
 ) -> Result<Measured, CeilingError> {
-    let mut jobs = jobs(shape, Way::Read, |ring| ceiling.sequential_path(ring));
+    let mut jobs = jobs(shape, Direction::Read, |ring| ceiling.sequential_path(ring));
     jobs.iter_mut().for_each(|job| job.slots = slots);
     Ok(measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?))
 }
@@ -79,45 +80,45 @@ pub(super) fn mixed(
     bytes: u64,
     shape: Shape,
 ) -> Result<(Measured, Measured), CeilingError> {
-    let old = jobs(shape, Way::Write, |ring| ceiling.beside_path(ring));
+    let old = jobs(shape, Direction::Write, |ring| ceiling.mixed_read_path(ring));
     run(ceiling, bytes, shape, &old)?;
     sync(&old)?;
-    let mut both = jobs(shape, Way::Write, |ring| ceiling.sequential_path(ring));
-    both.extend(jobs(shape, Way::Read, |ring| ceiling.beside_path(ring)));
+    let mut both = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
+    both.extend(jobs(shape, Direction::Read, |ring| ceiling.mixed_read_path(ring)));
     let spans = run(ceiling, bytes, shape, &both)?;
     let (wrote, read) = spans.split_at(shape.rings);
     Ok((measured(bytes, shape, wrote), measured(bytes, shape, read)))
 }
 
 /// What a ring does.
-struct Job {
+struct RingJob {
     path: PathBuf,
-    way: Way,
+    direction: Direction,
     /// Buffers that take turns; more than are in flight make a ring that goes round in them.
     slots: usize,
     /// Blocks that are copied into the buffers in turn; without any, nothing is.
-    source: Vec<u8>,
+    source_blocks: Vec<u8>,
     /// See [`Chores::allocation_step`].
-    step: Option<u64>,
+    allocation_step: Option<u64>,
     syncs: SyncSchedule,
     completed_syncs: AtomicU64,
 }
 
-fn jobs(shape: Shape, way: Way, path: impl Fn(usize) -> PathBuf) -> Vec<Job> {
-    let job = |path| Job {
+fn jobs(shape: Shape, direction: Direction, path: impl Fn(usize) -> PathBuf) -> Vec<RingJob> {
+    let job = |path| RingJob {
         path,
-        way,
+        direction,
         slots: shape.depth,
-        source: Vec::new(),
-        step: None,
+        source_blocks: Vec::new(),
+        allocation_step: None,
         syncs: SyncSchedule::default(),
         completed_syncs: AtomicU64::new(0),
     };
     (0..shape.rings).map(path).map(job).collect()
 }
 
-fn sync(jobs: &[Job]) -> Result<(), CeilingError> {
-    jobs.iter().try_for_each(|Job { path, .. }| {
+fn sync(jobs: &[RingJob]) -> Result<(), CeilingError> {
+    jobs.iter().try_for_each(|RingJob { path, .. }| {
         let synced = file::reopen(path)?.sync_all();
         synced.map_err(|error| CeilingError::new(Step::Sync, path, error))
     })
@@ -128,41 +129,44 @@ fn run(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
-    jobs: &[Job],
-) -> Result<Vec<Span>, CeilingError> {
+    jobs: &[RingJob],
+) -> Result<Vec<RingTiming>, CeilingError> {
     assert!(bytes > 0 && shape.depth > 0 && shape.rings > 0);
-    let blocks = blocks_each(bytes, shape);
+    let blocks = blocks_per_ring(bytes, shape);
     let block = shape.block as u64;
-    together::run(
+    parallel::run(
         jobs,
         |job| prepare(job, blocks, shape),
-        |job, ring| Probe { ceiling, job, ring, block, copied: 0 }.move_all(blocks, shape.depth),
+        |job, ring| {
+            JobRunner { ceiling, job, ring, block, copied_blocks: 0 }
+                .transfer_all(blocks, shape.depth)
+        },
     )
 }
 
-fn blocks_each(bytes: u64, shape: Shape) -> u64 {
+fn blocks_per_ring(bytes: u64, shape: Shape) -> u64 {
     bytes.div_ceil(shape.rings as u64).div_ceil(shape.block as u64)
 }
 
 /// The figure of rings that moved `bytes` together.
-fn measured(bytes: u64, shape: Shape, spans: &[Span]) -> Measured {
+fn measured(bytes: u64, shape: Shape, spans: &[RingTiming]) -> Measured {
     Measured {
-        bytes: blocks_each(bytes, shape) * shape.block as u64 * shape.rings as u64,
-        elapsed: together::elapsed(spans),
+        bytes: blocks_per_ring(bytes, shape) * shape.block as u64 * shape.rings as u64,
+        elapsed: parallel::elapsed(spans),
         granted: spans[0].granted,
     }
 }
 
 /// Everything that costs time and is not the device's: file, memory, contents, ring.
-fn prepare(job: &Job, blocks: u64, shape: Shape) -> Result<Ring, CeilingError> {
+fn prepare(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, CeilingError> {
     let path = &job.path;
     let bytes = blocks * shape.block as u64;
-    let file = match job.way {
-        Way::Write => file::create(path, job.step.unwrap_or(bytes))?,
-        Way::Read => file::reopen(path)?,
+    let file = match job.direction {
+        Direction::Write => file::create(path, job.allocation_step.unwrap_or(bytes))?,
+        Direction::Read => file::reopen(path)?,
     };
     let count = job.slots.min(usize::try_from(blocks).unwrap_or(usize::MAX));
-    let slots = Slots::new(count, shape.block)
+    let slots = BufferSlots::new(count, shape.block)
         .map_err(|error| CeilingError::new(Step::Map, path, error))?;
     let mut ring =
         Ring::new(file, slots).map_err(|error| CeilingError::new(Step::Ring, path, error))?;
@@ -173,18 +177,18 @@ fn prepare(job: &Job, blocks: u64, shape: Shape) -> Result<Ring, CeilingError> {
     Ok(ring)
 }
 
-struct Probe<'a> {
+struct JobRunner<'a> {
     ceiling: &'a Ceiling,
-    job: &'a Job,
+    job: &'a RingJob,
     ring: &'a mut Ring,
     block: u64,
     /// Blocks that were copied into their buffers.
-    copied: u64,
+    copied_blocks: u64,
 }
 
-impl Probe<'_> {
+impl JobRunner<'_> {
     /// Keeps `depth` requests in flight until `blocks` blocks have been moved.
-    fn move_all(&mut self, blocks: u64, depth: usize) -> Result<(), CeilingError> {
+    fn transfer_all(&mut self, blocks: u64, depth: usize) -> Result<(), CeilingError> {
         let mut positions = vec![0; self.ring.slots()];
         // The one that has been idle longest is next.
         let mut idle: VecDeque<usize> = (0..positions.len()).collect();
@@ -193,34 +197,37 @@ impl Probe<'_> {
             while next < blocks
                 && self.ring.in_flight() < depth + syncs.in_flight() as usize
                 && let Some(&slot) = idle.front()
-                && let Some(sync) = syncs.admit(next, blocks)
+                && let Some(sync) = syncs.sync_for_block(next, blocks)
             {
                 idle.pop_front();
                 positions[slot] = next * self.block;
                 self.allocate(positions[slot])?;
-                self.copy(next, slot);
+                self.copy_source_block(next, slot);
                 next += 1;
-                self.ask(slot, positions[slot], sync);
+                self.queue_request(slot, positions[slot], sync);
             }
             if self.ring.in_flight() == 0 {
                 self.job.completed_syncs.store(syncs.completed, Ordering::Relaxed);
                 return Ok(());
             }
-            if !self.job.source.is_empty() {
+            if !self.job.source_blocks.is_empty() {
                 // As the engine does it: the next blocks are copied while the device works.
-                self.ring.submit(0).map_err(|error| self.failed(positions[0], error))?;
-                (next..blocks).zip(&idle).take(depth).for_each(|(at, slot)| self.copy(at, *slot));
+                self.ring.submit(0).map_err(|error| self.transfer_error(positions[0], error))?;
+                (next..blocks)
+                    .zip(&idle)
+                    .take(depth)
+                    .for_each(|(at, slot)| self.copy_source_block(at, *slot));
             }
             let waited = self.ring.submit(1);
-            waited.map_err(|error| self.failed(positions[0], error))?;
-            while let Some(done) = self.ring.ended() {
+            waited.map_err(|error| self.transfer_error(positions[0], error))?;
+            while let Some(done) = self.ring.next_completion() {
                 if done.is_sync {
                     done.result
                         .map_err(|error| CeilingError::new(Step::Sync, &self.job.path, error))?;
                     syncs.completed += 1;
                     continue;
                 }
-                self.check(done.slot, positions[done.slot], done.result)?;
+                self.check_transfer(done.slot, positions[done.slot], done.result)?;
                 self.ceiling.live.add(self.block, 0);
                 idle.push_back(done.slot);
             }
@@ -230,7 +237,7 @@ impl Probe<'_> {
 
     /// Allocates the step that begins at `position`, where one does.
     fn allocate(&self, position: u64) -> Result<(), CeilingError> {
-        match self.job.step {
+        match self.job.allocation_step {
             Some(step) if position.is_multiple_of(step) => {
                 file::allocate(&self.ring.files()[0], &self.job.path, position + step)
             }
@@ -239,56 +246,59 @@ impl Probe<'_> {
     }
 
     /// Fills `slot` for the block of this `number`, unless that is done.
-    fn copy(&mut self, number: u64, slot: usize) {
-        let source = &self.job.source;
-        if number == self.copied && !source.is_empty() {
+    fn copy_source_block(&mut self, number: u64, slot: usize) {
+        let source = &self.job.source_blocks;
+        if number == self.copied_blocks && !source.is_empty() {
             let from = (number * self.block % source.len() as u64) as usize;
             self.ring.idle_slot(slot).copy_from_slice(&source[from..][..self.block as usize]);
-            self.copied += 1;
+            self.copied_blocks += 1;
         }
     }
 
-    fn ask(&mut self, slot: usize, position: u64, sync: Sync) {
-        match self.job.way {
-            Way::Write => {
-                stamp(self.ring.idle_slot(slot)).copy_from_slice(&position.to_le_bytes());
+    fn queue_request(&mut self, slot: usize, position: u64, sync: WriteSync) {
+        match self.job.direction {
+            Direction::Write => {
+                position_stamp(self.ring.idle_slot(slot)).copy_from_slice(&position.to_le_bytes());
                 self.ring.write(slot, position, sync);
             }
-            Way::Read => self.ring.read(slot, position),
+            Direction::Read => self.ring.read(slot, position),
         }
     }
 
     /// A whole block was moved and, read back, is the one that was written there.
-    fn check(
+    fn check_transfer(
         &mut self,
         slot: usize,
         position: u64,
         result: io::Result<u32>,
     ) -> Result<(), CeilingError> {
-        let moved = result.map_err(|error| self.failed(position, error))?;
+        let moved = result.map_err(|error| self.transfer_error(position, error))?;
         if u64::from(moved) != self.block {
             let what = format!("only {moved} bytes of {} were transferred", self.block);
-            return Err(self.failed(position, io::Error::other(what)));
+            return Err(self.transfer_error(position, io::Error::other(what)));
         }
-        if self.job.way == Way::Read && *stamp(self.ring.idle_slot(slot)) != position.to_le_bytes()
+        if self.job.direction == Direction::Read
+            && *position_stamp(self.ring.idle_slot(slot)) != position.to_le_bytes()
         {
             let what = "the block read back differs from the block written";
-            return Err(self.failed(position, io::Error::new(io::ErrorKind::InvalidData, what)));
+            return Err(
+                self.transfer_error(position, io::Error::new(io::ErrorKind::InvalidData, what))
+            );
         }
         Ok(())
     }
 
-    fn failed(&self, position: u64, error: io::Error) -> CeilingError {
-        let step = match self.job.way {
-            Way::Write => Step::Write { position },
-            Way::Read => Step::Read { position },
+    fn transfer_error(&self, position: u64, error: io::Error) -> CeilingError {
+        let step = match self.job.direction {
+            Direction::Write => Step::Write { position },
+            Direction::Read => Step::Read { position },
         };
         CeilingError::new(step, &self.job.path, error)
     }
 }
 
 /// The first eight bytes of a block: its position in the file.
-fn stamp(block: &mut [u8]) -> &mut [u8; 8] {
+fn position_stamp(block: &mut [u8]) -> &mut [u8; 8] {
     block.first_chunk_mut().expect("a block is at least 4096 bytes")
 }
 
@@ -303,7 +313,7 @@ mod tests {
     const KIB: usize = 1024;
 
     #[test]
-    fn what_was_written_is_read_back_at_every_shape() {
+    fn written_blocks_are_read_back_for_every_block_size_and_depth() {
         let dir = test_dir("sequential");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         for (bytes, block, depth, rings, moved) in [
@@ -334,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn with_chores_each_block_is_its_source_and_the_file_grows_in_steps() {
+    fn writes_can_copy_source_blocks_and_grow_the_file_in_steps() {
         let dir = test_dir("sequential-chores");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 1 };
@@ -352,15 +362,18 @@ mod tests {
         let dir = test_dir("sequential-syncing");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 2 };
-        for (syncs, concurrent, expected) in [(1, 1, 1), (5, 1, 5), (u64::MAX, 9, 10)] {
-            let cadence = Cadence { syncs, concurrent };
-            assert_eq!(ceiling.write_syncing(40 << 10, shape, cadence).unwrap().1, expected);
+        for (syncs, in_flight_max, expected) in [(1, 1, 1), (5, 1, 5), (u64::MAX, 9, 10)] {
+            let cadence = SyncPlan { syncs, in_flight_max };
+            assert_eq!(
+                ceiling.write_with_periodic_syncs(40 << 10, shape, cadence).unwrap().1,
+                expected
+            );
             ceiling.read_once(40 << 10, shape).unwrap();
         }
     }
 
     #[test]
-    fn a_write_beside_a_read_does_both_whole() {
+    fn concurrent_writes_and_reads_both_transfer_all_bytes() {
         let dir = test_dir("sequential-mixed");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 8 * KIB, depth: 3, rings: 2 };
@@ -373,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_is_not_what_was_written_fails_the_read() {
+    fn a_corrupted_block_fails_the_read() {
         let dir = test_dir("sequential-damaged");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 1 };
@@ -400,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupt_ends_a_phase() {
+    fn an_interrupt_stops_a_sequential_write() {
         let dir = test_dir("sequential-stopped");
         let interrupt = Interrupt::default();
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), interrupt.clone());
@@ -411,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_directory_is_named() {
+    fn the_error_for_a_missing_directory_contains_its_path() {
         let dir = test_dir("sequential-missing");
         let ceiling = Ceiling::new(dir.path().join("nowhere"), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 1, rings: 2 };

@@ -10,42 +10,42 @@ use super::{Ceiling, CeilingError, Granted, Many, Shape, Step, Synced};
 use crate::args::CeilingArgs;
 use crate::latency::Latency;
 use crate::machine::Machine;
-use crate::report::{SCHEMA, ended_name, percentiles, program};
-use crate::run::Ended;
+use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles, program_json};
+use crate::run::RunEndReason;
 use crate::size;
 use crate::stats::{mb_per_s, median};
-use crate::units::{figure, time};
+use crate::units::{format_number, time};
 
 /// Requests of one measurement at most: small blocks need fewer bytes for a steady figure.
 const REQUESTS_MAX: u64 = 16_384;
 
 /// Longest that the synced writes of a round go on.
-const SYNCED_BUDGET: Duration = Duration::from_secs(2);
+const SYNCED_WRITES_TIME_LIMIT: Duration = Duration::from_secs(2);
 
 /// All figures of a sweep.
 #[derive(Debug)]
 pub(crate) struct Sweep {
-    pub(crate) cells: Vec<Cell>,
+    pub(crate) sequential_cells: Vec<SequentialCell>,
     pub(crate) synced: Synced,
-    many: Vec<ManyCell>,
+    concurrent_cells: Vec<ConcurrentWriteCell>,
     /// None when not one measurement was whole.
     pub(crate) granted: Option<Granted>,
     /// Rounds that are whole.
     rounds: u32,
-    pub(crate) ended: Ended,
+    pub(crate) ended: RunEndReason,
 }
 
 /// Synced writes of one size at one depth by one method.
 #[derive(Debug, Clone)]
-struct ManyCell {
-    many: Many,
-    per_s: Vec<f64>,
+struct ConcurrentWriteCell {
+    workload: Many,
+    writes_per_s: Vec<f64>,
     latency: Latency,
 }
 
 /// One block size at one depth.
 #[derive(Debug, Clone)]
-pub(crate) struct Cell {
+pub(crate) struct SequentialCell {
     shape: Shape,
     bytes: u64,
     write_mb_per_s: Vec<f64>,
@@ -53,7 +53,7 @@ pub(crate) struct Cell {
 }
 
 /// Bytes that one measurement of this shape moves.
-pub(crate) fn bytes_of(shape: Shape, total: u64) -> u64 {
+pub(crate) fn measurement_bytes(shape: Shape, total: u64) -> u64 {
     total.min(REQUESTS_MAX * shape.block as u64 * shape.rings as u64)
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn space_needed(args: &CeilingArgs) -> u64 {
     let block_max = args.blocks.iter().map(|block| block.bytes as u64).max().unwrap_or(0);
     // Rounded up to a whole block on each ring, and the file of the synced writes.
     // They stay from round to round; those of one size and depth share a file.
-    let synced: u64 = args.synced().iter().map(|many| many.bytes()).sum();
+    let synced: u64 = args.synced_cases().iter().map(|many| many.bytes()).sum();
     let sequential = args.total.0.saturating_add(block_max * u64::from(args.rings));
     sequential.saturating_add(synced).saturating_add(16 << 20)
 }
@@ -72,33 +72,38 @@ pub(crate) fn space_needed(args: &CeilingArgs) -> u64 {
 pub(crate) fn measure(
     ceiling: &Ceiling,
     args: &CeilingArgs,
-    note: &mut dyn FnMut(u32),
+    on_round: &mut dyn FnMut(u32),
 ) -> Result<Sweep, CeilingError> {
-    let cell = |shape| Cell {
+    let cell = |shape| SequentialCell {
         shape,
-        bytes: bytes_of(shape, args.total.0),
+        bytes: measurement_bytes(shape, args.total.0),
         write_mb_per_s: Vec::new(),
         read_mb_per_s: Vec::new(),
     };
-    let cells: Vec<Cell> = args.shapes().into_iter().map(cell).collect();
-    let many = |many| ManyCell { many, per_s: Vec::new(), latency: Latency::default() };
-    let is_safe = |many: &Many| ceiling.sync_methods().contains(&many.method);
-    let many: Vec<ManyCell> = args.synced().into_iter().filter(is_safe).map(many).collect();
+    let sequential_cells: Vec<SequentialCell> = args.shapes().into_iter().map(cell).collect();
+    let workload = |workload| ConcurrentWriteCell {
+        workload,
+        writes_per_s: Vec::new(),
+        latency: Latency::default(),
+    };
+    let is_safe = |workload: &Many| ceiling.sync_methods().contains(&workload.method);
+    let workload: Vec<ConcurrentWriteCell> =
+        args.synced_cases().into_iter().filter(is_safe).map(workload).collect();
     let mut sweep = Sweep {
-        cells,
+        sequential_cells,
         synced: Synced::default(),
-        many,
+        concurrent_cells: workload,
         granted: None,
         rounds: 0,
-        ended: Ended::Complete,
+        ended: RunEndReason::Complete,
     };
     for round in 0..args.rounds {
-        note(round);
-        match sweep.round(ceiling, args) {
+        on_round(round);
+        match sweep.measure_round(ceiling, args) {
             Ok(()) => sweep.rounds += 1,
             // What was measured until then counts.
             Err(error) if error.step == Step::Interrupted => {
-                sweep.ended = Ended::Interrupted;
+                sweep.ended = RunEndReason::Interrupted;
                 break;
             }
             Err(error) => return Err(error),
@@ -109,8 +114,8 @@ pub(crate) fn measure(
 
 impl Sweep {
     /// Measures every cell once.
-    fn round(&mut self, ceiling: &Ceiling, args: &CeilingArgs) -> Result<(), CeilingError> {
-        for cell in &mut self.cells {
+    fn measure_round(&mut self, ceiling: &Ceiling, args: &CeilingArgs) -> Result<(), CeilingError> {
+        for cell in &mut self.sequential_cells {
             let wrote = ceiling.write_once(cell.bytes, cell.shape)?;
             let read = ceiling.read_once(cell.bytes, cell.shape)?;
             ceiling.remove_files(cell.shape.rings)?;
@@ -119,11 +124,11 @@ impl Sweep {
             self.granted = Some(wrote.granted);
         }
         if args.synced_samples > 0 {
-            self.synced.merge(&ceiling.synced_once(args.synced_samples, SYNCED_BUDGET)?);
+            self.synced.merge(&ceiling.synced_once(args.synced_samples, SYNCED_WRITES_TIME_LIMIT)?);
         }
-        for cell in &mut self.many {
-            let measured = ceiling.synced_many(cell.many, args.synced_time.0)?;
-            cell.per_s.push(measured.per_s);
+        for cell in &mut self.concurrent_cells {
+            let measured = ceiling.synced_many(cell.workload, args.synced_time.0)?;
+            cell.writes_per_s.push(measured.per_s);
             cell.latency.merge(&measured.latency);
         }
         Ok(())
@@ -136,26 +141,26 @@ impl Sweep {
 
     /// The table for people.
     pub(crate) fn print(&self, machine: &Machine, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "{}", machine.line())?;
+        writeln!(out, "{}", machine.summary_line())?;
         writeln!(
             out,
             "raw {}, O_DIRECT, new preallocated files, one block per request; {}; medians \
              of {} rounds{}",
             if is_fallback() { "I/O" } else { "io_uring" },
-            self.granted.map_or_else(|| "nothing measured".to_owned(), describe),
+            self.granted.map_or_else(|| "nothing measured".to_owned(), describe_granted),
             self.rounds,
-            if self.ended == Ended::Interrupted { " (interrupted)" } else { "" },
+            if self.ended == RunEndReason::Interrupted { " (interrupted)" } else { "" },
         )?;
         self.granted.map_or(Ok(()), |granted| write_fio_hint(out, granted))?;
         writeln!(out, "\n{:>9} {:>6} {:>14} {:>14}", "block", "depth", "write MB/s", "read MB/s")?;
-        for cell in self.cells.iter().filter(|cell| !cell.read_mb_per_s.is_empty()) {
+        for cell in self.sequential_cells.iter().filter(|cell| !cell.read_mb_per_s.is_empty()) {
             writeln!(
                 out,
                 "{:>9} {:>6} {:>14} {:>14}",
-                size::human_block(cell.shape.block as u64),
+                size::format_block_size(cell.shape.block as u64),
                 cell.shape.depth,
-                figure(median(&cell.write_mb_per_s).unwrap_or(0.0)),
-                figure(median(&cell.read_mb_per_s).unwrap_or(0.0)),
+                format_number(median(&cell.write_mb_per_s).unwrap_or(0.0)),
+                format_number(median(&cell.read_mb_per_s).unwrap_or(0.0)),
             )?;
         }
         if self.synced.linked.count() > 0 {
@@ -172,11 +177,11 @@ impl Sweep {
                 )?;
             }
         }
-        self.print_many(out)
+        self.print_concurrent_writes(out)
     }
 
-    fn print_many(&self, out: &mut dyn Write) -> io::Result<()> {
-        let measured = || self.many.iter().filter(|cell| !cell.per_s.is_empty());
+    fn print_concurrent_writes(&self, out: &mut dyn Write) -> io::Result<()> {
+        let measured = || self.concurrent_cells.iter().filter(|cell| !cell.writes_per_s.is_empty());
         if measured().next().is_none() {
             return Ok(());
         }
@@ -186,16 +191,16 @@ impl Sweep {
             "{:>9} {:>6} {:>16} {:>10} {:>10} {:>10} {:>10}",
             "block", "depth", "method", "writes/s", "MB/s", "p50", "p99"
         )?;
-        for ManyCell { many, per_s, latency } in measured() {
-            let per_s = median(per_s).unwrap_or(0.0);
+        for ConcurrentWriteCell { workload, writes_per_s, latency } in measured() {
+            let writes_per_s = median(writes_per_s).unwrap_or(0.0);
             writeln!(
                 out,
                 "{:>9} {:>6} {:>16} {:>10} {:>10} {:>10} {:>10}",
-                size::human_block(many.block as u64),
-                many.depth,
-                many.method.name(),
-                figure(per_s),
-                figure(per_s * many.block as f64 / 1e6),
+                size::format_block_size(workload.block as u64),
+                workload.depth,
+                workload.method.name(),
+                format_number(writes_per_s),
+                format_number(writes_per_s * workload.block as f64 / 1e6),
                 time(latency.percentile_us(50.0)),
                 time(latency.percentile_us(99.0)),
             )?;
@@ -205,7 +210,7 @@ impl Sweep {
 
     /// The same as JSON.
     pub(crate) fn to_json(&self, machine: &Machine) -> Value {
-        let cell = |cell: &Cell| {
+        let cell = |cell: &SequentialCell| {
             json!({
                 "block_bytes": cell.shape.block,
                 "depth": cell.shape.depth,
@@ -219,27 +224,27 @@ impl Sweep {
                 },
             })
         };
-        let many = |cell: &ManyCell| {
+        let many = |cell: &ConcurrentWriteCell| {
             json!({
-                "block_bytes": cell.many.block,
-                "depth": cell.many.depth,
-                "method": cell.many.method.name(),
-                "writes_per_s": median(&cell.per_s),
+                "block_bytes": cell.workload.block,
+                "depth": cell.workload.depth,
+                "method": cell.workload.method.name(),
+                "writes_per_s": median(&cell.writes_per_s),
                 "latency_us": percentiles(&cell.latency),
-                "rounds": { "writes_per_s": cell.per_s },
+                "rounds": { "writes_per_s": cell.writes_per_s },
             })
         };
         let (method, best) = self.synced.best();
         let measured = best.count() > 0;
         json!({
-            "schema": SCHEMA,
-            "program": program(),
+            "schema": SCHEMA_VERSION,
+            "program": program_json(),
             "machine": machine.to_json(),
-            "ended": ended_name(self.ended),
+            "ended": end_reason_name(self.ended),
             "rounds": self.rounds,
             "granted": self.granted.map(granted_json),
-            "sweep": self.cells.iter().map(cell).collect::<Vec<_>>(),
-            "synced_sweep": self.many.iter().map(many).collect::<Vec<_>>(),
+            "sweep": self.sequential_cells.iter().map(cell).collect::<Vec<_>>(),
+            "synced_sweep": self.concurrent_cells.iter().map(many).collect::<Vec<_>>(),
             "sync_write_p50_us": measured.then(|| best.percentile_us(50.0)),
             "sync_write_p99_us": measured.then(|| best.percentile_us(99.0)),
             "sync_write_method": measured.then(|| method.name()),
@@ -259,7 +264,7 @@ pub(crate) fn write_fio_hint(out: &mut dyn Write, granted: Granted) -> io::Resul
 }
 
 /// What the kernel granted, for people.
-pub(crate) fn describe(granted: Granted) -> String {
+pub(crate) fn describe_granted(granted: Granted) -> String {
     let Granted { deferred_taskrun, registered_buffers, pages } = granted;
     if is_fallback() {
         return format!("blocking threads instead of io_uring, buffers on {} pages", pages.name());

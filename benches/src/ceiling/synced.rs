@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 use corelog::machine::SyncMethod;
 use corelog_io::sim::Rng;
 
-use super::buffers::{BLOCK_BYTES, Slots};
-use super::ring::{Ring, Sync};
+use super::buffers::{BLOCK_BYTES, BufferSlots};
+use super::ring::{Ring, WriteSync};
 use super::{Ceiling, CeilingError, Step, file};
 use crate::latency::Latency;
 
 /// Blocks of the file; writes go round in it.
-const BLOCKS: u64 = 2048;
+const FILE_BLOCKS: u64 = 2048;
 
 /// Samples of one method before the other has its turn, so that drift meets both.
-const TURN: u32 = 25;
+const SAMPLES_PER_TURN: u32 = 25;
 
 /// Samples a method gets whatever the budget.
 const SAMPLES_MIN: u32 = 20;
@@ -51,10 +51,10 @@ impl Method {
         }
     }
 
-    pub(super) fn sync(self) -> Sync {
+    pub(super) fn sync(self) -> WriteSync {
         match self {
-            Method::Dsync => Sync::Dsync,
-            Method::LinkedFdatasync => Sync::LinkedFdatasync,
+            Method::Dsync => WriteSync::Dsync,
+            Method::LinkedFdatasync => WriteSync::LinkedFdatasync,
         }
     }
 }
@@ -98,17 +98,17 @@ pub(super) fn measure(
     let mut block = 0;
     let mut taken = 0;
     while taken < samples && (taken < SAMPLES_MIN || begun.elapsed() < budget) {
-        let turn = TURN.min(samples - taken);
+        let turn = SAMPLES_PER_TURN.min(samples - taken);
         for &method in ceiling.sync_methods() {
             let into = match method {
                 Method::Dsync => &mut synced.dsync,
                 Method::LinkedFdatasync => &mut synced.linked,
             };
             for _ in 0..turn {
-                let position = block % BLOCKS * BLOCK_BYTES as u64;
+                let position = block % FILE_BLOCKS * BLOCK_BYTES as u64;
                 block += 1;
                 let start = Instant::now();
-                one_write(&mut ring, position, method)
+                write_durably(&mut ring, position, method)
                     .map_err(|error| CeilingError::new(Step::Write { position }, &path, error))?;
                 into.record(start.elapsed());
                 ceiling.check_interrupt(&path)?;
@@ -122,16 +122,19 @@ pub(super) fn measure(
 /// The file with all blocks written and synced, made once a run, under a ring of depth 1.
 fn prepare(path: &Path) -> Result<Ring, CeilingError> {
     let is_new = !path.exists();
-    let file =
-        if is_new { file::create(path, BLOCKS * BLOCK_BYTES as u64)? } else { file::reopen(path)? };
-    let slots =
-        Slots::new(1, BLOCK_BYTES).map_err(|error| CeilingError::new(Step::Map, path, error))?;
+    let file = if is_new {
+        file::create(path, FILE_BLOCKS * BLOCK_BYTES as u64)?
+    } else {
+        file::reopen(path)?
+    };
+    let slots = BufferSlots::new(1, BLOCK_BYTES)
+        .map_err(|error| CeilingError::new(Step::Map, path, error))?;
     let mut ring =
         Ring::new(file, slots).map_err(|error| CeilingError::new(Step::Ring, path, error))?;
     Rng::new(0).fill(ring.idle_slot(0));
     if is_new {
-        for position in (0..BLOCKS).map(|block| block * BLOCK_BYTES as u64) {
-            one_write_with(&mut ring, position, Sync::No)
+        for position in (0..FILE_BLOCKS).map(|block| block * BLOCK_BYTES as u64) {
+            write_and_wait(&mut ring, position, WriteSync::Unsynced)
                 .map_err(|error| CeilingError::new(Step::Write { position }, path, error))?;
         }
         let synced = ring.files()[0].sync_all();
@@ -140,17 +143,17 @@ fn prepare(path: &Path) -> Result<Ring, CeilingError> {
     Ok(ring)
 }
 
-fn one_write(ring: &mut Ring, position: u64, method: Method) -> std::io::Result<()> {
-    one_write_with(ring, position, method.sync())
+fn write_durably(ring: &mut Ring, position: u64, method: Method) -> std::io::Result<()> {
+    write_and_wait(ring, position, method.sync())
 }
 
 /// One request (or linked pair), alone on the ring, to its end.
-fn one_write_with(ring: &mut Ring, position: u64, sync: Sync) -> std::io::Result<()> {
+fn write_and_wait(ring: &mut Ring, position: u64, sync: WriteSync) -> std::io::Result<()> {
     ring.idle_slot(0)[..8].copy_from_slice(&position.to_le_bytes());
     ring.write(0, position, sync);
     ring.submit(ring.in_flight())?;
     while ring.in_flight() > 0 {
-        match ring.ended() {
+        match ring.next_completion() {
             None => ring.submit(1)?,
             Some(done) => {
                 let moved = done.result?;
@@ -183,18 +186,18 @@ mod tests {
             assert_eq!(synced.linked.count(), u64::from(samples));
         }
         let bytes = fs::read(ceiling.synced_path()).unwrap();
-        assert_eq!(bytes.len() as u64, BLOCKS * BLOCK_BYTES as u64);
+        assert_eq!(bytes.len() as u64, FILE_BLOCKS * BLOCK_BYTES as u64);
         for (number, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
             assert_eq!(block[..8], ((number * BLOCK_BYTES) as u64).to_le_bytes());
         }
     }
 
     #[test]
-    fn a_spent_budget_still_leaves_enough_samples() {
+    fn an_exhausted_time_budget_still_yields_the_minimum_samples() {
         let dir = test_dir("synced-budget");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let synced = ceiling.synced_once(1_000_000, Duration::ZERO).unwrap();
-        assert_eq!(synced.linked.count(), u64::from(TURN));
+        assert_eq!(synced.linked.count(), u64::from(SAMPLES_PER_TURN));
     }
 
     #[test]

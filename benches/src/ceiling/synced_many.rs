@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 
 use corelog_io::sim::Rng;
 
-use super::buffers::Slots;
-use super::ring::{Ring, Sync};
+use super::buffers::BufferSlots;
+use super::ring::{Ring, WriteSync};
 use super::synced::Method;
 use super::{Ceiling, CeilingError, Step, file};
 use crate::latency::Latency;
 
 /// Bytes a slot goes round in, about.
-const BYTES_EACH: u64 = 512 << 10;
+const TARGET_BYTES_PER_SLOT: u64 = 512 << 10;
 
 /// Blocks a slot goes round in.
-const BLOCKS_EACH_MIN: u64 = 8;
-const BLOCKS_EACH_MAX: u64 = 128;
+const BLOCKS_PER_SLOT_MIN: u64 = 8;
+const BLOCKS_PER_SLOT_MAX: u64 = 128;
 
 /// Where the slots write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Layout {
         }
     }
 
-    fn files(self, depth: usize) -> usize {
+    fn file_count(self, depth: usize) -> usize {
         match self {
             Layout::Files => depth,
             Layout::Regions => 1,
@@ -81,7 +81,8 @@ pub(super) fn measure(
     let mut ring = prepare(ceiling, many)?;
     let failed = |position, error| CeilingError::new(Step::Write { position }, &path, error);
     let start = Instant::now();
-    let mut slots = vec![Slot { turn: 0, sent: start, halves: 0 }; many.depth];
+    let mut slots =
+        vec![SlotState { completed_writes: 0, sent_at: start, pending_completions: 0 }; many.depth];
     for (number, slot) in slots.iter_mut().enumerate() {
         slot.send(&mut ring, number, many);
     }
@@ -89,20 +90,21 @@ pub(super) fn measure(
     while ring.in_flight() > 0 {
         ring.submit(1).map_err(|error| failed(0, error))?;
         let more = start.elapsed() < time;
-        while let Some(done) = ring.ended() {
+        while let Some(done) = ring.next_completion() {
             let slot = &mut slots[done.slot];
-            let moved =
-                done.result.map_err(|error| failed(many.position(done.slot, slot.turn), error))?;
+            let moved = done
+                .result
+                .map_err(|error| failed(many.position(done.slot, slot.completed_writes), error))?;
             assert!(
                 done.is_sync || moved as usize == many.block,
                 "a file system writes whole blocks"
             );
-            slot.halves -= 1;
-            if slot.halves > 0 {
+            slot.pending_completions -= 1;
+            if slot.pending_completions > 0 {
                 continue;
             }
-            latency.record(slot.sent.elapsed());
-            slot.turn += 1;
+            latency.record(slot.sent_at.elapsed());
+            slot.completed_writes += 1;
             if more {
                 slot.send(&mut ring, done.slot, many);
             }
@@ -114,50 +116,50 @@ pub(super) fn measure(
 
 /// A slot's write that is in flight.
 #[derive(Debug, Clone, Copy)]
-struct Slot {
-    turn: u64,
-    sent: Instant,
+struct SlotState {
+    completed_writes: u64,
+    sent_at: Instant,
     /// Completions that have to come: a linked sync is one of its own.
-    halves: u32,
+    pending_completions: u32,
 }
 
-impl Slot {
+impl SlotState {
     fn send(&mut self, ring: &mut Ring, number: usize, many: Many) {
-        self.sent = Instant::now();
-        self.halves = match many.method {
+        self.sent_at = Instant::now();
+        self.pending_completions = match many.method {
             Method::Dsync => 1,
             Method::LinkedFdatasync => 2,
         };
-        ring.write(number, many.position(number, self.turn), many.method.sync());
+        ring.write(number, many.position(number, self.completed_writes), many.method.sync());
     }
 }
 
 impl Many {
     /// Blocks a slot goes round in: enough that no block is written again at once, and not more of
     /// large ones than a disk has room for.
-    fn blocks_each(self) -> u64 {
-        (BYTES_EACH / self.block as u64).clamp(BLOCKS_EACH_MIN, BLOCKS_EACH_MAX)
+    fn blocks_per_slot(self) -> u64 {
+        (TARGET_BYTES_PER_SLOT / self.block as u64).clamp(BLOCKS_PER_SLOT_MIN, BLOCKS_PER_SLOT_MAX)
     }
 
     /// Where `slot` writes its `turn`-th block.
-    fn position(self, slot: usize, turn: u64) -> u64 {
+    fn position(self, slot: usize, write_number: u64) -> u64 {
         let region = match self.layout {
             Layout::Files => 0,
-            Layout::Regions => slot as u64 * self.blocks_each(),
+            Layout::Regions => slot as u64 * self.blocks_per_slot(),
         };
-        (region + turn % self.blocks_each()) * self.block as u64
+        (region + write_number % self.blocks_per_slot()) * self.block as u64
     }
 
     /// Bytes of all its files together.
     pub(crate) fn bytes(self) -> u64 {
-        self.blocks_each() * self.block as u64 * self.depth as u64
+        self.blocks_per_slot() * self.block as u64 * self.depth as u64
     }
 }
 
 /// The files with all blocks written and synced, made once a run.
 fn prepare(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
     let Many { layout, block, depth, .. } = many;
-    let count = layout.files(depth);
+    let count = layout.file_count(depth);
     let bytes = many.bytes() / count as u64;
     let path =
         |number: usize| ceiling.synced_path().with_extension(format!("{block}-{count}-{number}"));
@@ -171,15 +173,15 @@ fn prepare(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
         })
         .collect::<Result<_, _>>()?;
     let first = path(0);
-    let slots =
-        Slots::new(depth, block).map_err(|error| CeilingError::new(Step::Map, &first, error))?;
-    let mut ring = Ring::over_files(files, slots)
+    let slots = BufferSlots::new(depth, block)
+        .map_err(|error| CeilingError::new(Step::Map, &first, error))?;
+    let mut ring = Ring::with_files(files, slots)
         .map_err(|error| CeilingError::new(Step::Ring, &first, error))?;
     for slot in 0..depth {
         Rng::new(slot as u64).fill(ring.idle_slot(slot));
     }
-    for turn in 0..many.blocks_each() {
-        write_all(&mut ring, many, turn, &first)?;
+    for write_number in 0..many.blocks_per_slot() {
+        write_block_per_slot(&mut ring, many, write_number, &first)?;
     }
     for (number, file) in ring.files().iter().enumerate() {
         let synced = file.sync_all();
@@ -189,14 +191,19 @@ fn prepare(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
 }
 
 /// Each slot's block of this turn, not synced.
-fn write_all(ring: &mut Ring, many: Many, turn: u64, path: &Path) -> Result<(), CeilingError> {
+fn write_block_per_slot(
+    ring: &mut Ring,
+    many: Many,
+    write_number: u64,
+    path: &Path,
+) -> Result<(), CeilingError> {
     let failed = |error| CeilingError::new(Step::Write { position: 0 }, path, error);
     for slot in 0..ring.slots() {
-        ring.write(slot, many.position(slot, turn), Sync::No);
+        ring.write(slot, many.position(slot, write_number), WriteSync::Unsynced);
     }
     while ring.in_flight() > 0 {
         ring.submit(1).map_err(failed)?;
-        while let Some(done) = ring.ended() {
+        while let Some(done) = ring.next_completion() {
             done.result.map_err(failed)?;
         }
     }
@@ -212,7 +219,7 @@ mod tests {
     use crate::place::tests::test_dir;
 
     #[test]
-    fn each_slot_writes_its_own_blocks_in_either_layout_by_either_method() {
+    fn each_slot_writes_its_own_blocks_with_every_layout_and_method() {
         let dir = test_dir("synced-many");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         for block in [4096, 3 * 4096] {
@@ -231,7 +238,7 @@ mod tests {
     fn check_blocks(ceiling: &Ceiling, many: Many) {
         let Many { layout, block, depth, .. } = many;
         let each = many.bytes() as usize / depth;
-        let files = layout.files(depth);
+        let files = layout.file_count(depth);
         let path = |number: usize| {
             ceiling.synced_path().with_extension(format!("{block}-{files}-{number}"))
         };
@@ -245,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn large_blocks_take_no_more_room_than_small_ones_need() {
+    fn the_blocks_per_slot_are_clamped_for_small_and_large_blocks() {
         let many =
             |block, depth| Many { layout: Layout::Files, method: Method::Dsync, block, depth };
         assert_eq!(many(4096, 64).bytes(), 64 * 128 * 4096);

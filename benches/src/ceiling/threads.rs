@@ -10,15 +10,16 @@ use std::thread;
 
 use corelog::machine::Runtime;
 
-use super::ring::{Done, Sync};
+use super::ring::{IoCompletion, WriteSync};
 
 /// Deeper queues share these threads.
 const THREADS_MAX: usize = 256;
 
 /// True if io_uring is denied or missing, so that the baseline uses threads.
 pub(super) fn is_fallback() -> bool {
-    static IS: LazyLock<bool> = LazyLock::new(|| Runtime::best_available() == Runtime::Epoll);
-    *IS
+    static IS_FALLBACK: LazyLock<bool> =
+        LazyLock::new(|| Runtime::best_available() == Runtime::Epoll);
+    *IS_FALLBACK
 }
 
 pub(super) struct Request {
@@ -27,7 +28,7 @@ pub(super) struct Request {
     pub(super) memory: libc::iovec,
     pub(super) position: u64,
     /// `None` for a read.
-    pub(super) write: Option<Sync>,
+    pub(super) write: Option<WriteSync>,
 }
 
 // SAFETY: the memory is lent to the request until it completes.
@@ -39,46 +40,53 @@ impl Request {
     /// # Safety
     ///
     /// As for [`Threads::push`].
-    unsafe fn perform(self, done: &Sender<Done>) {
+    unsafe fn perform(self, done: &Sender<IoCompletion>) {
         let Request { slot, fd, memory, position, write } = self;
         let checked = |result: isize| u32::try_from(result).map_err(|_| io::Error::last_os_error());
-        let flags = if write == Some(Sync::Dsync) { libc::RWF_DSYNC } else { 0 };
+        let flags = if write == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
         let call = if write.is_some() { libc::pwritev2 } else { libc::preadv2 };
         // SAFETY: guaranteed by the caller.
         let result = checked(unsafe { call(fd, &memory, 1, position.cast_signed(), flags) });
-        let synced = (write == Some(Sync::LinkedFdatasync)).then(|| match result {
+        let synced = (write == Some(WriteSync::LinkedFdatasync)).then(|| match result {
             // SAFETY: the descriptor is open, and no memory is passed.
             Ok(_) => checked(unsafe { libc::fdatasync(fd) } as isize),
             Err(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
         });
-        let _ = done.send(Done { slot, is_sync: false, result });
+        let _ = done.send(IoCompletion { slot, is_sync: false, result });
         if let Some(result) = synced {
-            let _ = done.send(Done { slot, is_sync: true, result });
+            let _ = done.send(IoCompletion { slot, is_sync: true, result });
         }
     }
 }
 
 /// The threads end when this is dropped.
-pub(super) struct Threads {
+pub(super) struct BlockingIoPool {
     /// Empty for a single slot, whose calls the caller makes itself.
     threads: Vec<Sender<Request>>,
     queued: Vec<Request>,
-    done: (Sender<Done>, Receiver<Done>),
-    received: VecDeque<Done>,
+    completion_channel: (Sender<IoCompletion>, Receiver<IoCompletion>),
+    received: VecDeque<IoCompletion>,
 }
 
-impl Threads {
-    pub(super) fn start(slots: usize) -> io::Result<Threads> {
-        let done = channel();
+impl BlockingIoPool {
+    pub(super) fn start(slots: usize) -> io::Result<BlockingIoPool> {
+        let completion_channel = channel();
         let start = |_| {
-            let ((sender, requests), done) = (channel::<Request>(), done.0.clone());
+            let ((sender, requests), completion_channel) =
+                (channel::<Request>(), completion_channel.0.clone());
             // SAFETY: by the contract of `push`.
-            let serve = move || requests.iter().for_each(|it| unsafe { it.perform(&done) });
+            let serve =
+                move || requests.iter().for_each(|it| unsafe { it.perform(&completion_channel) });
             thread::Builder::new().name("baseline-io".to_owned()).spawn(serve).map(|_| sender)
         };
         let count = if slots == 1 { 0 } else { slots.min(THREADS_MAX) };
         let threads = (0..count).map(start).collect::<io::Result<_>>()?;
-        Ok(Threads { threads, queued: Vec::new(), done, received: VecDeque::new() })
+        Ok(BlockingIoPool {
+            threads,
+            queued: Vec::new(),
+            completion_channel,
+            received: VecDeque::new(),
+        })
     }
 
     /// # Safety
@@ -94,14 +102,14 @@ impl Threads {
             match request.slot.checked_rem(self.threads.len()) {
                 Some(thread) => self.threads[thread].send(request).expect("the thread is running"),
                 // SAFETY: by the contract of `push`.
-                None => unsafe { request.perform(&self.done.0) },
+                None => unsafe { request.perform(&self.completion_channel.0) },
             }
         }
         let missing = count.saturating_sub(self.received.len());
-        self.received.extend(self.done.1.iter().take(missing));
+        self.received.extend(self.completion_channel.1.iter().take(missing));
     }
 
-    pub(super) fn completion(&mut self) -> Option<Done> {
-        self.received.pop_front().or_else(|| self.done.1.try_recv().ok())
+    pub(super) fn completion(&mut self) -> Option<IoCompletion> {
+        self.received.pop_front().or_else(|| self.completion_channel.1.try_recv().ok())
     }
 }

@@ -15,49 +15,49 @@ use corelog::Limits;
 use corelog::machine::{Resources, Runtime, raise_soft_limits};
 use serde_json::json;
 
-use crate::account;
 use crate::args::{
-    Block, CeilingArgs, Cli, Command, CrashArgs, Given, OutputArgs, Percentiles, PlaceArgs,
-    RunArgs, VerifyArgs,
+    BlockSize, CeilingArgs, Cli, Command, CrashArgs, GivenOptions, OutputArgs, Percentiles,
+    PlaceArgs, RunArgs, VerifyArgs,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
 use crate::cli::outputs::{Outputs, notify, notify_unwrapped, notify_warnings, print};
 use crate::crash;
-use crate::interrupt::{Interrupt, Slow};
-use crate::live::Live;
+use crate::engine_adapter::engine::CorelogOpener;
+use crate::interrupt::{Interrupt, SlowStopGuard};
+use crate::live::LiveCounters;
 use crate::machine::{Load, Machine, Mount};
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
-use crate::report::{Report, ended_name, warnings};
-use crate::run::kept::{Checked, Kept};
+use crate::report::{Report, end_reason_name, warnings};
+use crate::run::kept_rounds::{KeptRoundRecord, VerifyResults};
 use crate::run::preset::Preset;
-use crate::run::series::Row;
-use crate::run::{self, Ended};
+use crate::run::series::SeriesRow;
+use crate::run::{self, RunEndReason};
 use crate::run_error::RunError;
-use crate::subject::engine::Corelog;
+use crate::usage;
 
 /// Bytes that came back differ from those that were sent.
-const EXIT_DIFFERENT: u8 = 1;
+const EXIT_MISMATCH: u8 = 1;
 /// Wrong usage, or I/O that failed.
 const EXIT_FAILED: u8 = 2;
 /// Stopped by SIGINT, SIGTERM or SIGHUP.
-const EXIT_STOPPED: u8 = 130;
+const EXIT_INTERRUPTED: u8 = 130;
 
 /// Where there is nothing to report.
-const NOTHING: &str = "interrupted before anything was measured";
+const NOTHING_MEASURED: &str = "interrupted before anything was measured";
 
 /// Runs what the command line asks for.
 pub fn main() -> ExitCode {
     let (cli, given) = Cli::parse_with_hints();
     let done = match cli.command {
         Command::Run(args) => match args.preset {
-            Preset::Sweep => run_series::<run::sweep::Point>(&args, &given),
-            Preset::Scale => run_series::<run::scale::Point>(&args, &given),
+            Preset::Sweep => run_series::<run::sweep::SweepPoint>(&args, &given),
+            Preset::Scale => run_series::<run::scale::ScalePoint>(&args, &given),
             _ => run_engine(&args, &given),
         },
-        Command::Ceiling(args) => measure_ceiling(&args, &given),
-        Command::Crash(args) => kill_processes(&args, &given),
-        Command::Verify(args) => verify_kept(&args, &given),
+        Command::Ceiling(args) => measure_baseline(&args, &given),
+        Command::Crash(args) => run_crash_test(&args, &given),
+        Command::Verify(args) => verify_kept_data(&args, &given),
         Command::AppendUntilKilled(args) => {
             crash::append_until_killed(&args).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
@@ -81,52 +81,55 @@ pub fn main() -> ExitCode {
 fn exit_code(error: &(dyn Error + 'static)) -> u8 {
     let is_stop = |error: &CeilingError| error.step == Step::Interrupted;
     match error.downcast_ref::<RunError>() {
-        Some(RunError::Mismatch(_)) => EXIT_DIFFERENT,
-        Some(error) if error.is_interrupt() => EXIT_STOPPED,
-        _ if error.downcast_ref().is_some_and(is_stop) => EXIT_STOPPED,
+        Some(RunError::Mismatch(_)) => EXIT_MISMATCH,
+        Some(error) if error.is_interrupt() => EXIT_INTERRUPTED,
+        _ if error.downcast_ref().is_some_and(is_stop) => EXIT_INTERRUPTED,
         _ => EXIT_FAILED,
     }
 }
 
-fn run_engine(args: &RunArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
+fn run_engine(args: &RunArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let mut settings = args.settings(cpus)?;
-    warn_of_blocks(&args.place, [&args.ceiling_block]);
+    warn_about_block_sizes(&args.place, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(&args.place, &args.output)?;
     let quiet = outputs.is_quiet();
-    notify_warnings(given.of_run(args, slice::from_ref(&settings), quiet));
-    fit_machine(settings.runtime, settings.shards, quiet);
-    account::arm();
+    notify_warnings(given.run_warnings(args, slice::from_ref(&settings), quiet));
+    adapt_to_machine(settings.runtime, settings.shards, quiet);
+    usage::open_hardware_counters();
     // Longer than the place, whose files go at its end.
-    let _slow = when_slow(&interrupt);
-    let mut place = take_place(&args.place)?;
-    let machine = Machine { load: Load::sample(), ..Machine::look(place.path()) };
-    let fitted = run::fit_to_disk(&mut settings, &place, &interrupt)?;
+    let _slow = notify_on_slow_stop(&interrupt);
+    let mut work_dir = acquire_work_dir(&args.place)?;
+    let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
+    let fitted = run::fit_to_disk(&mut settings, &work_dir, &interrupt)?;
     let progress = Progress::new("round", settings.rounds, quiet);
-    let live = Live::default();
-    let progress = progress.in_steps(settings.steps.len()).with_speed_of(&live);
+    let live = LiveCounters::default();
+    let progress = progress.with_steps(settings.steps.len()).with_speed_of(&live);
     let started = SystemTime::now();
     let mut note = |round: u32, step: usize, name: &str| progress.begin_step(round, step, name);
-    let ran = run::run(&Corelog, &settings, &place, &interrupt, &live, &mut note);
+    let ran = run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut note);
     drop(progress);
-    let mut outcome = with_evidence(ran, &mut place)?;
+    let mut outcome = keep_files_on_mismatch(ran, &mut work_dir)?;
     outcome.notes.extend(fitted);
     let percentiles = args.percentiles.clone().unwrap_or_default();
     let report =
         Report { settings: &settings, machine: &machine, outcome: &outcome, started, percentiles };
     match outcome.is_empty() {
-        true => notify(NOTHING),
-        false if quiet => report_unmeasured(&outcome),
+        true => notify(NOTHING_MEASURED),
+        false if quiet => report_rounds_without_appends(&outcome),
         false => print(|out| report.print(out))?,
     }
     outputs.write(&report)?;
-    tell_kept(&place);
-    Ok(after(outcome.ended))
+    report_kept_files(&work_dir);
+    Ok(exit_status_for(outcome.end_reason))
 }
 
 /// Runs a preset that consists of several runs.
-fn run_series<R: Row>(args: &RunArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
+fn run_series<R: SeriesRow>(
+    args: &RunArgs,
+    given: &GivenOptions,
+) -> Result<ExitCode, Box<dyn Error>> {
     if args.place.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
         let name = args.preset.name();
         return Err(format!(
@@ -135,76 +138,77 @@ fn run_series<R: Row>(args: &RunArgs, given: &Given) -> Result<ExitCode, Box<dyn
         )
         .into());
     }
-    let mut grid = R::runs(args, thread::available_parallelism().map_or(1, usize::from))?;
-    warn_of_blocks(&args.place, [&args.ceiling_block]);
+    let mut grid = R::run_settings(args, thread::available_parallelism().map_or(1, usize::from))?;
+    warn_about_block_sizes(&args.place, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(&args.place, &args.output)?;
     let quiet = outputs.is_quiet();
-    notify_warnings(given.of_run(args, &grid, quiet));
-    let say = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
-    fit_machine(args.runtime, grid[grid.len() - 1].shards, quiet);
-    account::arm();
-    let _slow = when_slow(&interrupt);
-    let mut place = take_place(&args.place)?;
-    let machine = &Machine { load: Load::sample(), ..Machine::look(place.path()) };
-    say(&format!("{}\n{}", machine.line(), R::heading(&grid[0])))?;
+    notify_warnings(given.run_warnings(args, &grid, quiet));
+    let print_line = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
+    adapt_to_machine(args.runtime, grid[grid.len() - 1].shards, quiet);
+    usage::open_hardware_counters();
+    let _slow = notify_on_slow_stop(&interrupt);
+    let mut work_dir = acquire_work_dir(&args.place)?;
+    let machine = &Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
+    print_line(&format!("{}\n{}", machine.summary_line(), R::heading(&grid[0])))?;
     let mut points = Vec::new();
-    let mut run_all = || -> Result<Ended, Box<dyn Error>> {
+    let mut run_all = || -> Result<RunEndReason, Box<dyn Error>> {
         for settings in &mut grid {
-            place.clear()?;
-            let fitted = run::fit_to_disk(settings, &place, &interrupt)?;
-            let (started, live) = (SystemTime::now(), Live::default());
-            let ran = run::run(&Corelog, settings, &place, &interrupt, &live, &mut |_, _, _| ());
-            let mut outcome = with_evidence(ran, &mut place)?;
+            work_dir.clear()?;
+            let fitted = run::fit_to_disk(settings, &work_dir, &interrupt)?;
+            let (started, live) = (SystemTime::now(), LiveCounters::default());
+            let ran =
+                run::run(&CorelogOpener, settings, &work_dir, &interrupt, &live, &mut |_, _, _| ());
+            let mut outcome = keep_files_on_mismatch(ran, &mut work_dir)?;
             outcome.notes.extend(fitted);
             if quiet {
-                report_unmeasured(&outcome);
+                report_rounds_without_appends(&outcome);
             }
             let row = R::new(settings, &outcome);
             let line = row.to_string();
             let percentiles = Percentiles::default();
             let report = Report { settings, machine, outcome: &outcome, started, percentiles };
             let mut point = serde_json::to_value(row)?;
-            for (key, value) in report.conditions() {
+            for (key, value) in report.conditions_json() {
                 point[key] = value;
             }
             points.push(point);
-            if outcome.ended == Ended::Interrupted {
-                return Ok(outcome.ended);
+            if outcome.end_reason == RunEndReason::Interrupted {
+                return Ok(outcome.end_reason);
             }
-            say(&line)?;
+            print_line(&line)?;
         }
-        Ok(Ended::Complete)
+        Ok(RunEndReason::Complete)
     };
     // The rows that were printed need their warnings even if a later run fails.
     let ended = run_all();
     if let Ok(ended) = ended {
-        let series = json!({"ended": ended_name(ended), "planned_rows": grid.len()});
+        let series = json!({"ended": end_reason_name(ended), "planned_rows": grid.len()});
         points.iter_mut().for_each(|point| point["series"] = series.clone());
     }
-    let warnings = warnings::of_series(&points);
+    let warnings = warnings::series_warnings(&points);
     if !warnings.is_empty() {
-        say(&format!("\n{}", warnings.join("\n")))?;
+        print_line(&format!("\n{}", warnings.join("\n")))?;
     }
     let ended = ended?;
     outputs.write_series(args.preset, &points)?;
-    Ok(after(ended))
+    Ok(exit_status_for(ended))
 }
 
 /// Names the rounds that measured no append, even with `--quiet`.
-fn report_unmeasured(outcome: &run::Outcome) {
-    outcome.notes.iter().filter(|note| note.contains(run::NO_APPEND)).for_each(notify);
+fn report_rounds_without_appends(outcome: &run::RunResults) {
+    outcome.notes.iter().filter(|note| note.contains(run::NO_APPEND_NOTE)).for_each(notify);
 }
 
 /// Takes the working directory, reports the files of earlier runs, and warns if it is not on a disk.
-fn take_place(args: &PlaceArgs) -> Result<Place, PlaceError> {
-    let place = Place::take(args.dir.as_deref(), args.keep)?;
-    place.leftovers().iter().filter(|_| !args.quiet).for_each(notify_unwrapped);
-    warn(args, Mount::of(place.path()).and_then(|mount| mount.memory_warning()).as_deref());
-    Ok(place)
+fn acquire_work_dir(args: &PlaceArgs) -> Result<Place, PlaceError> {
+    let work_dir = Place::take(args.dir.as_deref(), args.keep)?;
+    work_dir.leftover_notices().iter().filter(|_| !args.quiet).for_each(notify_unwrapped);
+    warn(args, Mount::of(work_dir.path()).and_then(|mount| mount.memory_warning()).as_deref());
+    Ok(work_dir)
 }
 
-fn warn_of_blocks<'a>(args: &PlaceArgs, blocks: impl IntoIterator<Item = &'a Block>) {
+fn warn_about_block_sizes<'a>(args: &PlaceArgs, blocks: impl IntoIterator<Item = &'a BlockSize>) {
     blocks.into_iter().for_each(|block| warn(args, block.warning.as_deref()));
 }
 
@@ -215,7 +219,7 @@ fn warn(args: &PlaceArgs, warning: Option<&str>) {
 }
 
 /// Raises the soft limits, and reports that, a fallback runtime and defaults that are scaled down.
-fn fit_machine(runtime: Runtime, shards: u16, quiet: bool) {
+fn adapt_to_machine(runtime: Runtime, shards: u16, quiet: bool) {
     if let Some(notice) = runtime.fallback_notice().filter(|_| !quiet) {
         notify(notice);
     }
@@ -230,37 +234,37 @@ fn fit_machine(runtime: Runtime, shards: u16, quiet: bool) {
     }
 }
 
-fn kill_processes(args: &CrashArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
+fn run_crash_test(args: &CrashArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let settings = args.settings(cpus)?;
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(&args.place, &OutputArgs::default())?;
-    notify_warnings(given.of_crash(&settings));
-    fit_machine(settings.runtime, settings.shards, outputs.is_quiet());
+    notify_warnings(given.crash_warnings(&settings));
+    adapt_to_machine(settings.runtime, settings.shards, outputs.is_quiet());
     // Longer than the place, whose files go at its end.
-    let _slow = when_slow(&interrupt);
-    let mut place = take_place(&args.place)?;
+    let _slow = notify_on_slow_stop(&interrupt);
+    let mut work_dir = acquire_work_dir(&args.place)?;
     let quiet = outputs.is_quiet();
     let progress = Progress::new("process", args.lives, quiet);
     let mut note = |number: u32| progress.begin(number);
-    let ran = crash::run(&settings, args.lives, args.batches, &place, &interrupt, &mut note);
+    let ran = crash::run(&settings, args.lives, args.batches, &work_dir, &interrupt, &mut note);
     drop(progress);
-    let outcome = with_evidence(ran, &mut place)?;
+    let outcome = keep_files_on_mismatch(ran, &mut work_dir)?;
     if !quiet {
         print(|out| outcome.print(&settings, out))?;
     }
     outputs.write_json(&outcome.to_json(&settings))?;
-    tell_kept(&place);
-    Ok(after(outcome.ended))
+    report_kept_files(&work_dir);
+    Ok(exit_status_for(outcome.ended))
 }
 
-fn verify_kept(args: &VerifyArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
+fn verify_kept_data(args: &VerifyArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     let interrupt = Interrupt::on_signals()?;
     let VerifyArgs { dir, quiet, json, .. } = args.clone();
     let place = PlaceArgs { dir: Some(dir), keep: true, quiet, json };
     let outputs = Outputs::check(&place, &OutputArgs::default())?;
     let place = Place::revisit(&args.dir)?;
-    let kept = Kept::load_all(&place)?;
+    let kept = KeptRoundRecord::load_all(&place)?;
     let Some(last) = kept.last() else {
         return Err(format!(
             "{} contains no complete round of appends; pass the --dir of `crash --keep`, or of \
@@ -269,72 +273,72 @@ fn verify_kept(args: &VerifyArgs, given: &Given) -> Result<ExitCode, Box<dyn Err
         )
         .into());
     };
-    notify_warnings(given.of_verify(args, last.sent.partitions()));
+    notify_warnings(given.verify_warnings(args, last.sent.partitions()));
     let next = last.round.saturating_add(1);
     if place.round_dir(next).exists() {
         notify_warnings([format!("round {next} is incomplete and cannot be verified")]);
     }
     let quiet = outputs.is_quiet();
-    let live = Live::default();
+    let live = LiveCounters::default();
     let progress = Progress::new("round", kept.len() as u32, quiet).with_speed_of(&live);
-    let mut checked = Checked::nothing();
+    let mut checked = VerifyResults::empty();
     for (number, round) in (0..).zip(kept) {
         progress.begin(number);
         let moved = round.verify(&place, args.readers, &interrupt, &live)?;
         if interrupt.is_raised() {
-            checked.ended = Ended::Interrupted;
+            checked.end_reason = RunEndReason::Interrupted;
             break;
         }
         let one = checked.add(round.round, &moved);
         if !quiet {
-            progress.aside(|| print(|out| one.print(out)))?;
+            progress.suspend(|| print(|out| one.print(out)))?;
         }
     }
     drop(progress);
     outputs.write_json(&checked.to_json())?;
-    Ok(after(checked.ended))
+    Ok(exit_status_for(checked.end_reason))
 }
 
-fn measure_ceiling(args: &CeilingArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
+fn measure_baseline(args: &CeilingArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     args.check()?;
-    warn_of_blocks(&args.place, args.blocks.iter().chain(&args.synced_blocks));
+    warn_about_block_sizes(&args.place, args.blocks.iter().chain(&args.synced_blocks));
     let interrupt = Interrupt::on_signals()?;
     let outputs = Outputs::check(&args.place, &OutputArgs::default())?;
-    notify_warnings(given.of_ceiling(args));
-    let place = take_place(&args.place)?;
-    place.need_space(sweep::space_needed(args), Some("--total"))?;
-    let machine = Machine::look(place.path());
-    let live = Live::default();
-    let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt).telling(&live);
+    notify_warnings(given.ceiling_warnings(args));
+    let work_dir = acquire_work_dir(&args.place)?;
+    work_dir.need_space(sweep::space_needed(args), Some("--total"))?;
+    let machine = Machine::detect(work_dir.path());
+    let live = LiveCounters::default();
+    let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt).with_live_counters(&live);
     let quiet = outputs.is_quiet();
     let progress = Progress::new("round", args.rounds, quiet).with_speed_of(&live);
     let measured = sweep::measure(&ceiling, args, &mut |number| progress.begin(number));
     drop(progress);
     let sweep = measured?;
     match sweep.is_empty() {
-        true => notify(NOTHING),
+        true => notify(NOTHING_MEASURED),
         false if quiet => {}
         false => print(|out| sweep.print(&machine, out))?,
     }
     outputs.write_json(&sweep.to_json(&machine))?;
-    tell_kept(&place);
-    Ok(after(sweep.ended))
+    report_kept_files(&work_dir);
+    Ok(exit_status_for(sweep.ended))
 }
 
 /// The exit status. An interruption is reported even with `--quiet`.
-fn after(ended: Ended) -> ExitCode {
+fn exit_status_for(ended: RunEndReason) -> ExitCode {
     match ended {
-        Ended::Interrupted => {
+        RunEndReason::Interrupted => {
             notify("interrupted, so any results are partial");
-            ExitCode::from(EXIT_STOPPED)
+            ExitCode::from(EXIT_INTERRUPTED)
         }
-        Ended::Complete | Ended::TimeLimit => ExitCode::SUCCESS,
+        RunEndReason::Complete | RunEndReason::TimeLimit => ExitCode::SUCCESS,
     }
 }
 
 /// Says what can be done where a stop takes long.
-fn when_slow(interrupt: &Interrupt) -> Slow {
-    interrupt.when_slow(|| {
+fn notify_on_slow_stop(interrupt: &Interrupt) -> SlowStopGuard {
+    interrupt.on_slow_stop(|| {
         notify(
             "stopping after in-flight operations and cleanup; a second signal \
              exits immediately and leaves the files",
@@ -343,16 +347,19 @@ fn when_slow(interrupt: &Interrupt) -> Slow {
 }
 
 /// What was answered; where bytes differ their files stay.
-fn with_evidence<T>(ran: Result<T, RunError>, place: &mut Place) -> Result<T, RunError> {
+fn keep_files_on_mismatch<T>(
+    ran: Result<T, RunError>,
+    work_dir: &mut Place,
+) -> Result<T, RunError> {
     if let Err(RunError::Mismatch(_)) = ran {
-        place.keep_evidence();
-        tell_kept(place);
+        work_dir.keep_evidence();
+        report_kept_files(work_dir);
     }
     ran
 }
 
-fn tell_kept(place: &Place) {
-    if place.keeps() {
-        notify_unwrapped(format_args!("files kept in {}", place.path().display()));
+fn report_kept_files(work_dir: &Place) {
+    if work_dir.keeps() {
+        notify_unwrapped(format_args!("files kept in {}", work_dir.path().display()));
     }
 }

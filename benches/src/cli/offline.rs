@@ -7,44 +7,47 @@ use std::process::ExitCode;
 
 use serde_json::Value;
 
-use crate::args::{CompareArgs, DoctorArgs, Files, Given, MovedArgs, ReportArgs};
+use crate::args::{CompareArgs, DoctorArgs, FileList, GivenOptions, MovedArgs, ReportArgs};
 use crate::cli::outputs::{
     check_schema, notify_unwrapped, notify_warnings, parse_json, print, print_json, read_json,
 };
-use crate::compare::{self, Held, Side};
+use crate::compare::{self, GateResult, ResultSet};
 use crate::doctor;
 use crate::interrupt::Interrupt;
 use crate::output_file;
 use crate::place::Place;
-use crate::report::{html, summarised};
+use crate::report::{html, with_summaries};
 use crate::run_error::RunError;
 
 /// A condition holds, or the machine is not fit.
-const EXIT_HOLDS: u8 = 1;
+const EXIT_CHECK_FAILED: u8 = 1;
 
 /// `compare`.
 pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     check_inputs(args.a.0.iter().chain(&args.b.0))?;
-    let (a, b) = (side(&args.a)?, side(&args.b)?);
+    let (a, b) = (load_side(&args.a)?, load_side(&args.b)?);
     let mut comparison = compare::compare(&a, &b, args.confidence);
     if comparison.rows.is_empty() {
         return Err("neither side contains `run` metrics".into());
     }
     let mut held = Vec::new();
     for gate in &args.fail_if {
-        let judged = gate.judge(&comparison)?;
-        let warnings: Vec<_> =
-            gate.warning().into_iter().chain(judged.iter().filter_map(Held::warning)).collect();
+        let results = gate.evaluate(&comparison)?;
+        let warnings: Vec<_> = gate
+            .warning()
+            .into_iter()
+            .chain(results.iter().filter_map(GateResult::warning))
+            .collect();
         notify_warnings(&warnings);
         comparison.warnings.extend(warnings.into_iter().filter(|_| args.json));
-        held.extend(judged);
+        held.extend(results);
     }
     match args.json {
         true => print_json(&comparison.to_json(&held))?,
         false => print(|out| comparison.print(&held, out))?,
     }
     let fails = held.iter().any(|held| held.holds);
-    Ok(if fails { ExitCode::from(EXIT_HOLDS) } else { ExitCode::SUCCESS })
+    Ok(if fails { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
 }
 
 /// Refuses to print into an input.
@@ -52,42 +55,42 @@ fn check_inputs<'a>(inputs: impl Iterator<Item = &'a PathBuf>) -> Result<(), Str
     output_file::check(&[], &inputs.map(PathBuf::as_path).collect::<Vec<_>>(), None)
 }
 
-fn side(Files(paths): &Files) -> Result<Side, String> {
+fn load_side(FileList(paths): &FileList) -> Result<ResultSet, String> {
     let runs = paths
         .iter()
         .map(|path| check_run(path, parse_json(path)?))
         .collect::<Result<Vec<_>, _>>()?;
-    Ok(Side { names: paths.iter().map(|path| path.display().to_string()).collect(), runs })
+    Ok(ResultSet { names: paths.iter().map(|path| path.display().to_string()).collect(), runs })
 }
 
 /// Accepts only a result of `run`. That of another command would look like a run without figures.
 fn check_run(path: &Path, json: Value) -> Result<Value, String> {
     let run = check_schema(path, json)?;
     match run["phases"].is_array() {
-        true => Ok(summarised(run)),
+        true => Ok(with_summaries(run)),
         false => Err(format!("{} is not a result of `run`: it has no phases", path.display())),
     }
 }
 
 /// `moved`.
-pub(crate) fn moved(args: &MovedArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
-    let read = |files: &Files| -> Result<Vec<Value>, String> {
+pub(crate) fn moved(args: &MovedArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
+    let read = |files: &FileList| -> Result<Vec<Value>, String> {
         let paths = json_files(files)?;
         check_inputs(paths.iter())?;
         paths.iter().map(|path| read_json(path)).collect()
     };
     let (a, b) = (read(&args.a)?, read(&args.b)?);
-    let moved = compare::moved(&a, &b, args.confidence, args.least / 100.0)?;
-    notify_warnings(given.of_moved(args).iter().chain(&moved.warnings));
+    let moved = compare::compare_micro_results(&a, &b, args.confidence, args.least / 100.0)?;
+    notify_warnings(given.moved_warnings(args).iter().chain(&moved.warnings));
     match args.json {
         true => print_json(&moved.to_json())?,
         false => print(|out| moved.print(out))?,
     }
-    Ok(if moved.has_worse() { ExitCode::from(EXIT_HOLDS) } else { ExitCode::SUCCESS })
+    Ok(if moved.has_regression() { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
 }
 
 /// The files themselves, and those in directories among them whose names end with `.json`.
-fn json_files(Files(paths): &Files) -> Result<Vec<PathBuf>, String> {
+fn json_files(FileList(paths): &FileList) -> Result<Vec<PathBuf>, String> {
     let mut files = Vec::new();
     for path in paths.iter() {
         if !path.is_dir() {
@@ -117,22 +120,22 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
         );
     }
     let interrupt = Interrupt::on_signals()?;
-    let place = Place::create_in(&args.dir, false)?;
-    place.leftovers().iter().for_each(notify_unwrapped);
-    let diagnosis = doctor::examine(&args.dir, &place, &interrupt);
+    let work_dir = Place::create_in(&args.dir, false)?;
+    work_dir.leftover_notices().iter().for_each(notify_unwrapped);
+    let diagnosis = doctor::examine(&args.dir, &work_dir, &interrupt);
     interrupt.check().map_err(RunError::from)?;
     match args.json {
         true => print_json(&diagnosis.to_json())?,
         false => print(|out| diagnosis.print(out))?,
     }
-    Ok(if diagnosis.is_fit() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_HOLDS) })
+    Ok(if diagnosis.is_suitable() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }
 
 /// `report`.
 pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
     let page = match parse_json(&args.result)? {
         Value::Array(points) => {
-            let preset = html::series::preset(&points).ok_or_else(|| {
+            let preset = html::series::detect_preset(&points).ok_or_else(|| {
                 format!(
                     "{} contains no results of `run scale` or `run sweep`",
                     args.result.display()

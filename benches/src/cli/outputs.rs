@@ -30,27 +30,27 @@ pub(crate) struct Outputs {
 
 impl Outputs {
     /// Checks before the run that the files can be written, and that they harm nothing.
-    pub(crate) fn check(place: &PlaceArgs, others: &OutputArgs) -> Result<Outputs, String> {
+    pub(crate) fn check(args: &PlaceArgs, others: &OutputArgs) -> Result<Outputs, String> {
         let OutputArgs { hdr, csv, html } = others.clone();
-        let mut outputs = Outputs { json: place.json.clone(), hdr, csv, html, is_quiet: false };
+        let mut outputs = Outputs { json: args.json.clone(), hdr, csv, html, is_quiet: false };
         let files = [&outputs.hdr, &outputs.csv, &outputs.html].map(|path| path.as_deref());
         if files.into_iter().flatten().any(|path| path.as_os_str() == STDOUT) {
             return Err("only --json can write to standard output (-)".to_owned());
         }
         let json = outputs.json.as_deref().filter(|_| !outputs.json_to_stdout());
         let all: Vec<&Path> = json.into_iter().chain(files.into_iter().flatten()).collect();
-        output_file::check(&all, &[], place.dir.as_deref())?;
+        output_file::check(&all, &[], args.dir.as_deref())?;
         let redirected = all.iter().find(|path| is_stdout(path)).map(|path| path.display());
         match &redirected {
             Some(path) if outputs.json_to_stdout() => {
                 return Err(format!("two outputs cannot both go to {path}; use different files"));
             }
-            Some(path) if !place.quiet => notify(format_args!(
+            Some(path) if !args.quiet => notify(format_args!(
                 "warning: standard output also goes to {path}, so the text report is omitted"
             )),
             _ => {}
         }
-        outputs.is_quiet = place.quiet || outputs.json_to_stdout() || redirected.is_some();
+        outputs.is_quiet = args.quiet || outputs.json_to_stdout() || redirected.is_some();
         Ok(outputs)
     }
 
@@ -113,7 +113,7 @@ pub(super) fn to_stdout(text: &str) -> io::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) if error.raw_os_error() == Some(libc::EIO) && stdout_is_device() => Ok(()),
-        told => told,
+        result => result,
     }
 }
 
@@ -151,11 +151,11 @@ pub(crate) fn parse_json(path: &Path) -> Result<Value, String> {
 }
 
 pub(crate) fn check_schema(path: &Path, value: Value) -> Result<Value, String> {
-    if let Some(preset) = value.as_array().and_then(|points| html::series::preset(points)) {
+    if let Some(preset) = value.as_array().and_then(|points| html::series::detect_preset(points)) {
         let (path, name) = (path.display(), preset.name());
         return Err(format!("{path} is a result of `run {name}`, which only `report` reads"));
     }
-    let schema = u64::from(crate::report::SCHEMA);
+    let schema = u64::from(crate::report::SCHEMA_VERSION);
     match value["schema"].as_u64() {
         Some(found) if found == schema => Ok(value),
         Some(found) => Err(format!(
@@ -174,9 +174,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_checked_before_the_run() {
-        let place = crate::place::tests::test_dir("outputs");
-        let path = |name: &str| Some(place.path().join(name));
+    fn invalid_output_paths_are_rejected_before_the_run() {
+        let dir = crate::place::tests::test_dir("outputs");
+        let path = |name: &str| Some(dir.path().join(name));
         let with = |csv, html| OutputArgs { csv, html, ..OutputArgs::default() };
         let check = |json, others: &OutputArgs| {
             Outputs::check(&PlaceArgs { dir: None, keep: false, quiet: false, json }, others)
@@ -193,14 +193,14 @@ mod tests {
             assert!(error.contains(word), "{error}");
         }
         for name in ["a", "b", "c"] {
-            assert!(!place.path().join(name).exists());
+            assert!(!dir.path().join(name).exists());
         }
     }
 
     #[test]
-    fn only_results_of_this_schema_are_read() {
-        let place = crate::place::tests::test_dir("outputs-read");
-        let path = place.path().join("result");
+    fn only_results_with_the_current_schema_are_accepted() {
+        let dir = crate::place::tests::test_dir("outputs-read");
+        let path = dir.path().join("result");
         for (text, word) in [
             ("{", "not valid JSON"),
             ("[]", "no schema"),

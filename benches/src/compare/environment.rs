@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 /// What is expected to change from run to run, so it explains nothing.
-const VOLATILE: [&str; 6] = [
+const VOLATILE_KEYS: [&str; 6] = [
     "machine.free_bytes",
     "machine.used_percent",
     "machine.huge_pages_free",
@@ -26,9 +26,9 @@ pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<Difference> {
     let (Some(first_a), Some(first_b)) = (a.first(), b.first()) else { return Vec::new() };
     let mut found = Vec::new();
     for area in ["machine", "settings"] {
-        walk(area, &first_a[area], &first_b[area], &mut found);
+        collect_differences(area, &first_a[area], &first_b[area], &mut found);
     }
-    found.retain(|difference: &Difference| !VOLATILE.contains(&difference.key.as_str()));
+    found.retain(|difference: &Difference| !VOLATILE_KEYS.contains(&difference.key.as_str()));
     // Results from before the flag ran without the journal.
     found.retain(|one| one.key != "settings.journal" || one.a == true || one.b == true);
     // Older results do not record ext4's journal, and the note only repeats that fact.
@@ -39,13 +39,13 @@ pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<Difference> {
     found
 }
 
-fn walk(key: &str, a: &Value, b: &Value, found: &mut Vec<Difference>) {
+fn collect_differences(key: &str, a: &Value, b: &Value, found: &mut Vec<Difference>) {
     let none = Map::new();
     if a.is_object() || b.is_object() {
         let (in_a, in_b) = (a.as_object().unwrap_or(&none), b.as_object().unwrap_or(&none));
         let only_b = in_b.keys().filter(|key| !in_a.contains_key(*key));
         for name in in_a.keys().chain(only_b) {
-            walk(&format!("{key}.{name}"), &a[name], &b[name], found);
+            collect_differences(&format!("{key}.{name}"), &a[name], &b[name], found);
         }
         return;
     }

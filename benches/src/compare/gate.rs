@@ -2,11 +2,11 @@
 
 use std::str::FromStr;
 
-use super::rows::SYNCED;
+use super::metrics::FINAL_SYNC_KEY_PARTS;
 use super::{Comparison, Row};
 
 /// The prefix of a condition on the second result's value.
-const VALUE: &str = "value:";
+const VALUE_PREFIX: &str = "value:";
 
 /// A condition on the change of a figure, such as `append.mb_per_s<-5%`, or on its value.
 #[derive(Debug, Clone, PartialEq)]
@@ -48,14 +48,14 @@ impl Operator {
     }
 }
 
-const EXAMPLE: &str =
+const SYNTAX_HINT: &str =
     "use the form `append.mb_per_s<-5%`, `durable.p99>10%` or `value:append.mb_per_s<1000`";
 
 impl FromStr for Gate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Gate, String> {
-        let at = text.find(['<', '>']).ok_or_else(|| format!("missing < or >; {EXAMPLE}"))?;
+        let at = text.find(['<', '>']).ok_or_else(|| format!("missing < or >; {SYNTAX_HINT}"))?;
         let (key, rest) = text.split_at(at);
         let (operator, limit) = match rest.as_bytes() {
             [b'<', b'=', ..] => (Operator::LessOrEqual, &rest[2..]),
@@ -64,18 +64,20 @@ impl FromStr for Gate {
             _ => (Operator::Greater, &rest[1..]),
         };
         let (key, limit) = (key.trim(), limit.trim());
-        let of_value = key.strip_prefix(VALUE).map(str::trim_start);
+        let of_value = key.strip_prefix(VALUE_PREFIX).map(str::trim_start);
         let key = of_value.unwrap_or(key);
         if key.is_empty() {
-            return Err(format!("missing metric before the operator; {EXAMPLE}"));
+            return Err(format!("missing metric before the operator; {SYNTAX_HINT}"));
         }
         let number = limit.strip_suffix('%').map(str::trim_end);
         let parsed = number.unwrap_or(limit).parse::<f64>().ok().filter(|limit| limit.is_finite());
-        let limit_value =
-            parsed.ok_or_else(|| format!("`{limit}` is not a number or percentage; {EXAMPLE}"))?;
+        let limit_value = parsed
+            .ok_or_else(|| format!("`{limit}` is not a number or percentage; {SYNTAX_HINT}"))?;
         let quantity = match (of_value, number) {
             (Some(_), Some(_)) => {
-                return Err(format!("a `{VALUE}` limit is in the metric's unit; {EXAMPLE}"));
+                return Err(format!(
+                    "a `{VALUE_PREFIX}` limit is in the metric's unit; {SYNTAX_HINT}"
+                ));
             }
             (Some(_), None) => Quantity::Value,
             (None, Some(_)) => Quantity::Percent,
@@ -93,7 +95,7 @@ impl FromStr for Gate {
 
 /// What became of a condition for one figure.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
-pub(crate) struct Held {
+pub(crate) struct GateResult {
     pub(crate) expression: String,
     pub(crate) key: String,
     pub(crate) holds: bool,
@@ -103,10 +105,10 @@ pub(crate) struct Held {
     pub(crate) why: String,
 }
 
-impl Held {
+impl GateResult {
     /// A warning if the runs were too noisy to decide the condition.
     pub(crate) fn warning(&self) -> Option<String> {
-        let Held { expression, key, .. } = self;
+        let GateResult { expression, key, .. } = self;
         self.inconclusive.then(|| {
             format!("cannot tell whether '{expression}' holds: {key} is too noisy, so it passes")
         })
@@ -116,7 +118,7 @@ impl Held {
 /// A condition that cannot be decided.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Undecided(String);
+pub(crate) struct GateError(String);
 
 impl Gate {
     /// A warning if a limit on the change looks like an absolute limit.
@@ -124,7 +126,7 @@ impl Gate {
         let Gate { text, limit, .. } = self;
         (self.quantity == Quantity::Difference { has_sign: false }).then(|| {
             format!(
-                "--fail-if '{text}' tests the change from A to B; write '{VALUE}{text}' for an \
+                "--fail-if '{text}' tests the change from A to B; write '{VALUE_PREFIX}{text}' for an \
                  absolute limit on B, or +{limit} if you mean the change"
             )
         })
@@ -132,8 +134,9 @@ impl Gate {
 
     /// Decides the condition for each figure that it names: one by its whole key, or all whose key
     /// ends with it (`p99` means every phase's).
-    pub(crate) fn judge(&self, comparison: &Comparison) -> Result<Vec<Held>, Undecided> {
-        let rows: Vec<&Row> = comparison.rows.iter().filter(|row| self.names(&row.key)).collect();
+    pub(crate) fn evaluate(&self, comparison: &Comparison) -> Result<Vec<GateResult>, GateError> {
+        let rows: Vec<&Row> =
+            comparison.rows.iter().filter(|row| self.matches_key(&row.key)).collect();
         if rows.is_empty() {
             let keys: Vec<&str> = comparison.rows.iter().map(|row| row.key.as_str()).collect();
             let what = format!(
@@ -142,26 +145,26 @@ impl Gate {
                 self.key,
                 keys.join(", ")
             );
-            return Err(Undecided(what));
+            return Err(GateError(what));
         }
-        rows.iter().map(|row| self.judge_row(row)).collect()
+        rows.iter().map(|row| self.evaluate_row(row)).collect()
     }
 
-    fn names(&self, key: &str) -> bool {
+    fn matches_key(&self, key: &str) -> bool {
         let short = key.replace(".latency_us.", ".");
         let ends = |key: &str| key == self.key || key.ends_with(&format!(".{}", self.key));
         // Older results lack the figures with the final sync, so a condition must ask for them.
         (ends(key) || ends(&short))
-            && SYNCED.iter().all(|part| key.contains(part) == self.key.contains(part))
+            && FINAL_SYNC_KEY_PARTS.iter().all(|part| key.contains(part) == self.key.contains(part))
     }
 
-    fn judge_row(&self, row: &Row) -> Result<Held, Undecided> {
+    fn evaluate_row(&self, row: &Row) -> Result<GateResult, GateError> {
         let missing = || {
             let side = if row.b.is_none() { "second" } else { "first" };
             let key = &row.key;
-            Undecided(format!("--fail-if {}: the {side} result has no {key}", self.text))
+            GateError(format!("--fail-if {}: the {side} result has no {key}", self.text))
         };
-        let held = |holds, why| Held {
+        let result = |holds, why| GateResult {
             expression: self.text.clone(),
             key: row.key.clone(),
             holds,
@@ -170,13 +173,16 @@ impl Gate {
         };
         if self.quantity == Quantity::Value {
             let b = row.b.ok_or_else(missing)?;
-            return Ok(held(self.operator.holds(b, self.limit), format!("B is {}", row.format(b))));
+            return Ok(result(
+                self.operator.holds(b, self.limit),
+                format!("B is {}", row.format(b)),
+            ));
         }
         let is_percent = self.quantity == Quantity::Percent;
         let (Some(a), Some(b)) = (row.a, row.b) else { return Err(missing()) };
         let change = if is_percent { row.change_percent() } else { Some(b - a) };
         let change = change.ok_or_else(|| {
-            Undecided(format!(
+            GateError(format!(
                 "--fail-if {}: {} was 0, so a percentage change is undefined; use a limit \
                  without %",
                 self.text, row.key
@@ -201,6 +207,6 @@ impl Gate {
             _ if inconclusive => format!("{change}, but the interval reaches the limit"),
             _ => change,
         };
-        Ok(Held { inconclusive, ..held(holds, why) })
+        Ok(GateResult { inconclusive, ..result(holds, why) })
     }
 }

@@ -6,41 +6,41 @@
 
 mod environment;
 mod gate;
+mod metrics;
 mod moved;
-mod rows;
 mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::account::STEADY_LAPS;
-use crate::report::SCHEMA;
-use crate::report::warnings::{is_interrupted, of_run};
-use crate::stats::including;
-use crate::stats::shift::shift;
-use crate::units::{figure, percent, time};
+use crate::report::SCHEMA_VERSION;
+use crate::report::warnings::{is_interrupted, run_warnings};
+use crate::stats::shift::estimate_ratio;
+use crate::stats::widen_to_include;
+use crate::units::{format_number, percent, time};
+use crate::usage::STEADY_LAPS;
 
 pub(crate) use environment::Difference;
-pub(crate) use gate::{Gate, Held};
-pub(crate) use moved::moved;
+pub(crate) use gate::{Gate, GateResult};
+pub(crate) use moved::compare_micro_results;
 
 /// Results of a side from which the runs themselves are the repeats.
-const RUNS_MIN: usize = 4;
+const MIN_RUNS_AS_SAMPLES: usize = 4;
 
 /// "No difference" needs an interval that rules out any larger change than this share.
-const MARGIN: f64 = 0.1;
+const NO_DIFFERENCE_MARGIN: f64 = 0.1;
 
 /// One side of a comparison: a result, or several of the same thing.
 #[derive(Debug)]
-pub(crate) struct Side {
+pub(crate) struct ResultSet {
     /// The file of each run.
     pub(crate) names: Vec<String>,
     /// At least one.
     pub(crate) runs: Vec<Value>,
 }
 
-impl Side {
+impl ResultSet {
     fn name(&self) -> String {
         self.names.join(", ")
     }
@@ -60,7 +60,7 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    fn word(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Verdict::Better => "better",
             Verdict::Worse => "worse",
@@ -71,8 +71,8 @@ impl Verdict {
     }
 
     /// The schema has no value for noise, so the key `noisy` marks it.
-    fn json_word(self) -> &'static str {
-        if self == Verdict::Noisy { Verdict::NotKnown.word() } else { self.word() }
+    fn json_label(self) -> &'static str {
+        if self == Verdict::Noisy { Verdict::NotKnown.label() } else { self.label() }
     }
 }
 
@@ -95,7 +95,7 @@ impl Row {
         match self.key.rsplit('.').next() {
             Some("share") => percent(value),
             _ if self.key.contains("_us") => time(value),
-            _ => figure(value),
+            _ => format_number(value),
         }
     }
 
@@ -118,33 +118,35 @@ pub(crate) struct Comparison {
     b: String,
     confidence: f64,
     /// What was repeated: "rounds" or "runs".
-    repeats: &'static str,
+    sample_kind: &'static str,
     pub(crate) rows: Vec<Row>,
     pub(crate) differences: Vec<Difference>,
     pub(crate) warnings: Vec<String>,
 }
 
 /// Compares all figures that at least one side has.
-pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
-    let are_runs = a.runs.len().min(b.runs.len()) >= RUNS_MIN;
+pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparison {
+    let are_runs = a.runs.len().min(b.runs.len()) >= MIN_RUNS_AS_SAMPLES;
     let mut warnings = Vec::new();
     let mut edited = Vec::new();
     let mut rows = Vec::new();
-    for figure in rows::figures(&a.runs, &b.runs) {
-        let (of_a, of_b) = (figure.of(&a.runs, are_runs), figure.of(&b.runs, are_runs));
-        edited.extend((of_a.is_contradicted || of_b.is_contradicted).then(|| figure.key.clone()));
-        let found = shift(&of_a.repeats, &of_b.repeats, confidence);
+    for metric in metrics::metrics(&a.runs, &b.runs) {
+        let (of_a, of_b) =
+            (metric.samples_in(&a.runs, are_runs), metric.samples_in(&b.runs, are_runs));
+        edited.extend((of_a.is_inconsistent || of_b.is_inconsistent).then(|| metric.key.clone()));
+        let found = estimate_ratio(&of_a.samples, &of_b.samples, confidence);
         let interval = found.and_then(|found| found.interval);
         let ratio = of_a.value.zip(of_b.value).map(|(a, b)| b / a);
-        let interval = interval.zip(ratio).map(|(interval, ratio)| including(interval, ratio));
-        let verdict = verdict(interval, figure.lower_is_better, MARGIN);
-        rows.push(Row { key: figure.key, a: of_a.value, b: of_b.value, interval, verdict });
+        let interval =
+            interval.zip(ratio).map(|(interval, ratio)| widen_to_include(interval, ratio));
+        let verdict = verdict(interval, metric.lower_is_better, NO_DIFFERENCE_MARGIN);
+        rows.push(Row { key: metric.key, a: of_a.value, b: of_b.value, interval, verdict });
     }
     if !edited.is_empty() {
         let keys = edited.join(", ");
         warnings.push(format!("no per-round values, and therefore no interval, for: {keys}"));
     }
-    warnings.extend(disk_changed(&rows));
+    warnings.extend(baseline_change_warning(&rows));
     for side in [a, b] {
         if side.runs.iter().any(|run| run["program"]["optimised"] == json!(false)) {
             warnings.push(format!(
@@ -158,23 +160,24 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
         warnings.extend(journal_warning(side));
     }
     warnings.extend(stored_warnings([a, b]));
-    let repeats = if are_runs { "runs" } else { "rounds" };
+    let sample_kind = if are_runs { "runs" } else { "rounds" };
     if rows.iter().all(|row| row.interval.is_none()) {
         let more = if are_runs { "pass more results" } else { "measure with more --rounds" };
-        warnings.push(format!("too few {repeats} for intervals: {more}, or lower --confidence"));
+        warnings
+            .push(format!("too few {sample_kind} for intervals: {more}, or lower --confidence"));
     }
     if rows.iter().any(|row| row.verdict == Verdict::Noisy) {
         warnings.push(format!(
             "some rows are too noisy to tell a change of {:.0} % from none: measure more or longer \
-             {repeats} on an idle machine",
-            MARGIN * 100.0
+             {sample_kind} on an idle machine",
+            NO_DIFFERENCE_MARGIN * 100.0
         ));
     }
     Comparison {
         a: a.name(),
         b: b.name(),
         confidence,
-        repeats,
+        sample_kind,
         rows,
         differences: environment::differences(&a.runs, &b.runs),
         warnings,
@@ -182,10 +185,10 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
 }
 
 /// The warnings that the runs recorded. Each appears once, after the files that contain it.
-fn stored_warnings(sides: [&Side; 2]) -> Vec<String> {
+fn stored_warnings(sides: [&ResultSet; 2]) -> Vec<String> {
     let mut files: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (name, run) in sides.into_iter().flat_map(|side| side.names.iter().zip(&side.runs)) {
-        for warning in of_run(run) {
+        for warning in run_warnings(run) {
             files.entry(warning).or_default().insert(name);
         }
     }
@@ -211,7 +214,7 @@ fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool, margin: f64) -> 
 }
 
 /// Why a side's results with the journal do not stand for it.
-fn journal_warning(side: &Side) -> Option<String> {
+fn journal_warning(side: &ResultSet) -> Option<String> {
     let journaled = side.runs.iter().filter(|run| run["settings"]["journal"] == true).count();
     if (1..side.runs.len()).contains(&journaled) {
         return Some(format!("{} mixes runs with and without --journal", side.name()));
@@ -230,7 +233,7 @@ fn journal_warning(side: &Side) -> Option<String> {
 }
 
 /// The ceiling has no engine in it: what differs there is the disk.
-fn disk_changed(rows: &[Row]) -> Option<String> {
+fn baseline_change_warning(rows: &[Row]) -> Option<String> {
     let changed: Vec<&str> = rows
         .iter()
         .filter(|row| row.key.starts_with("ceiling."))
@@ -247,7 +250,7 @@ fn disk_changed(rows: &[Row]) -> Option<String> {
 
 impl Comparison {
     /// The comparison for scripts, with what `--fail-if` came to.
-    pub(crate) fn to_json(&self, gates: &[Held]) -> Value {
+    pub(crate) fn to_json(&self, gates: &[GateResult]) -> Value {
         let row = |row: &Row| {
             json!({
                 "key": row.key,
@@ -257,16 +260,16 @@ impl Comparison {
                 "interval_percent": row
                     .interval
                     .map(|(low, high)| [(low - 1.0) * 100.0, (high - 1.0) * 100.0]),
-                "verdict": row.verdict.json_word(),
+                "verdict": row.verdict.json_label(),
                 "noisy": row.verdict == Verdict::Noisy,
             })
         };
         json!({
-            "schema": SCHEMA,
+            "schema": SCHEMA_VERSION,
             "a": self.a,
             "b": self.b,
             "confidence": self.confidence,
-            "repeats": self.repeats,
+            "repeats": self.sample_kind,
             "method": "Hodges-Lehmann, unpaired, interval of the Mann-Whitney test",
             "warnings": self.warnings,
             "differences": self.differences,

@@ -11,18 +11,18 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use super::environment::{self, Difference};
-use super::{MARGIN, Verdict, is_within, verdict};
-use crate::report::SCHEMA;
-use crate::stats::shift::shift;
-use crate::stats::{including, median};
+use super::{NO_DIFFERENCE_MARGIN, Verdict, is_within, verdict};
+use crate::report::SCHEMA_VERSION;
+use crate::stats::shift::estimate_ratio;
+use crate::stats::{median, widen_to_include};
 
 /// Rows by their name: bench, table, what, allocator, runtime.
-type Rows = BTreeMap<String, Measured>;
+type SamplesByRow = BTreeMap<String, RowSamples>;
 
 /// What one side knows of a row.
 #[derive(Debug, Clone)]
-struct Measured {
-    repeats: Vec<f64>,
+struct RowSamples {
+    samples: Vec<f64>,
     lower_is_better: bool,
 }
 
@@ -48,54 +48,55 @@ impl Row {
 
 /// What is different.
 #[derive(Debug)]
-pub(crate) struct Moved {
+pub(crate) struct MicroComparison {
     rows: Vec<Row>,
     differences: Vec<Difference>,
     confidence: f64,
     /// Changes below this share are none, however sure they are.
-    least: f64,
+    min_change: f64,
     /// About inputs that were not used.
     pub(crate) warnings: Vec<String>,
 }
 
 /// Compares the results of benchmarks, each side a document a benchmark; the error says what is no
 /// result of one.
-pub(crate) fn moved(
+pub(crate) fn compare_micro_results(
     a: &[Value],
     b: &[Value],
     confidence: f64,
-    least: f64,
-) -> Result<Moved, String> {
+    min_change: f64,
+) -> Result<MicroComparison, String> {
     let mut warnings = Vec::new();
     let (of_a, of_b) = (rows("A", a, &mut warnings)?, rows("B", b, &mut warnings)?);
     let mut names: Vec<&String> = of_a.keys().chain(of_b.keys()).collect();
     names.sort();
     names.dedup();
-    let row = |name: &String| compare(name, of_a.get(name), of_b.get(name), confidence, least);
-    Ok(Moved {
+    let row =
+        |name: &String| compare_row(name, of_a.get(name), of_b.get(name), confidence, min_change);
+    Ok(MicroComparison {
         rows: names.into_iter().map(row).collect(),
         differences: environment::differences(a, b),
         confidence,
-        least,
+        min_change,
         warnings,
     })
 }
 
-fn compare(
+fn compare_row(
     name: &str,
-    a: Option<&Measured>,
-    b: Option<&Measured>,
+    a: Option<&RowSamples>,
+    b: Option<&RowSamples>,
     confidence: f64,
-    least: f64,
+    min_change: f64,
 ) -> Row {
-    let middle = |side: Option<&Measured>| median(&side?.repeats);
+    let middle = |side: Option<&RowSamples>| median(&side?.samples);
     let both = a.zip(b);
-    let found = both.and_then(|(a, b)| shift(&a.repeats, &b.repeats, confidence));
+    let found = both.and_then(|(a, b)| estimate_ratio(&a.samples, &b.samples, confidence));
     let interval = found.and_then(|found| found.interval);
     let change = found.map(|found| found.ratio);
-    let is_small = change.is_some_and(|change| (change - 1.0).abs() < least);
+    let is_small = change.is_some_and(|change| (change - 1.0).abs() < min_change);
     let (before, after) = (middle(a), middle(b));
-    let margin = MARGIN.max(least);
+    let margin = NO_DIFFERENCE_MARGIN.max(min_change);
     let verdict = match both {
         Some(_) if is_small && interval.is_some() => {
             let is_narrow = interval.is_some_and(|interval| is_within(interval, margin));
@@ -115,8 +116,12 @@ fn compare(
     Row { name: name.to_owned(), a: before, b: after, change, interval, verdict }
 }
 
-fn rows(side: &str, documents: &[Value], warnings: &mut Vec<String>) -> Result<Rows, String> {
-    let mut rows = Rows::new();
+fn rows(
+    side: &str,
+    documents: &[Value],
+    warnings: &mut Vec<String>,
+) -> Result<SamplesByRow, String> {
+    let mut rows = SamplesByRow::new();
     let mut seen = BTreeSet::new();
     for document in documents {
         let (Some(bench), Some(tables)) =
@@ -142,7 +147,7 @@ fn rows(side: &str, documents: &[Value], warnings: &mut Vec<String>) -> Result<R
             for row in table["rows"].as_array().into_iter().flatten() {
                 let what = row["what"].as_str().unwrap_or("?");
                 let name = format!("{bench}: {title}: {what} ({allocator}, {runtime})");
-                rows.insert(printable(&name), measured(row));
+                rows.insert(printable(&name), row_samples(row));
             }
         }
     }
@@ -154,7 +159,7 @@ fn printable(name: &str) -> String {
     name.chars().filter(|c| !c.is_control()).collect()
 }
 
-fn measured(row: &Value) -> Measured {
+fn row_samples(row: &Value) -> RowSamples {
     let figures = |key: &str| -> Vec<f64> {
         let all = row["rounds"][key].as_array().into_iter().flatten();
         all.filter_map(Value::as_f64).collect()
@@ -162,17 +167,17 @@ fn measured(row: &Value) -> Measured {
     let (engine, beside) = (figures("engine"), figures("beside"));
     // A row whose figures only stand beside each other has no ratio.
     let is_compared = row["ratio"].is_number() && engine.len() == beside.len();
-    let repeats = match is_compared {
+    let samples = match is_compared {
         true => engine.iter().zip(&beside).map(|(engine, beside)| engine / beside).collect(),
         false => engine,
     };
     let unit = row["unit"].as_str().unwrap_or_default();
-    Measured { repeats, lower_is_better: !matches!(unit, "MB/s" | "1/s") }
+    RowSamples { samples, lower_is_better: !matches!(unit, "MB/s" | "1/s") }
 }
 
-impl Moved {
+impl MicroComparison {
     /// Rows that are worse, or that are gone.
-    pub(crate) fn has_worse(&self) -> bool {
+    pub(crate) fn has_regression(&self) -> bool {
         self.rows.iter().any(|row| row.verdict == Verdict::Worse || row.b.is_none())
     }
 
@@ -181,26 +186,26 @@ impl Moved {
         for Difference { key, a, b } in &self.differences {
             writeln!(out, "warning: {key} was {a} and is {b}")?;
         }
-        let mut still = 0;
+        let mut unchanged = 0;
         let mut unknown = 0;
         for row in &self.rows {
             match (row.verdict, row.a, row.b) {
                 (_, _, None) => writeln!(out, "gone    {}", row.name)?,
                 (_, None, _) => writeln!(out, "new     {}", row.name)?,
                 (Verdict::Better | Verdict::Worse, Some(a), Some(b)) => {
-                    write!(out, "{:<7} {}: {a:.3} to {b:.3}", row.verdict.word(), row.name)?;
+                    write!(out, "{:<7} {}: {a:.3} to {b:.3}", row.verdict.label(), row.name)?;
                     if let Some((found, ratio)) = row.interval.zip(row.ratio_of_medians()) {
-                        let (low, high) = including(found, ratio);
-                        let [change, low, high] = [ratio, low, high].map(percent);
+                        let (low, high) = widen_to_include(found, ratio);
+                        let [change, low, high] = [ratio, low, high].map(change_percent);
                         write!(out, ", {change:+.1} % ({low:+.1} to {high:+.1})")?;
                     }
                     writeln!(out)?;
                 }
-                (Verdict::NoDifference, ..) => still += 1,
+                (Verdict::NoDifference, ..) => unchanged += 1,
                 (Verdict::Noisy, ..) => {
                     unknown += 1;
                     let (low, high) = row.interval.unwrap_or_default();
-                    let (name, low, high) = (&row.name, percent(low), percent(high));
+                    let (name, low, high) = (&row.name, change_percent(low), change_percent(high));
                     writeln!(out, "unknown {name}: too noisy to tell ({low:+.1} to {high:+.1} %)")?;
                 }
                 (Verdict::NotKnown, ..) => {
@@ -211,11 +216,11 @@ impl Moved {
         }
         writeln!(
             out,
-            "{} rows: {still} unchanged, {unknown} unknown (ratio to the baseline if there is \
+            "{} rows: {unchanged} unchanged, {unknown} unknown (ratio to the baseline if there is \
              one, otherwise the engine's value; {} % confidence, changes below {} % ignored)",
             self.rows.len(),
             self.confidence * 100.0,
-            self.least * 100.0,
+            self.min_change * 100.0,
         )
     }
 
@@ -226,25 +231,25 @@ impl Moved {
                 "row": row.name,
                 "a": row.a,
                 "b": row.b,
-                "change_of_medians_percent": row.ratio_of_medians().map(percent),
-                "change_percent": row.change.map(percent),
-                "interval_percent": row.interval.map(|(low, high)| [percent(low), percent(high)]),
-                "verdict": row.verdict.json_word(),
+                "change_of_medians_percent": row.ratio_of_medians().map(change_percent),
+                "change_percent": row.change.map(change_percent),
+                "interval_percent": row.interval.map(|(low, high)| [change_percent(low), change_percent(high)]),
+                "verdict": row.verdict.json_label(),
                 "noisy": row.verdict == Verdict::Noisy,
             })
         };
         json!({
-            "schema": SCHEMA,
+            "schema": SCHEMA_VERSION,
             "confidence": self.confidence,
-            "least_percent": self.least * 100.0,
-            "worse": self.has_worse(),
+            "least_percent": self.min_change * 100.0,
+            "worse": self.has_regression(),
             "differences": self.differences,
             "rows": self.rows.iter().map(row).collect::<Vec<_>>(),
         })
     }
 }
 
-fn percent(ratio: f64) -> f64 {
+fn change_percent(ratio: f64) -> f64 {
     (ratio - 1.0) * 100.0
 }
 
@@ -269,68 +274,68 @@ mod tests {
                    "rounds": {"engine": engine, "beside": beside}}]}]})
     }
 
-    fn told(a: &Value, b: &Value) -> (bool, String) {
-        let moved = moved(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
+    fn compare_and_print(a: &Value, b: &Value) -> (bool, String) {
+        let moved = compare_micro_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
         let mut text = Vec::new();
         moved.print(&mut text).unwrap();
-        assert_eq!(moved.to_json()["worse"], moved.has_worse());
-        (moved.has_worse(), String::from_utf8(text).unwrap())
+        assert_eq!(moved.to_json()["worse"], moved.has_regression());
+        (moved.has_regression(), String::from_utf8(text).unwrap())
     }
 
     #[test]
-    fn rows_that_moved_beyond_the_noise_are_named() {
+    fn rows_that_changed_beyond_the_noise_are_reported() {
         let old = result("1 KB", "MB/s", 1000.0, true);
-        let (worse, text) = told(&old, &old);
+        let (worse, text) = compare_and_print(&old, &old);
         assert!(!worse && text.contains("1 rows: 1 unchanged, 0 unknown"), "{text}");
-        let (worse, text) = told(&old, &result("1 KB", "MB/s", 900.0, true));
+        let (worse, text) = compare_and_print(&old, &result("1 KB", "MB/s", 900.0, true));
         assert!(
             worse
                 && text.starts_with("worse   append: t: 1 KB (own, ring): 0.500 to 0.450, -10.0 %")
         );
-        let (worse, text) = told(&old, &result("1 KB", "MB/s", 1100.0, true));
+        let (worse, text) = compare_and_print(&old, &result("1 KB", "MB/s", 1100.0, true));
         assert!(!worse && text.starts_with("better  append: t: 1 KB (own, ring)"), "{text}");
         // Sure, and too small to matter.
-        let (worse, text) = told(&old, &result("1 KB", "MB/s", 980.0, true));
+        let (worse, text) = compare_and_print(&old, &result("1 KB", "MB/s", 980.0, true));
         assert!(!worse && text.contains("1 unchanged"), "{text}");
     }
 
     #[test]
-    fn a_time_that_grew_is_worse_and_so_is_a_row_that_is_gone() {
+    fn a_longer_time_or_a_missing_row_is_a_regression() {
         let old = result("p50", "us", 100.0, false);
-        let (worse, text) = told(&old, &result("p50", "us", 120.0, false));
+        let (worse, text) = compare_and_print(&old, &result("p50", "us", 120.0, false));
         assert!(worse && text.starts_with("worse   append: t: p50"), "{text}");
-        let (worse, text) = told(&old, &result("p50", "us", 80.0, false));
+        let (worse, text) = compare_and_print(&old, &result("p50", "us", 80.0, false));
         assert!(!worse && text.starts_with("better"), "{text}");
-        let (worse, text) = told(&old, &result("p51", "us", 100.0, false));
+        let (worse, text) = compare_and_print(&old, &result("p51", "us", 100.0, false));
         assert!(worse && text.contains("gone    append: t: p50") && text.contains("new     "));
     }
 
     #[test]
-    fn the_runtimes_have_rows_of_their_own() {
+    fn different_runtimes_are_compared_as_separate_rows() {
         let ring = result("p50", "us", 100.0, false);
         let mut glommio = ring.clone();
         glommio["runtime"] = json!("glommio");
-        let (worse, text) = told(&ring, &glommio);
+        let (worse, text) = compare_and_print(&ring, &glommio);
         assert!(worse && text.contains("gone    append: t: p50 (own, ring)"), "{text}");
         assert!(text.contains("new     append: t: p50 (own, glommio)"), "{text}");
     }
 
     #[test]
-    fn what_was_0_and_is_not_has_moved() {
+    fn a_change_from_or_to_zero_is_detected() {
         let (none, some) = (result("all", "1", 0.0, false), result("all", "1", 3.0, false));
-        let (worse, text) = told(&none, &none);
+        let (worse, text) = compare_and_print(&none, &none);
         assert!(!worse && text.contains("1 unchanged"), "{text}");
-        let (worse, text) = told(&none, &some);
+        let (worse, text) = compare_and_print(&none, &some);
         assert!(
             worse && text.starts_with("worse   append: t: all (own, ring): 0.000 to 3.0"),
             "{text}"
         );
-        let (worse, text) = told(&some, &none);
+        let (worse, text) = compare_and_print(&some, &none);
         assert!(!worse && text.starts_with("better"), "{text}");
     }
 
     #[test]
-    fn a_disk_that_is_another_one_is_no_regression_where_there_is_a_ceiling() {
+    fn a_slowdown_shared_with_the_baseline_is_not_a_regression() {
         let slower = |key: &str, result: &mut Value, by: f64| {
             let figures = &mut result["tables"][0]["rows"][0]["rounds"][key];
             for figure in figures.as_array_mut().unwrap() {
@@ -341,15 +346,17 @@ mod tests {
         let mut new = old.clone();
         slower("engine", &mut new, 0.5);
         slower("beside", &mut new, 0.5);
-        assert!(!told(&old, &new).0);
+        assert!(!compare_and_print(&old, &new).0);
         let mut new = old.clone();
         slower("engine", &mut new, 0.5);
-        assert!(told(&old, &new).0);
+        assert!(compare_and_print(&old, &new).0);
     }
 
     #[test]
-    fn what_cannot_be_compared_is_said() {
-        let fault = |a: &Value, b: &Value| moved(from_ref(a), from_ref(b), 0.99, 0.03).unwrap_err();
+    fn results_that_cannot_be_compared_cause_an_error_or_warning() {
+        let fault = |a: &Value, b: &Value| {
+            compare_micro_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap_err()
+        };
         let old = result("1 KB", "MB/s", 1000.0, true);
         let mut quick = old.clone();
         quick["quick"] = json!(true);
@@ -357,10 +364,10 @@ mod tests {
         assert!(fault(&json!({"schema": 1}), &old).contains("not a micro-benchmark result"));
         let mut few = old.clone();
         few["tables"][0]["rows"][0]["rounds"] = json!({"engine": [1.0], "beside": [2.0]});
-        let (worse, text) = told(&old, &few);
+        let (worse, text) = compare_and_print(&old, &few);
         assert!(!worse && text.contains("too few rounds"), "{text}");
         let mut other = old.clone();
         other["machine"]["kernel"] = json!("6.1");
-        assert!(told(&old, &other).1.contains("warning: machine.kernel was \"6.18\""));
+        assert!(compare_and_print(&old, &other).1.contains("warning: machine.kernel was \"6.18\""));
     }
 }

@@ -33,11 +33,11 @@ fn result(rounds: &[f64], p99: &[f64]) -> Value {
     })
 }
 
-fn side(name: &str, run: Value) -> Side {
-    Side { names: vec![name.to_owned()], runs: vec![run] }
+fn side(name: &str, run: Value) -> ResultSet {
+    ResultSet { names: vec![name.to_owned()], runs: vec![run] }
 }
 
-fn noisy(rng: &mut Rng, count: usize, middle: f64, noise: f64) -> Vec<f64> {
+fn noisy_samples(rng: &mut Rng, count: usize, middle: f64, noise: f64) -> Vec<f64> {
     let uniform = |rng: &mut Rng| rng.next_u64() as f64 / u64::MAX as f64 - 0.5;
     (0..count).map(|_| middle * (1.0 + 2.0 * noise * uniform(rng))).collect()
 }
@@ -47,10 +47,10 @@ fn row<'a>(comparison: &'a Comparison, key: &str) -> &'a Row {
 }
 
 #[test]
-fn a_known_difference_is_found_and_named() {
+fn a_real_difference_is_reported_as_better_or_worse() {
     let mut rng = Rng::new(1);
     for _ in 0..200 {
-        let mut draw = |middle| noisy(&mut rng, 9, middle, 0.03);
+        let mut draw = |middle| noisy_samples(&mut rng, 9, middle, 0.03);
         let a = result(&draw(1800.0), &draw(500.0));
         let b = result(&draw(1620.0), &draw(400.0));
         let comparison = compare(&side("a", a), &side("b", b), 0.99);
@@ -64,13 +64,13 @@ fn a_known_difference_is_found_and_named() {
 }
 
 #[test]
-fn none_is_invented() {
+fn noise_is_rarely_reported_as_a_difference() {
     let mut rng = Rng::new(2);
     let (mut rows, mut invented, mut failed) = (0, 0, 0);
     let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
     for _ in 0..500 {
         // Rounds that swing by a fifth, as a shared disk does.
-        let mut draw = |middle| noisy(&mut rng, 9, middle, 0.2);
+        let mut draw = |middle| noisy_samples(&mut rng, 9, middle, 0.2);
         let a = result(&draw(1800.0), &draw(500.0));
         let b = result(&draw(1800.0), &draw(500.0));
         let comparison = compare(&side("a", a), &side("b", b), 0.99);
@@ -78,7 +78,9 @@ fn none_is_invented() {
             rows += 1;
             invented += usize::from(matches!(row.verdict, Verdict::Better | Verdict::Worse));
         }
-        failed += usize::from(gate.judge(&comparison).unwrap().iter().any(|held| held.holds));
+        failed += usize::from(
+            gate.evaluate(&comparison).unwrap().iter().any(|evaluated| evaluated.holds),
+        );
     }
     let share = invented as f64 / rows as f64;
     assert!(share <= 0.01, "{invented} of {rows}");
@@ -86,25 +88,25 @@ fn none_is_invented() {
 }
 
 #[test]
-fn too_few_rounds_are_not_known_and_the_change_alone_decides_a_gate() {
+fn with_too_few_rounds_gates_use_the_change_without_an_interval() {
     let few = |middle: f64| result(&[middle, middle * 1.01, middle * 0.99], &[5.0, 5.1, 4.9]);
     let comparison = compare(&side("a", few(1000.0)), &side("b", few(900.0)), 0.99);
     assert_eq!(row(&comparison, "append.mb_per_s").verdict, Verdict::NotKnown);
     assert!(comparison.warnings.iter().any(|warning| warning.contains("too few rounds")));
-    let judge = |text: &str| text.parse::<Gate>().unwrap().judge(&comparison).unwrap();
-    assert!(judge("append.mb_per_s<-5%")[0].holds);
-    assert!(!judge("append.mb_per_s<-15%")[0].holds);
+    let evaluate = |text: &str| text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap();
+    assert!(evaluate("append.mb_per_s<-5%")[0].holds);
+    assert!(!evaluate("append.mb_per_s<-15%")[0].holds);
     // A change that is the limit itself.
     let a = comparison.rows[0].a.unwrap();
     let change = comparison.rows[0].b.unwrap() - a;
     for (sign, holds) in [("<", false), ("<=", true), (">", false), (">=", true)] {
         let text = format!("{}{sign}{change}", comparison.rows[0].key);
-        assert_eq!(judge(&text)[0].holds, holds, "{text}");
+        assert_eq!(evaluate(&text)[0].holds, holds, "{text}");
     }
 }
 
 #[test]
-fn a_result_without_rounds_or_with_edited_figures_is_compared_by_its_figures() {
+fn results_without_consistent_rounds_are_compared_by_value_only() {
     let bare = |mb_per_s: f64| json!({"schema": 1, "append": {"mb_per_s": mb_per_s}});
     let comparison = compare(&side("a", bare(1000.0)), &side("b", bare(800.0)), 0.99);
     assert_eq!(comparison.rows.len(), 1);
@@ -122,28 +124,31 @@ fn a_result_without_rounds_or_with_edited_figures_is_compared_by_its_figures() {
     }
     assert_eq!(row(&comparison, "append.latency_us.p50").verdict, Verdict::NoDifference);
     let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
-    assert!(gate.judge(&comparison).unwrap()[0].holds);
+    assert!(gate.evaluate(&comparison).unwrap()[0].holds);
 }
 
 #[test]
-fn several_runs_a_side_are_the_repeats() {
+fn with_enough_runs_per_side_whole_runs_are_the_samples() {
     let run = |middle: f64| result(&[middle; 3], &[500.0; 3]);
-    let runs = |name: &str, middles: [f64; 5]| Side {
+    let runs = |name: &str, middles: [f64; 5]| ResultSet {
         names: vec![name.to_owned(); 5],
         runs: middles.map(run).to_vec(),
     };
     let a = runs("a", [1000.0, 1010.0, 990.0, 1020.0, 980.0]);
     let b = runs("b", [1100.0, 1110.0, 1090.0, 1120.0, 1080.0]);
     let comparison = compare(&a, &b, 0.99);
-    assert_eq!(comparison.repeats, "runs");
+    assert_eq!(comparison.sample_kind, "runs");
     assert_eq!(row(&comparison, "append.mb_per_s").verdict, Verdict::Better);
     // Fewer runs than that: all their rounds together.
-    let few = |side: &Side| Side { names: side.names[..2].to_vec(), runs: side.runs[..2].to_vec() };
-    assert_eq!(compare(&few(&a), &few(&b), 0.99).repeats, "rounds");
+    let few = |side: &ResultSet| ResultSet {
+        names: side.names[..2].to_vec(),
+        runs: side.runs[..2].to_vec(),
+    };
+    assert_eq!(compare(&few(&a), &few(&b), 0.99).sample_kind, "rounds");
 }
 
 #[test]
-fn a_disk_that_changed_is_told_from_an_engine_that_did() {
+fn a_slower_disk_is_distinguished_from_a_slower_engine() {
     let rounds = [1000.0, 1010.0, 990.0, 1005.0, 995.0, 1001.0, 999.0, 1002.0, 998.0];
     let a = result(&rounds, &rounds);
     let mut b = result(&rounds.map(|one| one / 2.0), &rounds);
@@ -161,7 +166,7 @@ fn a_disk_that_changed_is_told_from_an_engine_that_did() {
 }
 
 #[test]
-fn differing_environments_are_named_by_key() {
+fn environment_differences_are_reported_by_key() {
     let a = result(&[1000.0; 3], &[5.0; 3]);
     let mut b = a.clone();
     b["machine"]["kernel"] = json!("6.1\u{1b}[31m");
@@ -184,7 +189,7 @@ fn differing_environments_are_named_by_key() {
 }
 
 #[test]
-fn conditions_are_read_and_anything_else_is_refused() {
+fn valid_conditions_are_evaluated_and_invalid_ones_are_rejected() {
     let comparison = {
         let rounds = |middle: f64| -> Vec<f64> {
             (0..9).map(|n| middle * (1.0 + f64::from(n) / 1000.0)).collect()
@@ -194,8 +199,8 @@ fn conditions_are_read_and_anything_else_is_refused() {
         compare(&side("a", a), &side("b", b), 0.99)
     };
     let holds = |text: &str| {
-        let held = text.parse::<Gate>().unwrap().judge(&comparison).unwrap();
-        held.iter().any(|held| held.holds)
+        let evaluated = text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap();
+        evaluated.iter().any(|evaluated| evaluated.holds)
     };
     assert!(holds("append.mb_per_s<-5%") && holds("append.mb_per_s <= -9.9 %"));
     assert!(!holds("append.mb_per_s<-11%") && !holds("append.mb_per_s>5%"));
@@ -220,7 +225,7 @@ fn conditions_are_read_and_anything_else_is_refused() {
     for (text, word) in
         [("append.mb<5%", "neither result has"), ("mb_per<5%", "available metrics: append")]
     {
-        let undecided = text.parse::<Gate>().unwrap().judge(&comparison).unwrap_err();
+        let undecided = text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap_err();
         assert!(undecided.to_string().contains(word), "{text}: {undecided}");
     }
     let only_one = compare(
@@ -228,12 +233,12 @@ fn conditions_are_read_and_anything_else_is_refused() {
         &side("b", json!({"schema": 1, "ratio": {}})),
         0.99,
     );
-    let undecided = "append.mb_per_s<-5%".parse::<Gate>().unwrap().judge(&only_one).unwrap_err();
+    let undecided = "append.mb_per_s<-5%".parse::<Gate>().unwrap().evaluate(&only_one).unwrap_err();
     assert!(undecided.to_string().contains("second result has no"), "{undecided}");
 }
 
 #[test]
-fn the_text_and_the_json_say_the_same() {
+fn the_text_and_json_comparisons_agree() {
     let rounds = |middle: f64| -> Vec<f64> {
         (0..9).map(|n| middle * (1.0 + f64::from(n) / 1000.0)).collect()
     };
@@ -241,12 +246,12 @@ fn the_text_and_the_json_say_the_same() {
     let b = side("b.json", result(&rounds(900.0), &rounds(100.0)));
     let comparison = compare(&a, &b, 0.99);
     let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
-    let held = gate.judge(&comparison).unwrap();
+    let evaluated = gate.evaluate(&comparison).unwrap();
     let mut text = Vec::new();
-    comparison.print(&held, &mut text).unwrap();
+    comparison.print(&evaluated, &mut text).unwrap();
     let text = String::from_utf8(text).unwrap();
     assert_eq!(text, include_str!("golden.txt"), "\n{text}");
-    let json = comparison.to_json(&held);
+    let json = comparison.to_json(&evaluated);
     assert_eq!(json["rows"][0]["verdict"], "worse");
     assert_eq!(json["fail_if"][0]["holds"], true);
     assert_eq!(json["confidence"], 0.99);
@@ -254,7 +259,7 @@ fn the_text_and_the_json_say_the_same() {
 }
 
 #[test]
-fn names_that_are_none_of_ours_are_no_rows() {
+fn phases_with_invalid_names_are_ignored() {
     let mut run = result(&[1000.0; 3], &[5.0; 3]);
     run["phases"] = json!(["append", "\u{1b}[2J", "a.b", "", "tail"]);
     run["tail"] = json!({"mb_per_s": 3.0});

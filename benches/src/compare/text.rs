@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use serde_json::Value;
 
-use super::rows::share_key;
-use super::{Comparison, Held, Row};
+use super::metrics::share_key;
+use super::{Comparison, GateResult, Row};
 
 /// Differences of the environment that are listed; more are counted.
 const DIFFERENCES_SHOWN: usize = 12;
@@ -15,14 +15,14 @@ const BURST_NOTE: &str =
 
 impl Comparison {
     /// A table, warnings above it, conditions below.
-    pub(crate) fn print(&self, gates: &[Held], out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn print(&self, gates: &[GateResult], out: &mut dyn Write) -> io::Result<()> {
         let percent = self.confidence * 100.0;
         writeln!(out, "A  {}\nB  {}", self.a, self.b)?;
         writeln!(
             out,
             "Change from A to B with {percent} % confidence intervals, from the unpaired {} of \
              both (Hodges-Lehmann, Mann-Whitney).",
-            self.repeats
+            self.sample_kind
         )?;
         for warning in &self.warnings {
             writeln!(out, "warning: {warning}")?;
@@ -30,7 +30,7 @@ impl Comparison {
         if !self.differences.is_empty() {
             writeln!(out, "warning: the environments differ:")?;
             for difference in self.differences.iter().take(DIFFERENCES_SHOWN) {
-                let (a, b) = (words(&difference.a), words(&difference.b));
+                let (a, b) = (display_value(&difference.a), display_value(&difference.b));
                 writeln!(out, "  {:<36} A {a}, B {b}", difference.key)?;
             }
             let more = self.differences.len().saturating_sub(DIFFERENCES_SHOWN);
@@ -44,7 +44,7 @@ impl Comparison {
             "\n{:<width$} {:>13} {:>13} {:>10}   {:<20} verdict",
             "", "A", "B", "change", "interval"
         )?;
-        let shown = || self.rows.iter().filter(|row| self.shows(row, gates));
+        let shown = || self.rows.iter().filter(|row| self.is_row_shown(row, gates));
         for row in shown() {
             print_row(out, row, width)?;
         }
@@ -54,22 +54,22 @@ impl Comparison {
         if shown().any(|row| row.key.starts_with("ratio.")) {
             writeln!(out, "A `ratio` is the median of each round's engine / baseline.")?;
         }
-        for held in gates {
-            let verb = match (held.holds, held.inconclusive) {
+        for gate in gates {
+            let verb = match (gate.holds, gate.inconclusive) {
                 (true, _) => "FAIL",
                 (false, true) => "cannot tell",
                 (false, false) => "pass",
             };
-            writeln!(out, "\n{verb}  {}  ({}: {})", held.expression, held.key, held.why)?;
+            writeln!(out, "\n{verb}  {}  ({}: {})", gate.expression, gate.key, gate.why)?;
         }
         Ok(())
     }
 
     /// A phase's share replaces its `ratio`, which no report shows, unless a condition names that.
-    fn shows(&self, row: &Row, gates: &[Held]) -> bool {
+    fn is_row_shown(&self, row: &Row, gates: &[GateResult]) -> bool {
         let Some(phase) = row.key.strip_prefix("ratio.") else { return true };
         let share = share_key(phase.trim_end_matches("_p50"));
-        gates.iter().any(|held| held.key == row.key) || self.rows.iter().all(|row| row.key != share)
+        gates.iter().any(|gate| gate.key == row.key) || self.rows.iter().all(|row| row.key != share)
     }
 }
 
@@ -85,12 +85,12 @@ fn print_row(out: &mut dyn Write, row: &Row, width: usize) -> io::Result<()> {
         row.key,
         figure(row.a),
         figure(row.b),
-        row.verdict.word()
+        row.verdict.label()
     )
 }
 
 /// A fact on one line, without what a terminal would act on.
-fn words(value: &Value) -> String {
+fn display_value(value: &Value) -> String {
     match value {
         Value::Null => "unknown".to_owned(),
         Value::String(text) => text.chars().filter(|c| !c.is_control()).collect(),

@@ -18,14 +18,14 @@ use self::template::Template;
 /// Templates of a run whose batches are of one size. Their frames shift against the file's blocks
 /// from batch to batch, so a block that lands in the wrong place differs even where the template is
 /// the same.
-const TEMPLATES: usize = 4;
+const FIXED_SIZE_TEMPLATES: usize = 4;
 
 /// Templates of a run whose sizes are drawn: enough that their mean is near the range's, while they
 /// fit into [`TEMPLATES_BYTES`].
-const DRAWN_TEMPLATES: usize = 64;
+const RANDOM_SIZE_TEMPLATES: usize = 64;
 
 /// Bytes of all templates, about, beyond the first [`TEMPLATES`].
-const TEMPLATES_BYTES: usize = 64 << 20;
+const TEMPLATE_BYTES_LIMIT: usize = 64 << 20;
 
 /// How many messages a batch has and how large they are. Ranges are half-open and not empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl BatchId {
     }
 
     /// Which of `count` templates it is made from: the next one for the next batch.
-    fn template(self, count: usize) -> usize {
+    fn template_index(self, count: usize) -> usize {
         (self.sequence as usize + self.partition as usize + usize::from(self.producer)) % count
     }
 }
@@ -105,11 +105,11 @@ impl Content {
 
     /// Batches of these sizes.
     pub fn of(seed: u64, sizes: &Sizes) -> Result<Content, BuildError> {
-        let count = if sizes.is_fixed() { TEMPLATES } else { DRAWN_TEMPLATES };
+        let count = if sizes.is_fixed() { FIXED_SIZE_TEMPLATES } else { RANDOM_SIZE_TEMPLATES };
         let mut templates = Vec::with_capacity(count);
         let mut bytes = 0;
         for number in 0..count as u64 {
-            if number >= TEMPLATES as u64 && bytes > TEMPLATES_BYTES {
+            if number >= FIXED_SIZE_TEMPLATES as u64 && bytes > TEMPLATE_BYTES_LIMIT {
                 break;
             }
             let template = Template::new(&mut Rng::new(seed ^ number << 56), sizes)?;
@@ -190,11 +190,11 @@ impl Content {
     }
 
     fn template(&self, id: BatchId) -> &Template {
-        &self.templates[self.template_number(id)]
+        &self.templates[self.template_index(id)]
     }
 
-    fn template_number(&self, id: BatchId) -> usize {
-        id.template(self.templates.len())
+    fn template_index(&self, id: BatchId) -> usize {
+        id.template_index(self.templates.len())
     }
 }
 
@@ -217,13 +217,13 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_read_back() {
+    fn batch_ids_round_trip_through_message_ids() {
         assert_eq!(BatchId::decode(id(9).encode()), Some(id(9)));
         assert_eq!(BatchId::decode(0x1_0000 << 64), None);
     }
 
     #[test]
-    fn what_is_not_random_is_zero() {
+    fn the_non_random_part_of_a_payload_is_zeros() {
         let zeros = |percent| {
             let sizes = Sizes { entropy_percent: percent, ..Sizes::fixed(3, 1000) };
             let content = Content::of(1, &sizes).unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn every_batch_is_admitted_and_no_two_are_equal() {
+    fn every_generated_batch_is_valid_and_unique() {
         for (messages, payload) in [(1, 0), (1, 1), (3, 100), (50, 1000)] {
             let content = Content::new(5, messages, payload).unwrap();
             let mut outbox = Outbox::new(&content);
@@ -264,14 +264,14 @@ mod tests {
     }
 
     #[test]
-    fn buffers_are_used_again_once_they_are_free() {
+    fn released_buffers_are_reused() {
         let content = Content::new(5, 2, 30).unwrap();
         let mut outbox = Outbox::new(&content);
-        let mut places = std::collections::HashSet::new();
+        let mut addresses = std::collections::HashSet::new();
         for sequence in 0..100 {
-            places.insert(outbox.batch(id(sequence)).as_ptr() as usize);
+            addresses.insert(outbox.batch(id(sequence)).as_ptr() as usize);
         }
-        assert_eq!(places.len(), TEMPLATES);
+        assert_eq!(addresses.len(), FIXED_SIZE_TEMPLATES);
     }
 
     #[test]
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn drawn_sizes_stay_in_their_ranges_and_use_them() {
+    fn random_sizes_stay_within_their_ranges_and_cover_most_of_them() {
         let sizes = Sizes { messages: 2..9, payload: 0..500, headers: 3, entropy_percent: 100 };
         let content = Content::of(5, &sizes).unwrap();
         let mut outbox = Outbox::new(&content);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_counted_without_walking_over_all_batches() {
+    fn the_computed_message_total_equals_the_sum_over_all_batches() {
         let content = Content::of(5, &Sizes { messages: 1..20, ..Sizes::fixed(1, 1) }).unwrap();
         for batches in [0, 1, 63, 64, 65, 1000] {
             let one_by_one: u64 =

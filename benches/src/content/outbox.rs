@@ -34,7 +34,7 @@ impl<'a> Outbox<'a> {
     /// The batch `id`, ready to append.
     pub fn batch(&mut self, id: BatchId) -> Bytes {
         let template = self.content.template(id);
-        let sent = &mut self.sent[self.content.template_number(id)];
+        let sent = &mut self.sent[self.content.template_index(id)];
         let reused = sent.pop_front().map(Bytes::try_into_mut);
         let mut bytes = match reused {
             Some(Ok(bytes)) => bytes,

@@ -10,11 +10,11 @@ use corelog_io::sim::Rng;
 use super::{BatchId, Sizes, draw_in};
 
 /// Bytes of the header fields at the front of what a batch's checksum covers.
-const SUMMED_HEADER_LEN: usize = 44;
+const CHECKSUMMED_HEADER_LEN: usize = 44;
 
 /// The producer's clock of the first message, in microseconds; a constant, so that a seed gives
 /// the same bytes on every day.
-const ORIGIN_US: u64 = 1_750_000_000_000_000;
+const ORIGIN_TIMESTAMP_US: u64 = 1_750_000_000_000_000;
 
 /// A producer's batch.
 #[derive(Debug)]
@@ -22,9 +22,9 @@ pub(super) struct Template {
     bytes: Vec<u8>,
     header: BatchHeader,
     /// The checksums of its frames, eight bytes each.
-    sums: Vec<u8>,
+    frame_checksums: Vec<u8>,
     /// Where each frame ends, counted from the first one's start.
-    ends: Vec<usize>,
+    frame_ends: Vec<usize>,
 }
 
 impl Template {
@@ -33,7 +33,7 @@ impl Template {
         let count = draw_in(rng, u64::from(sizes.messages.start), u64::from(sizes.messages.end));
         let mut builder = BatchBuilder::new();
         let mut payload = Vec::new();
-        let mut ends = Vec::new();
+        let mut frame_ends = Vec::new();
         let keys: Vec<String> = (0..sizes.headers).map(|number| format!("key-{number}")).collect();
         for message in 0..count {
             let len = draw_in(rng, sizes.payload.start as u64, sizes.payload.end as u64);
@@ -46,21 +46,21 @@ impl Template {
                 .iter()
                 .map(|key| (key.as_str(), HeaderValue::Uint64(rng.next_u64())))
                 .collect();
-            let time = ORIGIN_US + message;
+            let time = ORIGIN_TIMESTAMP_US + message;
             let message = Message::new(&payload).id(id).origin_timestamp(time).headers(&headers);
             builder.push(message)?;
         }
         let bytes = builder.finish()?;
         let header = BatchHeader::parse(&bytes).expect("the builder makes batches");
-        let mut sums = Vec::new();
+        let mut frame_checksums = Vec::new();
         let mut at = 0;
         let batch = UnverifiedBatch::new(&bytes).and_then(UnverifiedBatch::verify);
         for frame in batch.expect("the builder makes batches").frames() {
-            sums.extend_from_slice(&frame.bytes()[..frame_header::CHECKSUM.end()]);
+            frame_checksums.extend_from_slice(&frame.bytes()[..frame_header::CHECKSUM.end()]);
             at += frame.bytes().len();
-            ends.push(at);
+            frame_ends.push(at);
         }
-        Ok(Template { bytes, header, sums, ends })
+        Ok(Template { bytes, header, frame_checksums, frame_ends })
     }
 
     /// The whole batch.
@@ -85,12 +85,12 @@ impl Template {
 
     /// Bytes of its first frame.
     pub(super) fn first_frame_len(&self) -> usize {
-        self.ends[0]
+        self.frame_ends[0]
     }
 
     /// Where frame `index` begins, or the last one ends, counted from the first one's start.
     pub(super) fn frame_start(&self, index: u32) -> usize {
-        if index == 0 { 0 } else { self.ends[index as usize - 1] }
+        if index == 0 { 0 } else { self.frame_ends[index as usize - 1] }
     }
 
     /// The header of its first frame as the one of batch `id`.
@@ -118,7 +118,8 @@ impl Template {
             message_count: count,
             ..self.header
         };
-        let mut sums = self.sums[first as usize * 8..(first + count) as usize * 8].to_vec();
+        let mut sums =
+            self.frame_checksums[first as usize * 8..(first + count) as usize * 8].to_vec();
         if first == 0 {
             let frame_header = self.first_frame_header(id);
             sums[..8].copy_from_slice(&frame_header[..frame_header::CHECKSUM.end()]);
@@ -136,7 +137,7 @@ pub(super) fn put_id(frame: &mut [u8], id: BatchId) {
 
 /// The batch checksum: six header fields, then the frames' checksums (message-batches, offset 40).
 fn batch_checksum(header: &BatchHeader, sums: &[u8]) -> u64 {
-    let mut summed = Vec::with_capacity(SUMMED_HEADER_LEN + sums.len());
+    let mut summed = Vec::with_capacity(CHECKSUMMED_HEADER_LEN + sums.len());
     for number in [
         header.partition_id,
         header.base_offset,

@@ -9,19 +9,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::child::{ANSWER_LEN, ChildArgs, write_sent};
+use super::child::{ACK_RECORD_LEN, ChildArgs, write_sent};
 use crate::args::APPEND_UNTIL_KILLED;
 use crate::interrupt::{Interrupt, Interrupted};
-use crate::phases::plan::Sent;
+use crate::phases::plan::SentCounts;
 use crate::run::Settings;
 use crate::run_error::RunError;
 
 /// How often the answers are counted.
-const LOOK: Duration = Duration::from_micros(200);
+const ACK_CHECK_INTERVAL: Duration = Duration::from_micros(200);
 
 /// A process that appends to an engine's data directory, which is closed and has the topics.
 #[derive(Debug)]
-pub(crate) struct Appender<'a> {
+pub(crate) struct WriterProcess<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) data: &'a Path,
     pub(crate) round: u32,
@@ -33,25 +33,25 @@ pub(crate) struct Appender<'a> {
 
 /// What is known of a process that was killed.
 #[derive(Debug)]
-pub(crate) struct Killed {
+pub(crate) struct KilledProcess {
     /// What was there before, and what it was answered for.
-    pub(crate) acked: Sent,
+    pub(crate) acked: SentCounts,
 }
 
-impl Appender<'_> {
+impl WriterProcess<'_> {
     /// Starts it behind what was `sent` before, and kills it.
     pub(crate) fn run_and_kill(
         &self,
-        sent: &Sent,
+        sent: &SentCounts,
         interrupt: &Interrupt,
-    ) -> Result<Killed, RunError> {
+    ) -> Result<KilledProcess, RunError> {
         let failed = |source: io::Error| RunError::Engine {
             doing: "running the writer process".to_owned(),
             source: source.into(),
         };
         let mut child = Command::new(env::current_exe().map_err(failed)?)
             .arg(APPEND_UNTIL_KILLED)
-            .args(self.args().to_words())
+            .args(self.args().to_command_line())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             // Ctrl-C is for this process, which then ends the other one.
@@ -60,20 +60,21 @@ impl Appender<'_> {
             .map_err(failed)?;
         let mut stdin = child.stdin.take().expect("piped");
         let mut stdout = child.stdout.take().expect("piped");
-        let told = write_sent(sent, self.settings.partitions, &mut stdin);
-        let answers = AtomicU64::new(0);
+        let counts_written = write_sent(sent, self.settings.partitions, &mut stdin);
+        let ack_count = AtomicU64::new(0);
         let (ended, acked) = thread::scope(|scope| {
-            let listener = scope.spawn(|| listen(&mut stdout, sent.clone(), &answers));
-            let ended = told.and_then(|()| self.wait_and_kill(&mut child, &answers, interrupt));
+            let listener = scope.spawn(|| read_acks(&mut stdout, sent.clone(), &ack_count));
+            let ended =
+                counts_written.and_then(|()| self.wait_and_kill(&mut child, &ack_count, interrupt));
             // Whatever happened: the listener waits for the end of the pipe.
             let _ = child.kill();
             let _ = child.wait();
             (ended, listener.join().expect("the listener panicked"))
         });
         match ended.map_err(failed)? {
-            End::Killed => Ok(Killed { acked: acked.map_err(failed)? }),
-            End::Stopped => Err(Interrupted.into()),
-            End::ByItself(status) => {
+            ChildExit::KilledProcess => Ok(KilledProcess { acked: acked.map_err(failed)? }),
+            ChildExit::Interrupted => Err(Interrupted.into()),
+            ChildExit::ExitedEarly(status) => {
                 Err(failed(io::Error::other(format!("it exited before it was killed: {status}"))))
             }
         }
@@ -82,21 +83,21 @@ impl Appender<'_> {
     fn wait_and_kill(
         &self,
         child: &mut Child,
-        answers: &AtomicU64,
+        ack_count: &AtomicU64,
         interrupt: &Interrupt,
-    ) -> io::Result<End> {
+    ) -> io::Result<ChildExit> {
         loop {
-            if answers.load(Ordering::Relaxed) >= self.kill_after {
+            if ack_count.load(Ordering::Relaxed) >= self.kill_after {
                 child.kill()?;
-                return Ok(End::Killed);
+                return Ok(ChildExit::KilledProcess);
             }
             if interrupt.is_raised() {
-                return Ok(End::Stopped);
+                return Ok(ChildExit::Interrupted);
             }
             if let Some(status) = child.try_wait()? {
-                return Ok(End::ByItself(status.to_string()));
+                return Ok(ChildExit::ExitedEarly(status.to_string()));
             }
-            thread::sleep(LOOK);
+            thread::sleep(ACK_CHECK_INTERVAL);
         }
     }
 
@@ -128,28 +129,32 @@ impl Appender<'_> {
 }
 
 /// How the process ended.
-enum End {
-    Killed,
-    Stopped,
-    ByItself(String),
+enum ChildExit {
+    KilledProcess,
+    Interrupted,
+    ExitedEarly(String),
 }
 
 /// Takes answers until the pipe ends. The last one may have been cut off by the kill.
-fn listen(from: &mut impl Read, mut acked: Sent, answers: &AtomicU64) -> io::Result<Sent> {
-    let mut answer = [0; ANSWER_LEN];
+fn read_acks(
+    from: &mut impl Read,
+    mut acked: SentCounts,
+    ack_count: &AtomicU64,
+) -> io::Result<SentCounts> {
+    let mut ack = [0; ACK_RECORD_LEN];
     loop {
-        match from.read_exact(&mut answer) {
+        match from.read_exact(&mut ack) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(acked),
             Err(error) => return Err(error),
         }
-        let [p0, p1, a, b, c, d, e, f, g, h] = answer;
+        let [p0, p1, a, b, c, d, e, f, g, h] = ack;
         let producer = u16::from_le_bytes([p0, p1]);
         let partition = u32::from_le_bytes([a, b, c, d]);
         let sequence = u32::from_le_bytes([e, f, g, h]);
         // A log keeps the order: with this one all before it of the same producer are there.
-        acked.raise(producer, partition, sequence + 1);
-        answers.fetch_add(1, Ordering::Relaxed);
+        acked.raise_to(producer, partition, sequence + 1);
+        ack_count.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -158,17 +163,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_counted_in_any_order_and_one_that_was_cut_off_is_none() {
-        let answer = |producer: u16, partition: u32, sequence: u32| {
+    fn acks_are_counted_in_any_order_and_a_truncated_ack_is_ignored() {
+        let ack = |producer: u16, partition: u32, sequence: u32| {
             let mut bytes = producer.to_le_bytes().to_vec();
             bytes.extend(partition.to_le_bytes());
             bytes.extend(sequence.to_le_bytes());
             bytes
         };
-        let bytes = [answer(1, 2, 5), answer(1, 2, 4), answer(0, 0, 0), answer(0, 0, 1)].concat();
-        let answers = AtomicU64::new(0);
-        let acked = listen(&mut &bytes[..bytes.len() - 1], Sent::nothing(2, 3), &answers).unwrap();
+        let bytes = [ack(1, 2, 5), ack(1, 2, 4), ack(0, 0, 0), ack(0, 0, 1)].concat();
+        let ack_count = AtomicU64::new(0);
+        let acked =
+            read_acks(&mut &bytes[..bytes.len() - 1], SentCounts::empty(2, 3), &ack_count).unwrap();
         assert_eq!((acked.batches(2), acked.batches(0)), (&[0, 6][..], &[1, 0][..]));
-        assert_eq!(answers.into_inner(), 3);
+        assert_eq!(ack_count.into_inner(), 3);
     }
 }

@@ -3,17 +3,17 @@
 use std::time::{Duration, Instant};
 
 use crate::check::Checker;
+use crate::engine_adapter::{Engine, Records, Topic};
 use crate::outstanding::Outstanding;
-use crate::phases::Stage;
-use crate::phases::plan::Sent;
+use crate::phases::RoundContext;
+use crate::phases::plan::SentCounts;
 use crate::run_error::RunError;
-use crate::subject::{Engine, Records, Topic};
 
 /// What is there.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredData {
     /// Batches, by partition and producer: at least those that were acknowledged.
-    pub(crate) sent: Sent,
+    pub(crate) sent: SentCounts,
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
 }
@@ -23,18 +23,18 @@ pub(crate) struct Found {
 /// (`acked`) is missing.
 pub(crate) fn check<E: Engine>(
     engine: &E,
-    stage: Stage<'_>,
-    acked: &Sent,
+    context: RoundContext<'_>,
+    acked: &SentCounts,
     partitions: u32,
-) -> Result<Found, RunError> {
-    let mut found = Found { sent: acked.clone(), messages: 0, bytes: 0 };
+) -> Result<RecoveredData, RunError> {
+    let mut found = RecoveredData { sent: acked.clone(), messages: 0, bytes: 0 };
     for partition in 0..partitions {
         let batches = acked.batches(partition);
         let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
-        let mut checker = Checker::new(stage.content, stage.round, partition, producers);
+        let mut checker = Checker::new(context.content, context.round, partition, producers);
         loop {
             let offset = checker.next_offset();
-            let records = poll(engine, stage, partition, offset)?;
+            let records = poll(engine, context, partition, offset)?;
             for slice in records.slices() {
                 checker.feed(slice)?;
                 found.bytes += slice.len() as u64;
@@ -42,12 +42,12 @@ pub(crate) fn check<E: Engine>(
             if checker.next_offset() == offset {
                 break;
             }
-            checker.end_reply(records.next_offset())?;
+            checker.check_reply_end(records.next_offset())?;
         }
-        checker.end_crashed(batches)?;
-        found.messages += checker.seen();
+        checker.check_log_end_after_crash(batches)?;
+        found.messages += checker.messages_checked();
         for (producer, batches) in (0..).zip(checker.sequences()) {
-            found.sent.raise(producer, partition, batches);
+            found.sent.raise_to(producer, partition, batches);
         }
     }
     Ok(found)
@@ -55,15 +55,15 @@ pub(crate) fn check<E: Engine>(
 
 fn poll<E: Engine>(
     engine: &E,
-    stage: Stage<'_>,
+    context: RoundContext<'_>,
     partition: u32,
     offset: u64,
 ) -> Result<E::Records, RunError> {
-    let mut alone = Outstanding::on_this_thread();
-    let call = engine.poll(Topic::Written, partition, offset, stage.poll_bytes, Duration::ZERO);
-    let (records, _) = match alone.push(Instant::now(), call) {
+    let mut outstanding = Outstanding::on_this_thread();
+    let call = engine.poll(Topic::Written, partition, offset, context.poll_bytes, Duration::ZERO);
+    let (records, _) = match outstanding.push(Instant::now(), call) {
         Some(ended) => ended,
-        None => alone.wait_any(stage.interrupt)?.expect("the poll was just pushed"),
+        None => outstanding.wait_any(context.interrupt)?.expect("the poll was just pushed"),
     };
     let doing = || format!("polling partition {partition} at {offset} after a kill");
     records.map_err(|source| RunError::Engine { doing: doing(), source })

@@ -10,17 +10,19 @@ use corelog::machine::Runtime;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::content::{BatchId, Content, Sizes};
+use crate::engine_adapter::engine::CorelogOpener;
+use crate::engine_adapter::{
+    Ack, EngineOpener, EngineRequirements, JournalOptions, LogOptions, Topic,
+};
 use crate::interrupt::Interrupt;
-use crate::live::Live;
-use crate::phases::Stage;
-use crate::phases::plan::{Plan, Sent};
-use crate::phases::produce::{self, Go, Load};
+use crate::live::LiveCounters;
+use crate::phases::RoundContext;
+use crate::phases::plan::{Plan, SentCounts};
+use crate::phases::produce::{self, ProducerLoad, StartBarrier};
 use crate::run_error::RunError;
-use crate::subject::engine::Corelog;
-use crate::subject::{Ack, Demand, JournalOptions, LogOptions, Opener, Topic};
 
 /// Bytes of a line of the child: producer, partition, sequence.
-pub(super) const ANSWER_LEN: usize = 2 + 4 + 4;
+pub(super) const ACK_RECORD_LEN: usize = 2 + 4 + 4;
 
 /// What the child is told. How many batches are there already comes on its standard input.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
@@ -65,7 +67,7 @@ pub(crate) struct ChildArgs {
 
 impl ChildArgs {
     /// The words that parse to these.
-    pub(super) fn to_words(&self) -> Vec<String> {
+    pub(super) fn to_command_line(&self) -> Vec<String> {
         let mut words = vec![format!("--data={}", self.data.display())];
         let mut number = |name: &str, value: u64| words.push(format!("--{name}={value}"));
         number("seed", self.seed);
@@ -100,9 +102,9 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
     // Whoever started this must not leave it behind.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let content = Content::of(args.seed, &args.sizes())?;
-    let sent = read_sent(args, &mut io::stdin().lock()).map_err(talking)?;
+    let sent = read_sent(args, &mut io::stdin().lock()).map_err(read_counts_error)?;
     let in_flight = usize::from(args.producers) * usize::from(args.in_flight);
-    let demand = Demand {
+    let demand = EngineRequirements {
         runtime: args.runtime,
         shards: args.shards,
         partitions: args.partitions,
@@ -117,64 +119,68 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
         after_kill: false,
     };
     let interrupt = Interrupt::default();
-    let engine = Corelog
+    let engine = CorelogOpener
         .open(&args.data, demand, &interrupt)
-        .map_err(|source| RunError::opening(&args.data, source))?;
+        .map_err(|source| RunError::open_failed(&args.data, source))?;
     let plan = Plan::shuffled(args.producers, args.partitions, args.batches, args.seed);
-    let say = |id: BatchId| {
-        let mut answer = [0; ANSWER_LEN];
-        answer[..2].copy_from_slice(&id.producer.to_le_bytes());
-        answer[2..6].copy_from_slice(&id.partition.to_le_bytes());
-        answer[6..].copy_from_slice(&id.sequence.to_le_bytes());
+    let report_ack = |id: BatchId| {
+        let mut record = [0; ACK_RECORD_LEN];
+        record[..2].copy_from_slice(&id.producer.to_le_bytes());
+        record[2..6].copy_from_slice(&id.partition.to_le_bytes());
+        record[6..].copy_from_slice(&id.sequence.to_le_bytes());
         let mut out = io::stdout().lock();
         // Where nobody listens any more there is nobody to tell.
-        let _ = out.write_all(&answer).and_then(|()| out.flush());
+        let _ = out.write_all(&record).and_then(|()| out.flush());
     };
-    let load = Load {
+    let load = ProducerLoad {
         topic: Topic::Written,
         first_partition: 0,
         plan: &plan,
         in_flight: usize::from(args.in_flight),
         schedule: None,
-        time: None,
+        duration: None,
         warm_up: Duration::ZERO,
         on_begin: None,
-        on_answer: Some(&say),
+        on_ack: Some(&report_ack),
     };
-    let live = Live::default();
-    let stage = Stage {
+    let live = LiveCounters::default();
+    let context = RoundContext {
         content: &content,
         round: args.round,
         poll_bytes: 1,
         interrupt: &interrupt,
         live: &live,
     };
-    produce::run(&engine, stage, load, &Go::new(&load), None, &mut sent.clone())?;
+    produce::run(&engine, context, load, &StartBarrier::new(&load), None, &mut sent.clone())?;
     loop {
         thread::park();
     }
 }
 
-fn talking(source: io::Error) -> RunError {
+fn read_counts_error(source: io::Error) -> RunError {
     let doing = "reading the counts of earlier batches".to_owned();
     RunError::Engine { doing, source: source.into() }
 }
 
 /// Batches that are there, by partition and producer.
-fn read_sent(args: &ChildArgs, from: &mut impl Read) -> io::Result<Sent> {
-    let mut sent = Sent::nothing(args.producers, args.partitions);
+fn read_sent(args: &ChildArgs, from: &mut impl Read) -> io::Result<SentCounts> {
+    let mut sent = SentCounts::empty(args.producers, args.partitions);
     for partition in 0..args.partitions {
         for producer in 0..args.producers {
             let mut batches = [0; 4];
             from.read_exact(&mut batches)?;
-            sent.raise(producer, partition, u32::from_le_bytes(batches));
+            sent.raise_to(producer, partition, u32::from_le_bytes(batches));
         }
     }
     Ok(sent)
 }
 
 /// The same, written.
-pub(super) fn write_sent(sent: &Sent, partitions: u32, to: &mut impl Write) -> io::Result<()> {
+pub(super) fn write_sent(
+    sent: &SentCounts,
+    partitions: u32,
+    to: &mut impl Write,
+) -> io::Result<()> {
     for partition in 0..partitions {
         for batches in sent.batches(partition) {
             to.write_all(&batches.to_le_bytes())?;
@@ -219,16 +225,16 @@ mod tests {
     }
 
     #[test]
-    fn the_words_are_read_back() {
-        let words = std::iter::once("child".to_owned()).chain(args().to_words());
+    fn child_arguments_round_trip_through_the_command_line() {
+        let words = std::iter::once("child".to_owned()).chain(args().to_command_line());
         assert_eq!(Line::try_parse_from(words).unwrap().args, args());
     }
 
     #[test]
-    fn what_was_sent_is_read_back() {
-        let mut sent = Sent::nothing(5, 4);
-        sent.raise(4, 0, 70_000);
-        sent.raise(0, 3, 1);
+    fn batch_counts_round_trip_and_truncated_input_is_rejected() {
+        let mut sent = SentCounts::empty(5, 4);
+        sent.raise_to(4, 0, 70_000);
+        sent.raise_to(0, 3, 1);
         let mut bytes = Vec::new();
         write_sent(&sent, 4, &mut bytes).unwrap();
         assert_eq!(read_sent(&args(), &mut bytes.as_slice()).unwrap(), sent);

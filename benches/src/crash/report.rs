@@ -4,24 +4,24 @@ use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
-use super::Outcome;
-use crate::report::{SCHEMA, ended_name, percentiles, program};
-use crate::run::{Ended, Settings};
+use super::CrashOutcome;
+use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles, program_json};
+use crate::run::{RunEndReason, Settings};
 use crate::size;
 use crate::units::time;
 
-impl Outcome {
+impl CrashOutcome {
     /// For people.
     pub(crate) fn print(&self, settings: &Settings, out: &mut dyn Write) -> io::Result<()> {
         writeln!(
             out,
             "{} processes killed{}, {} batches acknowledged when {}, none missing; {} \
              unacknowledged batches also survived",
-            self.lives,
-            if self.ended == Ended::Interrupted { " (interrupted)" } else { "" },
+            self.killed_processes,
+            if self.ended == RunEndReason::Interrupted { " (interrupted)" } else { "" },
             self.acked,
-            settings.promise(),
-            self.beyond,
+            settings.ack_description(),
+            self.unacked_survivors,
         )?;
         if settings.journal.is_some() {
             writeln!(out, "{} batches replayed from the journal", self.replayed)?;
@@ -30,29 +30,29 @@ impl Outcome {
             out,
             "{} messages ({}) read back and verified; startup p50 {}, max {}",
             self.messages,
-            size::human(self.bytes),
-            time(self.opening.percentile_us(50.0)),
-            time(self.opening.max_us()),
+            size::format_bytes(self.bytes),
+            time(self.recovery_latency.percentile_us(50.0)),
+            time(self.recovery_latency.max_us()),
         )
     }
 
     /// For scripts.
     pub(crate) fn to_json(&self, settings: &Settings) -> Value {
         json!({
-            "schema": SCHEMA,
-            "program": program(),
-            "ended": ended_name(self.ended),
-            "killed": self.lives,
+            "schema": SCHEMA_VERSION,
+            "program": program_json(),
+            "ended": end_reason_name(self.ended),
+            "killed": self.killed_processes,
             "answered_batches": self.acked,
-            "answered_when": settings.promise(),
-            "unanswered_batches_found": self.beyond,
+            "answered_when": settings.ack_description(),
+            "unanswered_batches_found": self.unacked_survivors,
             "missing_batches": 0,
             "journal": settings.journal.is_some(),
             "journal_bytes": settings.journal.and_then(|journal| journal.bytes),
             "replayed_batches": self.replayed,
             "checked_messages": self.messages,
             "checked_bytes": self.bytes,
-            "opening_us": percentiles(&self.opening),
+            "opening_us": percentiles(&self.recovery_latency),
         })
     }
 }

@@ -1,68 +1,76 @@
 //! The judgements: what the facts mean for a log, and what to do.
 
-use super::trial::Ring;
-use super::{Check, Facts, Standing};
+use super::trial::RawIoResult;
+use super::{Check, CheckStatus, Observations};
 use crate::machine::{Limit, Load, Machine};
-use crate::size::{human, human_block};
+use crate::size::{format_block_size, format_bytes};
 use crate::units::time;
 
 /// Locked memory below which the glommio runtime does not start. The ring runtime still does.
 const MEMLOCK_MIN: u64 = 512 * 1024;
 /// Locked memory with which the ceiling's buffers can be registered as well.
-const MEMLOCK_GOOD: u64 = 8 << 20;
+const MEMLOCK_RECOMMENDED: u64 = 8 << 20;
 /// Open files with which thousands of partitions still work at full speed.
-const FILES_GOOD: u64 = 4096;
+const OPEN_FILES_RECOMMENDED: u64 = 4096;
 /// Free space for the catalog and one partition's largest allocation step.
 const SPACE_MIN: u64 = 64 << 20;
 /// Free space for two segments of the default size, so that retention can delete one.
-const SPACE_GOOD: u64 = 2 << 30;
+const SPACE_RECOMMENDED: u64 = 2 << 30;
 /// Above this, SSDs and file systems slow down.
-const USED_PERCENT_GOOD: f64 = 90.0;
+const USED_PERCENT_WARNING: f64 = 90.0;
 /// Memory below which a default engine is short of buffers.
-const MEMORY_GOOD: u64 = 1 << 30;
+const MEMORY_RECOMMENDED: u64 = 1 << 30;
 /// A synced write to a real device takes longer than this.
 const SYNC_SUSPICIOUS_US: f64 = 8.0;
 /// The largest alignment that the engine's blocks keep.
 const BLOCK_BYTES: u64 = 4096;
 
 /// All checks, in the order in which they are shown.
-pub(super) fn checks(facts: &Facts) -> Vec<Check> {
+pub(super) fn checks(facts: &Observations) -> Vec<Check> {
     let machine = &facts.machine;
     let mut checks = vec![
-        uring(machine),
-        operations(machine),
-        task_work(machine),
-        direct_io(facts),
-        alignment(machine),
-        file_system(machine),
-        engine(facts),
-        runtime("runtime ring", facts.trial.on_ring.as_ref(), "it needs Linux 5.13 or newer"),
-        runtime("runtime glommio", facts.trial.on_glommio.as_ref(), "use --runtime ring"),
-        write_cache(facts),
-        sync_methods(facts),
-        scheduler(machine),
-        space(machine),
-        memlock(facts),
-        open_files(machine),
-        huge_pages(machine),
-        memory(machine),
-        cpu(machine),
-        governor(machine),
-        load(machine),
+        check_uring(machine),
+        check_uring_operations(machine),
+        check_deferred_taskrun(machine),
+        check_direct_io(facts),
+        check_alignment(machine),
+        check_file_system(machine),
+        check_engine(facts),
+        check_runtime(
+            "runtime ring",
+            facts.trial.ring_runtime.as_ref(),
+            "it needs Linux 5.13 or newer",
+        ),
+        check_runtime(
+            "runtime glommio",
+            facts.trial.glommio_runtime.as_ref(),
+            "use --runtime ring",
+        ),
+        check_write_cache(facts),
+        check_sync_methods(facts),
+        check_scheduler(machine),
+        check_space(machine),
+        check_memlock(facts),
+        check_open_files(machine),
+        check_huge_pages(machine),
+        check_memory(machine),
+        check_cpus(machine),
+        check_governor(machine),
+        check_load(machine),
     ];
-    if let Ring::Failed(error) = &facts.trial.ring {
-        let failed = check("raw I/O", Standing::Unfit, error);
+    if let RawIoResult::Failed(error) = &facts.trial.raw_io {
+        let failed = check("raw I/O", CheckStatus::Unfit, error);
         checks.push(failed.advise("fix the cause of this error, or choose another --dir"));
     }
     if facts.lacks_fallocate {
         let found = "not supported: the engine reserves space by writing zeros, which is slower";
-        checks.push(check("fallocate", Standing::Poor, found).advise("use ext4 or XFS"));
+        checks.push(check("fallocate", CheckStatus::Poor, found).advise("use ext4 or XFS"));
     }
     checks
 }
 
-fn check(name: &'static str, standing: Standing, found: impl Into<String>) -> Check {
-    Check { name, standing, found: found.into(), advice: None }
+fn check(name: &'static str, status: CheckStatus, found: impl Into<String>) -> Check {
+    Check { name, status, finding: found.into(), advice: None }
 }
 
 impl Check {
@@ -73,24 +81,24 @@ impl Check {
 }
 
 fn unknown(name: &'static str) -> Check {
-    check(name, Standing::Unknown, "not reported by the kernel")
+    check(name, CheckStatus::Unknown, "not reported by the kernel")
 }
 
-fn uring(machine: &Machine) -> Check {
+fn check_uring(machine: &Machine) -> Check {
     let name = "io_uring";
     let uring = &machine.uring;
-    let Some(refusal) = &uring.refusal else {
+    let Some(refusal) = &uring.setup_error else {
         return match &uring.abilities {
             Some(abilities) => {
                 let features = abilities.features.len();
-                check(name, Standing::Fit, format!("allowed, {features} features"))
+                check(name, CheckStatus::Fit, format!("allowed, {features} features"))
             }
             None => unknown(name),
         };
     };
     let refused = check(
         name,
-        Standing::Poor,
+        CheckStatus::Poor,
         format!("refused: {refusal}; only the slower epoll runtime works"),
     );
     match uring.disabled {
@@ -107,75 +115,80 @@ fn uring(machine: &Machine) -> Check {
     }
 }
 
-fn operations(machine: &Machine) -> Check {
+fn check_uring_operations(machine: &Machine) -> Check {
     let name = "io_uring operations";
     let Some(abilities) = &machine.uring.abilities else { return unknown(name) };
     let needed = abilities.needed_operations;
     if abilities.missing_operations.is_empty() {
-        return check(name, Standing::Fit, format!("all {needed} required operations supported"));
+        return check(
+            name,
+            CheckStatus::Fit,
+            format!("all {needed} required operations supported"),
+        );
     }
     let missing = abilities.missing_operations.join(", ");
-    check(name, Standing::Poor, format!("missing (of {needed} required): {missing}"))
+    check(name, CheckStatus::Poor, format!("missing (of {needed} required): {missing}"))
         .advise("use a newer kernel: Linux 5.8 supports all of them")
 }
 
-fn task_work(machine: &Machine) -> Check {
+fn check_deferred_taskrun(machine: &Machine) -> Check {
     let name = "io_uring completions";
     let Some(abilities) = &machine.uring.abilities else { return unknown(name) };
     if abilities.deferred_taskrun {
-        return check(name, Standing::Fit, "DEFER_TASKRUN");
+        return check(name, CheckStatus::Fit, "DEFER_TASKRUN");
     }
-    check(name, Standing::Poor, "no DEFER_TASKRUN: each completion interrupts the program")
+    check(name, CheckStatus::Poor, "no DEFER_TASKRUN: each completion interrupts the program")
         .advise("use Linux 6.1 or newer")
 }
 
-fn direct_io(facts: &Facts) -> Check {
+fn check_direct_io(facts: &Observations) -> Check {
     let name = "O_DIRECT";
-    match &facts.trial.ring {
-        Ring::Works { .. } => check(name, Standing::Fit, "writes and reads work"),
-        Ring::NoDirectIo(error) => {
-            check(name, Standing::Unfit, error.clone()).advise("choose a directory on ext4 or XFS")
+    match &facts.trial.raw_io {
+        RawIoResult::Works { .. } => check(name, CheckStatus::Fit, "writes and reads work"),
+        RawIoResult::NoDirectIo(error) => check(name, CheckStatus::Unfit, error.clone())
+            .advise("choose a directory on ext4 or XFS"),
+        RawIoResult::Failed(_) | RawIoResult::NotTried => {
+            check(name, CheckStatus::Unknown, "not tested")
         }
-        Ring::Failed(_) | Ring::NotTried => check(name, Standing::Unknown, "not tested"),
     }
 }
 
-fn alignment(machine: &Machine) -> Check {
+fn check_alignment(machine: &Machine) -> Check {
     let name = "alignment";
     let Some(align) = machine.direct_io else {
         return check(
             name,
-            Standing::Unknown,
+            CheckStatus::Unknown,
             "not reported by statx (needs Linux 6.1 and ext4 or XFS)",
         );
     };
     let found = format!(
         "{} for file offsets, {} for memory",
-        human_block(align.offset),
-        human_block(align.memory)
+        format_block_size(align.offset),
+        format_block_size(align.memory)
     );
     if align.offset.max(align.memory) <= BLOCK_BYTES {
-        return check(name, Standing::Fit, found);
+        return check(name, CheckStatus::Fit, found);
     }
-    check(name, Standing::Unfit, found)
+    check(name, CheckStatus::Unfit, found)
         .advise("the engine writes 4 KiB blocks: use a device with sectors of at most 4 KiB")
 }
 
-fn file_system(machine: &Machine) -> Check {
-    let mut check = mount(machine);
-    check.found.extend(machine.file_system_note().map(|note| format!("; {note}")));
+fn check_file_system(machine: &Machine) -> Check {
+    let mut check = check_mount(machine);
+    check.finding.extend(machine.file_system_note().map(|note| format!("; {note}")));
     check
 }
 
-fn mount(machine: &Machine) -> Check {
+fn check_mount(machine: &Machine) -> Check {
     let name = "file system";
     let Some(mount) = &machine.file_system else { return unknown(name) };
     let found = format!("{} on {}", mount.kind, mount.source);
     let has = |option: &str| mount.options.split([',', ';']).any(|one| one == option);
-    let poor = |why: &str| check(name, Standing::Poor, format!("{found}: {why}"));
+    let poor = |why: &str| check(name, CheckStatus::Poor, format!("{found}: {why}"));
     match mount.kind.as_str() {
         "ext4" | "xfs" if has("nobarrier") || has("barrier=0") => {
-            check(name, Standing::Unfit, format!("{found}, mounted without barriers"))
+            check(name, CheckStatus::Unfit, format!("{found}, mounted without barriers"))
                 .advise("remount with barriers: durability depends on them")
         }
         "ext4" | "xfs" if has("sync") || has("dirsync") => poor("mounted with sync")
@@ -184,7 +197,7 @@ fn mount(machine: &Machine) -> Check {
             poor("data=journal writes all data twice and disables direct I/O")
                 .advise("remount with data=ordered")
         }
-        "ext4" | "xfs" => check(name, Standing::Fit, found),
+        "ext4" | "xfs" => check(name, CheckStatus::Fit, found),
         "btrfs" | "zfs" | "bcachefs" => poor("copy-on-write allocates on every overwrite, and checksums can make the kernel buffer or copy O_DIRECT writes")
             .advise("use ext4 or XFS; on btrfs, at least run chattr +C on the empty directory"),
         "tmpfs" | "ramfs" => poor("memory-backed, so no data is durable")
@@ -200,31 +213,31 @@ fn mount(machine: &Machine) -> Check {
     }
 }
 
-fn engine(facts: &Facts) -> Check {
+fn check_engine(facts: &Observations) -> Check {
     let name = "engine";
     match &facts.trial.engine {
-        Some(Ok(())) => check(name, Standing::Fit, "stored a durable batch and read it back"),
-        Some(Err(error)) => check(name, Standing::Unfit, error.clone()),
-        None => check(name, Standing::Unknown, "not tested"),
+        Some(Ok(())) => check(name, CheckStatus::Fit, "stored a durable batch and read it back"),
+        Some(Err(error)) => check(name, CheckStatus::Unfit, error.clone()),
+        None => check(name, CheckStatus::Unknown, "not tested"),
     }
 }
 
 /// A runtime that fails is only a warning: `engine` fails if it is the default one.
-fn runtime(name: &'static str, trial: Option<&Result<(), String>>, advice: &str) -> Check {
+fn check_runtime(name: &'static str, trial: Option<&Result<(), String>>, advice: &str) -> Check {
     match trial {
-        Some(Ok(())) => check(name, Standing::Fit, "works"),
-        Some(Err(error)) => check(name, Standing::Poor, error.clone()).advise(advice),
-        None => check(name, Standing::Unknown, "not tested"),
+        Some(Ok(())) => check(name, CheckStatus::Fit, "works"),
+        Some(Err(error)) => check(name, CheckStatus::Poor, error.clone()).advise(advice),
+        None => check(name, CheckStatus::Unknown, "not tested"),
     }
 }
 
-fn write_cache(facts: &Facts) -> Check {
+fn check_write_cache(facts: &Observations) -> Check {
     let name = "syncs";
     let device = facts.machine.device.as_ref();
     let cache = device.and_then(|device| device.write_cache.as_deref());
     let fua = device.and_then(|device| device.fua).map(|fua| fua > 0);
-    let Ring::Works { synced_p50_us, .. } = facts.trial.ring else {
-        return check(name, Standing::Unknown, "not tested");
+    let RawIoResult::Works { synced_p50_us, .. } = facts.trial.raw_io else {
+        return check(name, CheckStatus::Unknown, "not tested");
     };
     let fua_words = match fua {
         Some(true) => "with FUA",
@@ -237,21 +250,21 @@ fn write_cache(facts: &Facts) -> Check {
         cache.unwrap_or("unknown")
     );
     if synced_p50_us < SYNC_SUSPICIOUS_US {
-        return check(name, Standing::Poor, found).advise(
+        return check(name, CheckStatus::Poor, found).advise(
             "too fast for a real device: the storage is memory-backed or ignores syncs (such as \
              a virtual disk with cache=unsafe); do not rely on its durability",
         );
     }
     if cache == Some("write back") && fua == Some(false) {
-        return check(name, Standing::Fit, found).advise(
+        return check(name, CheckStatus::Fit, found).advise(
             "each durable append needs a cache flush: a device with FUA or power-loss protection \
              is faster",
         );
     }
-    check(name, Standing::Fit, found)
+    check(name, CheckStatus::Fit, found)
 }
 
-fn sync_methods(facts: &Facts) -> Check {
+fn check_sync_methods(facts: &Observations) -> Check {
     let (name, mut medians) = ("sync methods", Vec::new());
     for (method, median_us) in &facts.trial.sync_methods {
         match median_us {
@@ -259,114 +272,119 @@ fn sync_methods(facts: &Facts) -> Check {
             Err(error) => {
                 return check(
                     name,
-                    Standing::Unknown,
+                    CheckStatus::Unknown,
                     format!("{} failed: {error}", method.name()),
                 );
             }
         }
     }
     let found = match &medians[..] {
-        [] => return check(name, Standing::Unknown, "not tested"),
+        [] => return check(name, CheckStatus::Unknown, "not tested"),
         [only] => format!("{only}; no other method is known to be safe on this file system"),
         several => several.join(", "),
     };
-    check(name, Standing::Fit, format!("a durable append: {found}"))
+    check(name, CheckStatus::Fit, format!("a durable append: {found}"))
 }
 
-fn scheduler(machine: &Machine) -> Check {
+fn check_scheduler(machine: &Machine) -> Check {
     let name = "I/O scheduler";
     let Some(device) = &machine.device else {
-        return check(name, Standing::Unknown, "no underlying block device");
+        return check(name, CheckStatus::Unknown, "no underlying block device");
     };
     let Some(scheduler) = &device.scheduler else { return unknown(name) };
     let queue = device.name.as_deref().unwrap_or("DISK");
     match (scheduler.as_str(), device.rotational) {
-        ("bfq", Some(0)) | ("kyber", _) => check(name, Standing::Poor, scheduler.clone())
+        ("bfq", Some(0)) | ("kyber", _) => check(name, CheckStatus::Poor, scheduler.clone())
             .advise(format!("echo none > /sys/block/{queue}/queue/scheduler")),
-        _ => check(name, Standing::Fit, scheduler.clone()),
+        _ => check(name, CheckStatus::Fit, scheduler.clone()),
     }
 }
 
-fn space(machine: &Machine) -> Check {
+fn check_space(machine: &Machine) -> Check {
     let name = "space";
     let Some(space) = machine.space.filter(|space| space.total_bytes > 0) else {
         return unknown(name);
     };
     let used = space.used_percent();
-    let found = format!("{} free of {}", human(space.available_bytes), human(space.total_bytes));
+    let found = format!(
+        "{} free of {}",
+        format_bytes(space.available_bytes),
+        format_bytes(space.total_bytes)
+    );
     if space.available_bytes < SPACE_MIN {
-        return check(name, Standing::Unfit, found)
-            .advise(format!("free at least {}", human(SPACE_MIN)));
+        return check(name, CheckStatus::Unfit, found)
+            .advise(format!("free at least {}", format_bytes(SPACE_MIN)));
     }
-    if space.available_bytes < SPACE_GOOD {
-        return check(name, Standing::Poor, found)
+    if space.available_bytes < SPACE_RECOMMENDED {
+        return check(name, CheckStatus::Poor, found)
             .advise("use a larger volume, or segments smaller than the default of 1 GiB");
     }
-    if used > USED_PERCENT_GOOD {
-        return check(name, Standing::Poor, format!("{found}, {used:.0} % full"))
+    if used > USED_PERCENT_WARNING {
+        return check(name, CheckStatus::Poor, format!("{found}, {used:.0} % full"))
             .advise("free some space: nearly full SSDs and file systems are slow");
     }
-    check(name, Standing::Fit, found)
+    check(name, CheckStatus::Fit, found)
 }
 
-fn memlock(facts: &Facts) -> Check {
+fn check_memlock(facts: &Observations) -> Check {
     let name = "locked memory";
     let Some(limit) = facts.machine.memory.memlock_bytes else { return unknown(name) };
     let found = match limit {
-        Limit::At(bytes) => format!("at most {}", human_block(bytes)),
+        Limit::At(bytes) => format!("at most {}", format_block_size(bytes)),
         Limit::Max => "no limit".to_owned(),
     };
-    if facts.machine.uring.refusal.is_some() && facts.trial.engine == Some(Ok(())) {
-        return check(name, Standing::Fit, format!("{found}: not needed without io_uring"));
+    if facts.machine.uring.setup_error.is_some() && facts.trial.engine == Some(Ok(())) {
+        return check(name, CheckStatus::Fit, format!("{found}: not needed without io_uring"));
     }
     let advice = "ulimit -l unlimited, LimitMEMLOCK=infinity, or docker run --ulimit memlock=-1";
-    let refused = matches!(facts.trial.ring, Ring::Works { registered_buffers: false, .. });
+    let refused =
+        matches!(facts.trial.raw_io, RawIoResult::Works { registered_buffers: false, .. });
     if limit.is_below(MEMLOCK_MIN) {
-        let needs_glommio = matches!(facts.trial.on_ring, Some(Err(_)));
-        let standing = if needs_glommio { Standing::Unfit } else { Standing::Poor };
+        let needs_glommio = matches!(facts.trial.ring_runtime, Some(Err(_)));
+        let status = if needs_glommio { CheckStatus::Unfit } else { CheckStatus::Poor };
         let found = format!("{found}: too low for registered buffers and the glommio runtime");
-        return check(name, standing, found).advise(advice);
+        return check(name, status, found).advise(advice);
     }
     if refused {
         let found = format!("{found}: buffers cannot be registered");
-        return check(name, Standing::Poor, found).advise(advice);
+        return check(name, CheckStatus::Poor, found).advise(advice);
     }
-    if limit.is_below(MEMLOCK_GOOD) {
-        return check(name, Standing::Poor, found).advise(advice);
+    if limit.is_below(MEMLOCK_RECOMMENDED) {
+        return check(name, CheckStatus::Poor, found).advise(advice);
     }
-    check(name, Standing::Fit, found)
+    check(name, CheckStatus::Fit, found)
 }
 
-fn open_files(machine: &Machine) -> Check {
+fn check_open_files(machine: &Machine) -> Check {
     let name = "open files";
     match machine.memory.open_files {
         None => unknown(name),
-        Some(Limit::Max) => check(name, Standing::Fit, "no limit"),
-        Some(limit @ Limit::At(files)) if limit.is_below(FILES_GOOD) => {
-            check(name, Standing::Poor, format!("at most {files}")).advise(format!(
-                "set ulimit -n or LimitNOFILE to {FILES_GOOD} or more: a lower limit works, but \
+        Some(Limit::Max) => check(name, CheckStatus::Fit, "no limit"),
+        Some(limit @ Limit::At(files)) if limit.is_below(OPEN_FILES_RECOMMENDED) => {
+            check(name, CheckStatus::Poor, format!("at most {files}")).advise(format!(
+                "set ulimit -n or LimitNOFILE to {OPEN_FILES_RECOMMENDED} or more: a lower limit works, but \
                  files are reopened more often"
             ))
         }
-        Some(Limit::At(files)) => check(name, Standing::Fit, format!("at most {files}")),
+        Some(Limit::At(files)) => check(name, CheckStatus::Fit, format!("at most {files}")),
     }
 }
 
-fn huge_pages(machine: &Machine) -> Check {
+fn check_huge_pages(machine: &Machine) -> Check {
     let name = "huge pages";
     match machine.memory.transparent_huge_pages.as_deref() {
         None => unknown(name),
         Some(choice @ ("always" | "madvise")) => {
-            check(name, Standing::Fit, format!("transparent, {choice}"))
+            check(name, CheckStatus::Fit, format!("transparent, {choice}"))
         }
-        Some(choice) => check(name, Standing::Poor, format!("transparent, {choice}")).advise(
+        Some(choice) => check(name, CheckStatus::Poor, format!("transparent, {choice}")).advise(
             "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled, so that large requests \
              reach the device unsplit",
         ),
     }
 }
 
-fn memory(machine: &Machine) -> Check {
+fn check_memory(machine: &Machine) -> Check {
     let name = "memory";
     let total = machine.memory.total_bytes;
     let group = match machine.cgroup.memory_bytes {
@@ -375,17 +393,19 @@ fn memory(machine: &Machine) -> Check {
     };
     let Some(bytes) = [total, group].into_iter().flatten().min() else { return unknown(name) };
     let found = match group {
-        Some(group) if Some(group) == Some(bytes) => format!("{} (control group)", human(bytes)),
-        _ => human(bytes),
+        Some(group) if Some(group) == Some(bytes) => {
+            format!("{} (control group)", format_bytes(bytes))
+        }
+        _ => format_bytes(bytes),
     };
-    if bytes < MEMORY_GOOD {
-        return check(name, Standing::Poor, found)
+    if bytes < MEMORY_RECOMMENDED {
+        return check(name, CheckStatus::Poor, found)
             .advise("add memory, or run fewer shards (--shards)");
     }
-    check(name, Standing::Fit, found)
+    check(name, CheckStatus::Fit, found)
 }
 
-fn cpu(machine: &Machine) -> Check {
+fn check_cpus(machine: &Machine) -> Check {
     let name = "CPUs";
     let Some(cpus) = machine.cpu.cpus else { return unknown(name) };
     let quota = match machine.cgroup.cpus {
@@ -395,40 +415,41 @@ fn cpu(machine: &Machine) -> Check {
     if let Some(quota) = quota.filter(|quota| *quota < cpus as f64) {
         return check(
             name,
-            Standing::Poor,
+            CheckStatus::Poor,
             format!("{cpus}, limited to {quota} by the control group"),
         )
         .advise("an exhausted quota pauses all shards: raise the quota or use cpusets");
     }
     if cpus == 1 {
-        return check(name, Standing::Poor, "1")
+        return check(name, CheckStatus::Poor, "1")
             .advise("add a CPU: producers and the shard share one, so results include both");
     }
-    check(name, Standing::Fit, cpus.to_string())
+    check(name, CheckStatus::Fit, cpus.to_string())
 }
 
-fn governor(machine: &Machine) -> Check {
+fn check_governor(machine: &Machine) -> Check {
     let name = "CPU frequency";
     match machine.cpu.governor.as_deref() {
         None if machine.cpu.is_virtual == Some(true) => {
-            check(name, Standing::Unknown, "controlled by the hypervisor")
+            check(name, CheckStatus::Unknown, "controlled by the hypervisor")
         }
         None => unknown(name),
         Some(governor @ ("powersave" | "conservative" | "ondemand")) => {
-            check(name, Standing::Poor, governor)
+            check(name, CheckStatus::Poor, governor)
                 .advise("cpupower frequency-set -g performance, for repeatable results")
         }
-        Some(governor) => check(name, Standing::Fit, governor),
+        Some(governor) => check(name, CheckStatus::Fit, governor),
     }
 }
 
-fn load(machine: &Machine) -> Check {
+fn check_load(machine: &Machine) -> Check {
     let name = "load";
     match machine.load {
         None => unknown(name),
         Some(load) if load.is_busy() => {
-            check(name, Standing::Poor, format!("the machine is busy: {load}")).advise(Load::ADVICE)
+            check(name, CheckStatus::Poor, format!("the machine is busy: {load}"))
+                .advise(Load::ADVICE)
         }
-        Some(load) => check(name, Standing::Fit, load.to_string()),
+        Some(load) => check(name, CheckStatus::Fit, load.to_string()),
     }
 }

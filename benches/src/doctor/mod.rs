@@ -14,22 +14,22 @@ use serde_json::{Value, json};
 use crate::interrupt::Interrupt;
 use crate::machine::{Load, Machine};
 use crate::place::Place;
-use crate::report::SCHEMA;
+use crate::report::SCHEMA_VERSION;
 
 use checks::checks;
-use trial::Trial;
+use trial::DiskTrial;
 
 /// Everything that is judged.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Facts {
+pub(crate) struct Observations {
     machine: Machine,
-    trial: Trial,
+    trial: DiskTrial,
     lacks_fallocate: bool,
 }
 
 /// How a thing stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
+pub(crate) enum CheckStatus {
     /// As it should be.
     Fit,
     /// The kernel does not say.
@@ -40,13 +40,13 @@ pub(crate) enum Standing {
     Unfit,
 }
 
-impl Standing {
-    fn word(self) -> &'static str {
+impl CheckStatus {
+    fn label(self) -> &'static str {
         match self {
-            Standing::Fit => "ok",
-            Standing::Unknown => "unknown",
-            Standing::Poor => "poor",
-            Standing::Unfit => "UNFIT",
+            CheckStatus::Fit => "ok",
+            CheckStatus::Unknown => "unknown",
+            CheckStatus::Poor => "poor",
+            CheckStatus::Unfit => "UNFIT",
         }
     }
 }
@@ -55,9 +55,9 @@ impl Standing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
     pub(crate) name: &'static str,
-    pub(crate) standing: Standing,
+    pub(crate) status: CheckStatus,
     /// What was found.
-    pub(crate) found: String,
+    pub(crate) finding: String,
     /// What to do about it; None where nothing is to be done.
     pub(crate) advice: Option<String>,
 }
@@ -71,30 +71,30 @@ pub(crate) struct Diagnosis {
 }
 
 /// Examines the machine, and tests the disk of `dir` in `place`, a temporary directory inside it.
-pub(crate) fn examine(dir: &Path, place: &Place, interrupt: &Interrupt) -> Diagnosis {
-    let machine = Machine { load: Load::sample(), ..Machine::look(place.path()) };
-    let trial = Trial::run(place, interrupt);
-    let facts = Facts { machine, trial, lacks_fallocate: place.lacks_fallocate() };
+pub(crate) fn examine(dir: &Path, work_dir: &Place, interrupt: &Interrupt) -> Diagnosis {
+    let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
+    let trial = DiskTrial::run(work_dir, interrupt);
+    let facts = Observations { machine, trial, lacks_fallocate: work_dir.lacks_fallocate() };
     let checks = checks(&facts);
     Diagnosis { dir: dir.display().to_string(), checks, machine: facts.machine }
 }
 
 impl Diagnosis {
     /// False where the engine cannot work, or could not be tried.
-    pub(crate) fn is_fit(&self) -> bool {
-        self.checks.iter().all(|check| check.standing != Standing::Unfit)
+    pub(crate) fn is_suitable(&self) -> bool {
+        self.checks.iter().all(|check| check.status != CheckStatus::Unfit)
     }
 
     /// One screen for people: a line for each thing, and below it what to do.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        for Check { name, standing, found, advice } in &self.checks {
-            writeln!(out, "{:<8} {name:<20} {found}", standing.word())?;
+        for Check { name, status, finding, advice } in &self.checks {
+            writeln!(out, "{:<8} {name:<20} {finding}", status.label())?;
             if let Some(advice) = advice {
                 writeln!(out, "{:<8} {:<20} -> {advice}", "", "")?;
             }
         }
-        let count = |standing| self.checks.iter().filter(|one| one.standing == standing).count();
-        let verdict = match (count(Standing::Unfit), count(Standing::Poor)) {
+        let count = |status| self.checks.iter().filter(|one| one.status == status).count();
+        let verdict = match (count(CheckStatus::Unfit), count(CheckStatus::Poor)) {
             (0, 0) => "suitable".to_owned(),
             (0, poor) => {
                 format!("suitable, with warnings in {poor} of {} checks", self.checks.len())
@@ -109,15 +109,15 @@ impl Diagnosis {
         let check = |check: &Check| {
             json!({
                 "name": check.name,
-                "standing": check.standing.word().to_lowercase(),
-                "found": check.found,
+                "standing": check.status.label().to_lowercase(),
+                "found": check.finding,
                 "advice": check.advice,
             })
         };
         json!({
-            "schema": SCHEMA,
+            "schema": SCHEMA_VERSION,
             "dir": self.dir,
-            "fit": self.is_fit(),
+            "fit": self.is_suitable(),
             "checks": self.checks.iter().map(check).collect::<Vec<_>>(),
             "machine": self.machine.to_json(),
         })

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::trial::Ring;
+use super::trial::RawIoResult;
 use super::*;
-use crate::ceiling::Abilities;
-use crate::machine::{Alignment, Cgroup, Cpu, Device, Limit, Memory, Mount, Space, Uring};
+use crate::ceiling::UringCapabilities;
+use crate::machine::{Alignment, Cgroup, Cpu, Device, Limit, Memory, Mount, Space, UringSupport};
 
 /// A machine on which everything is as it should be.
-fn fit() -> Facts {
+fn suitable_machine() -> Observations {
     let machine = Machine {
         cpu: Cpu { cpus: Some(8), governor: Some("performance".into()), ..Cpu::default() },
         memory: Memory {
@@ -18,15 +18,15 @@ fn fit() -> Facts {
             open_files: Some(Limit::At(65_536)),
             ..Memory::default()
         },
-        uring: Uring {
+        uring: UringSupport {
             disabled: Some(0),
-            abilities: Some(Abilities {
+            abilities: Some(UringCapabilities {
                 features: vec!["nodrop"],
                 needed_operations: 23,
                 deferred_taskrun: true,
-                ..Abilities::default()
+                ..UringCapabilities::default()
             }),
-            refusal: None,
+            setup_error: None,
         },
         cgroup: {
             let mut cgroup = Cgroup::default();
@@ -50,64 +50,70 @@ fn fit() -> Facts {
         load: Some(Load { cpu_share: 0.02, average: 0.5 }),
         ..Machine::default()
     };
-    let ring = Ring::Works { synced_p50_us: 40.0, registered_buffers: true };
+    let raw_io = RawIoResult::Works { synced_p50_us: 40.0, registered_buffers: true };
     let works = || Some(Ok(()));
     let sync_methods = corelog::machine::SyncMethod::ALL
         .iter()
         .copied()
         .zip([4000.0, 4100.0, 300.0].map(Ok))
         .collect();
-    Facts {
+    Observations {
         machine,
         lacks_fallocate: false,
-        trial: Trial { ring, engine: works(), on_ring: works(), on_glommio: works(), sync_methods },
+        trial: DiskTrial {
+            raw_io,
+            engine: works(),
+            ring_runtime: works(),
+            glommio_runtime: works(),
+            sync_methods,
+        },
     }
 }
 
-fn judged(facts: &Facts) -> BTreeMap<&'static str, Check> {
+fn checks_by_name(facts: &Observations) -> BTreeMap<&'static str, Check> {
     checks(facts).into_iter().map(|check| (check.name, check)).collect()
 }
 
 #[test]
-fn a_fit_machine_is_fit_without_a_word_of_advice() {
-    let facts = fit();
+fn a_suitable_machine_passes_every_check_without_advice() {
+    let facts = suitable_machine();
     for check in checks(&facts) {
-        assert_eq!((check.standing, &check.advice), (Standing::Fit, &None), "{check:?}");
+        assert_eq!((check.status, &check.advice), (CheckStatus::Fit, &None), "{check:?}");
     }
 }
 
 #[test]
-fn ext4_without_a_journal_is_named() {
-    let mut facts = fit();
+fn ext4_without_a_journal_is_reported() {
+    let mut facts = suitable_machine();
     facts.machine.ext4_journal = Some(false);
-    let check = &judged(&facts)["file system"];
-    assert!(check.standing == Standing::Fit && check.found.contains("no journal"), "{check:?}");
+    let check = &checks_by_name(&facts)["file system"];
+    assert!(check.status == CheckStatus::Fit && check.finding.contains("no journal"), "{check:?}");
 }
 
 #[test]
 fn sync_methods_are_shown_side_by_side() {
-    let found = &judged(&fit())["sync methods"].found;
+    let found = &checks_by_name(&suitable_machine())["sync methods"].finding;
     assert_eq!(found, "a durable append: dsync 4 ms, write+fdatasync 4.10 ms, thread 300 us");
 }
 
 #[test]
-fn a_machine_that_says_nothing_is_unknown_and_not_unfit() {
-    for check in checks(&Facts::default()) {
-        assert_eq!(check.standing, Standing::Unknown, "{check:?}");
+fn checks_without_information_are_unknown_rather_than_failed() {
+    for check in checks(&Observations::default()) {
+        assert_eq!(check.status, CheckStatus::Unknown, "{check:?}");
     }
 }
 
 /// One thing changed on a fit machine: that one is named, with its advice, and no other.
 #[test]
-fn each_fault_is_named_and_nothing_else() {
-    type Break = fn(&mut Facts);
-    use Standing::{Poor, Unfit};
-    let cases: [(Break, &str, Standing, &str); 27] = [
+fn each_fault_is_reported_only_by_its_own_check() {
+    type InjectFault = fn(&mut Observations);
+    use CheckStatus::{Poor, Unfit};
+    let cases: [(InjectFault, &str, CheckStatus, &str); 27] = [
         (|f| f.machine.load.as_mut().unwrap().cpu_share = 1.0, "load", Poor, "idle"),
-        (|f| refuse(f, Some(2)), "io_uring", Poor, "io_uring_disabled=0"),
-        (|f| refuse(f, Some(1)), "io_uring", Poor, "io_uring_group"),
-        (|f| refuse(f, Some(0)), "io_uring", Poor, "seccomp"),
-        (|f| refuse(f, None), "io_uring", Poor, "Linux 5.8"),
+        (|f| deny_io_uring(f, Some(2)), "io_uring", Poor, "io_uring_disabled=0"),
+        (|f| deny_io_uring(f, Some(1)), "io_uring", Poor, "io_uring_group"),
+        (|f| deny_io_uring(f, Some(0)), "io_uring", Poor, "seccomp"),
+        (|f| deny_io_uring(f, None), "io_uring", Poor, "Linux 5.8"),
         (
             |f| abilities(f).missing_operations = vec!["STATX", "OPENAT"],
             "io_uring operations",
@@ -115,8 +121,13 @@ fn each_fault_is_named_and_nothing_else() {
             "newer kernel",
         ),
         (|f| abilities(f).deferred_taskrun = false, "io_uring completions", Poor, "6.1"),
-        (|f| f.trial.ring = Ring::NoDirectIo("no".into()), "O_DIRECT", Unfit, "ext4 or XFS"),
-        (|f| f.trial.ring = Ring::Failed("no".into()), "raw I/O", Unfit, "--dir"),
+        (
+            |f| f.trial.raw_io = RawIoResult::NoDirectIo("no".into()),
+            "O_DIRECT",
+            Unfit,
+            "ext4 or XFS",
+        ),
+        (|f| f.trial.raw_io = RawIoResult::Failed("no".into()), "raw I/O", Unfit, "--dir"),
         (|f| align(f).offset = 16_384, "alignment", Unfit, "4 KiB"),
         (|f| mount(f).options.push_str(",nobarrier"), "file system", Unfit, "barriers"),
         (|f| mount(f).options.push_str(",data=journal"), "file system", Poor, "ordered"),
@@ -124,14 +135,19 @@ fn each_fault_is_named_and_nothing_else() {
         (|f| mount(f).kind = "overlay".into(), "file system", Poor, "volume"),
         (|f| mount(f).kind = "btrfs".into(), "file system", Poor, "chattr"),
         (|f| mount(f).kind = "nfs4".into(), "file system", Poor, "this machine"),
-        (|f| synced(f, 2.0), "syncs", Poor, "cache=unsafe"),
+        (|f| set_sync_latency(f, 2.0), "syncs", Poor, "cache=unsafe"),
         (|f| device(f).scheduler = Some("bfq".into()), "I/O scheduler", Poor, "echo none"),
         (|f| space(f).available_bytes = 1 << 20, "space", Unfit, "free at least"),
         (|f| space(f).available_bytes = 1 << 30, "space", Poor, "larger volume"),
         (|f| space(f).available_bytes = 5 << 30, "space", Poor, "nearly full"),
-        (|f| f.machine.memory.memlock_bytes = at(65_536), "locked memory", Poor, "ulimit -l"),
-        (|f| f.machine.memory.memlock_bytes = at(1 << 20), "locked memory", Poor, "memlock=-1"),
-        (|f| f.machine.memory.open_files = at(1024), "open files", Poor, "ulimit -n"),
+        (|f| f.machine.memory.memlock_bytes = limit_of(65_536), "locked memory", Poor, "ulimit -l"),
+        (
+            |f| f.machine.memory.memlock_bytes = limit_of(1 << 20),
+            "locked memory",
+            Poor,
+            "memlock=-1",
+        ),
+        (|f| f.machine.memory.open_files = limit_of(1024), "open files", Poor, "ulimit -n"),
         (
             |f| f.machine.memory.transparent_huge_pages = Some("never".into()),
             "huge pages",
@@ -141,16 +157,16 @@ fn each_fault_is_named_and_nothing_else() {
         (|f| f.machine.cgroup.cpus = Some(Limit::At(1.5)), "CPUs", Poor, "quota"),
         (|f| f.machine.cpu.governor = Some("powersave".into()), "CPU frequency", Poor, "cpupower"),
     ];
-    for (number, (change, name, standing, advice)) in cases.into_iter().enumerate() {
-        let mut facts = fit();
+    for (number, (change, name, status, advice)) in cases.into_iter().enumerate() {
+        let mut facts = suitable_machine();
         change(&mut facts);
-        let judged = judged(&facts);
-        let found = &judged[name];
-        assert_eq!(found.standing, standing, "case {number}: {found:?}");
+        let results = checks_by_name(&facts);
+        let found = &results[name];
+        assert_eq!(found.status, status, "case {number}: {found:?}");
         assert!(found.advice.as_ref().unwrap().contains(advice), "case {number}: {found:?}");
-        for other in judged.values().filter(|other| other.name != name) {
+        for other in results.values().filter(|other| other.name != name) {
             // What a trial could not find out is unknown then.
-            let may = [Standing::Fit, Standing::Unknown].contains(&other.standing);
+            let may = [CheckStatus::Fit, CheckStatus::Unknown].contains(&other.status);
             assert!(may, "case {number}: {other:?}");
         }
         let diagnosis = Diagnosis {
@@ -158,37 +174,37 @@ fn each_fault_is_named_and_nothing_else() {
             checks: checks(&facts),
             machine: facts.machine.clone(),
         };
-        assert_eq!(diagnosis.is_fit(), standing != Standing::Unfit, "case {number}");
+        assert_eq!(diagnosis.is_suitable(), status != CheckStatus::Unfit, "case {number}");
     }
 }
 
 #[test]
-fn little_locked_memory_is_unfit_only_without_the_ring_runtime() {
-    let mut facts = fit();
-    facts.machine.memory.memlock_bytes = at(65_536);
-    facts.trial.on_glommio = Some(Err("RLIMIT_MEMLOCK is 65536 bytes".into()));
-    assert!(checks(&facts).iter().all(|check| check.standing != Standing::Unfit));
-    assert_eq!(judged(&facts)["runtime glommio"].standing, Standing::Poor);
-    facts.trial.on_ring = Some(Err("unsupported".into()));
-    assert_eq!(judged(&facts)["locked memory"].standing, Standing::Unfit);
+fn low_locked_memory_fails_only_if_the_ring_runtime_is_unavailable() {
+    let mut facts = suitable_machine();
+    facts.machine.memory.memlock_bytes = limit_of(65_536);
+    facts.trial.glommio_runtime = Some(Err("RLIMIT_MEMLOCK is 65536 bytes".into()));
+    assert!(checks(&facts).iter().all(|check| check.status != CheckStatus::Unfit));
+    assert_eq!(checks_by_name(&facts)["runtime glommio"].status, CheckStatus::Poor);
+    facts.trial.ring_runtime = Some(Err("unsupported".into()));
+    assert_eq!(checks_by_name(&facts)["locked memory"].status, CheckStatus::Unfit);
 }
 
 #[test]
-fn a_flush_for_each_append_is_mentioned_and_is_no_fault() {
-    let mut facts = fit();
+fn a_write_back_cache_without_fua_passes_with_advice() {
+    let mut facts = suitable_machine();
     device(&mut facts).write_cache = Some("write back".into());
-    let syncs = judged(&facts).remove("syncs").unwrap();
-    assert_eq!(syncs.standing, Standing::Fit);
+    let syncs = checks_by_name(&facts).remove("syncs").unwrap();
+    assert_eq!(syncs.status, CheckStatus::Fit);
     assert!(syncs.advice.unwrap().contains("flush"));
     device(&mut facts).fua = Some(1);
-    assert_eq!(judged(&facts)["syncs"].advice, None);
+    assert_eq!(checks_by_name(&facts)["syncs"].advice, None);
 }
 
 #[test]
-fn the_screen_and_the_json_say_the_same() {
-    let mut facts = fit();
+fn the_text_and_json_diagnoses_agree() {
+    let mut facts = suitable_machine();
     space(&mut facts).available_bytes = 1 << 20;
-    facts.machine.memory.open_files = at(1024);
+    facts.machine.memory.open_files = limit_of(1024);
     let checks = checks(&facts);
     let diagnosis = Diagnosis { dir: "/data".into(), checks, machine: facts.machine };
     let mut text = Vec::new();
@@ -212,52 +228,52 @@ fn the_screen_and_the_json_say_the_same() {
 
 /// The whole of it on the disk of the build, which the tests of the engine need to be fit anyway.
 #[test]
-fn the_disk_of_the_build_is_tried_and_left_as_it_was() {
-    let place = crate::place::tests::test_dir("doctor");
-    let names = || std::fs::read_dir(place.path()).unwrap().count();
+fn the_build_disk_passes_and_no_files_are_left_behind() {
+    let dir = crate::place::tests::test_dir("doctor");
+    let names = || std::fs::read_dir(dir.path()).unwrap().count();
     let before = names();
-    let own = Place::create_in(place.path(), false).unwrap();
-    let diagnosis = examine(place.path(), &own, &Interrupt::default());
+    let own = Place::create_in(dir.path(), false).unwrap();
+    let diagnosis = examine(dir.path(), &own, &Interrupt::default());
     drop(own);
     let runtimes = ["runtime ring", "runtime glommio"];
     for name in
         ["io_uring", "io_uring operations", "O_DIRECT", "engine"].into_iter().chain(runtimes)
     {
         let check = diagnosis.checks.iter().find(|check| check.name == name).unwrap();
-        assert_eq!(check.standing, Standing::Fit, "{check:?}");
+        assert_eq!(check.status, CheckStatus::Fit, "{check:?}");
     }
     assert_eq!(names(), before);
 }
 
-fn refuse(facts: &mut Facts, disabled: Option<u64>) {
-    let refusal = Some("Operation not permitted".to_owned());
-    facts.machine.uring = Uring { disabled, abilities: None, refusal };
+fn deny_io_uring(facts: &mut Observations, disabled: Option<u64>) {
+    let setup_error = Some("Operation not permitted".to_owned());
+    facts.machine.uring = UringSupport { disabled, abilities: None, setup_error };
 }
 
-fn abilities(facts: &mut Facts) -> &mut Abilities {
+fn abilities(facts: &mut Observations) -> &mut UringCapabilities {
     facts.machine.uring.abilities.as_mut().unwrap()
 }
 
-fn align(facts: &mut Facts) -> &mut Alignment {
+fn align(facts: &mut Observations) -> &mut Alignment {
     facts.machine.direct_io.as_mut().unwrap()
 }
 
-fn mount(facts: &mut Facts) -> &mut Mount {
+fn mount(facts: &mut Observations) -> &mut Mount {
     facts.machine.file_system.as_mut().unwrap()
 }
 
-fn device(facts: &mut Facts) -> &mut Device {
+fn device(facts: &mut Observations) -> &mut Device {
     facts.machine.device.as_mut().unwrap()
 }
 
-fn space(facts: &mut Facts) -> &mut Space {
+fn space(facts: &mut Observations) -> &mut Space {
     facts.machine.space.as_mut().unwrap()
 }
 
-fn synced(facts: &mut Facts, synced_p50_us: f64) {
-    facts.trial.ring = Ring::Works { synced_p50_us, registered_buffers: true };
+fn set_sync_latency(facts: &mut Observations, synced_p50_us: f64) {
+    facts.trial.raw_io = RawIoResult::Works { synced_p50_us, registered_buffers: true };
 }
 
-fn at(limit: u64) -> Option<Limit<u64>> {
+fn limit_of(limit: u64) -> Option<Limit<u64>> {
     Some(Limit::At(limit))
 }

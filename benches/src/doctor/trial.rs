@@ -6,36 +6,38 @@ use corelog::machine::{Runtime, SyncMethod};
 
 use crate::ceiling::{Ceiling, CeilingError, Step};
 use crate::content::{BatchId, Content, Outbox};
+use crate::engine_adapter::engine::CorelogOpener;
+use crate::engine_adapter::{
+    Ack, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions, Topic,
+};
 use crate::interrupt::Interrupt;
 use crate::latency::Latency;
 use crate::micro::{self, OneShard};
 use crate::outstanding::Outstanding;
 use crate::place::Place;
-use crate::run_error::for_users;
-use crate::subject::engine::Corelog;
-use crate::subject::{Ack, Demand, Engine, EngineError, LogOptions, Opener, Topic};
+use crate::run_error::user_message;
 
 /// Synced writes of the trial, by each method.
-const WRITES: u32 = 50;
-const BUDGET: Duration = Duration::from_secs(1);
+const SYNCED_WRITES: u32 = 50;
+const TIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// How the trial ended.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Trial {
-    pub(super) ring: Ring,
+pub(super) struct DiskTrial {
+    pub(super) raw_io: RawIoResult,
     /// Whether the engine, on its default runtime, could store a durable batch and read it back.
     pub(super) engine: Option<Result<(), String>>,
     /// The same on the ring runtime.
-    pub(super) on_ring: Option<Result<(), String>>,
+    pub(super) ring_runtime: Option<Result<(), String>>,
     /// The same on the glommio runtime.
-    pub(super) on_glommio: Option<Result<(), String>>,
+    pub(super) glommio_runtime: Option<Result<(), String>>,
     /// The median of a small durable append by each method that is safe here, in microseconds.
     pub(super) sync_methods: Vec<(SyncMethod, Result<f64, String>)>,
 }
 
 /// What a raw ring could do.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) enum Ring {
+pub(super) enum RawIoResult {
     #[default]
     NotTried,
     /// The file system refused O_DIRECT.
@@ -46,62 +48,68 @@ pub(super) enum Ring {
     Works { synced_p50_us: f64, registered_buffers: bool },
 }
 
-impl Trial {
+impl DiskTrial {
     /// Tries out the place. The engine is left out where the ring failed already: its error would
     /// be the same one in longer words.
-    pub(super) fn run(place: &Place, interrupt: &Interrupt) -> Trial {
-        let ring = match try_ring(place, interrupt) {
+    pub(super) fn run(work_dir: &Place, interrupt: &Interrupt) -> DiskTrial {
+        let raw_io = match try_raw_io(work_dir, interrupt) {
             Ok(works) => works,
-            Err(error) if error.rejects_direct_io() => Ring::NoDirectIo(error.to_string()),
-            Err(error) => Ring::Failed(error.to_string()),
+            Err(error) if error.rejects_direct_io() => RawIoResult::NoDirectIo(error.to_string()),
+            Err(error) => RawIoResult::Failed(error.to_string()),
         };
-        let works = matches!(ring, Ring::Works { .. });
+        let works = matches!(raw_io, RawIoResult::Works { .. });
         let tried = |number, runtime| {
-            let engine = || try_engine(place, number, runtime, interrupt);
-            works.then(|| engine().map_err(|error| for_users(&*error)))
+            let engine = || try_engine(work_dir, number, runtime, interrupt);
+            works.then(|| engine().map_err(|error| user_message(&*error)))
         };
         let best = Runtime::best_available();
         let timed = |(method, number): (&SyncMethod, u32)| {
-            let builder = corelog::Engine::builder(place.round_dir(number))
+            let builder = corelog::Engine::builder(work_dir.round_dir(number))
                 .runtime(best)
                 .sync_method(*method);
-            (*method, durable_p50_us(builder, interrupt).map_err(|error| for_users(&*error)))
+            (*method, durable_p50_us(builder, interrupt).map_err(|error| user_message(&*error)))
         };
-        let safe = SyncMethod::safe_at(place.path());
+        let safe = SyncMethod::safe_at(work_dir.path());
         let sync_methods = safe.iter().filter(|_| works).zip(2..).map(timed).collect();
         if best == Runtime::Epoll {
-            return Trial { ring, engine: tried(0, best), sync_methods, ..Trial::default() };
+            return DiskTrial {
+                raw_io,
+                engine: tried(0, best),
+                sync_methods,
+                ..DiskTrial::default()
+            };
         }
-        let (on_glommio, on_ring) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
-        let engine = if best == Runtime::Ring { on_ring.clone() } else { on_glommio.clone() };
-        Trial { ring, engine, on_ring, on_glommio, sync_methods }
+        let (glommio_runtime, ring_runtime) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
+        let engine =
+            if best == Runtime::Ring { ring_runtime.clone() } else { glommio_runtime.clone() };
+        DiskTrial { raw_io, engine, ring_runtime, glommio_runtime, sync_methods }
     }
 }
 
-fn try_ring(place: &Place, interrupt: &Interrupt) -> Result<Ring, CeilingError> {
+fn try_raw_io(work_dir: &Place, interrupt: &Interrupt) -> Result<RawIoResult, CeilingError> {
     use crate::ceiling::Shape;
     let failed = |error: crate::place::PlaceError| CeilingError {
         step: Step::OpenDirect,
-        path: place.path().to_owned(),
+        path: work_dir.path().to_owned(),
         source: std::io::Error::other(error.to_string()),
     };
-    let ceiling = Ceiling::new(place.ceiling_dir().map_err(failed)?, interrupt.clone());
-    let synced = ceiling.synced_once(WRITES, BUDGET)?;
+    let ceiling = Ceiling::new(work_dir.ceiling_dir().map_err(failed)?, interrupt.clone());
+    let synced = ceiling.synced_once(SYNCED_WRITES, TIME_LIMIT)?;
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
     let granted = ceiling.write_once(4 << 20, shape)?.granted;
     ceiling.remove_files(1)?;
     let synced_p50_us = synced.best().1.percentile_us(50.0);
-    Ok(Ring::Works { synced_p50_us, registered_buffers: granted.registered_buffers })
+    Ok(RawIoResult::Works { synced_p50_us, registered_buffers: granted.registered_buffers })
 }
 
 fn try_engine(
-    place: &Place,
+    work_dir: &Place,
     number: u32,
     runtime: Runtime,
     interrupt: &Interrupt,
 ) -> Result<(), EngineError> {
     let content = Content::new(1, 1, 100)?;
-    let demand = Demand {
+    let demand = EngineRequirements {
         runtime,
         shards: 1,
         partitions: 1,
@@ -114,7 +122,7 @@ fn try_engine(
         poll_bytes: 1 << 20,
         after_kill: false,
     };
-    let engine = Corelog.open(&place.round_dir(number), demand, interrupt)?;
+    let engine = CorelogOpener.open(&work_dir.round_dir(number), demand, interrupt)?;
     let id = BatchId { round: 0, producer: 0, partition: 0, sequence: 0 };
     let batch = Outbox::new(&content).batch(id);
     let stopped = |_| EngineError::from("stopped");
@@ -140,7 +148,7 @@ fn durable_p50_us(
     engine.topic(0, corelog::TopicConfig { enforce_fsync: true, ..Default::default() })?;
     let batch = micro::batches(1, 100)?.remove(0);
     let (mut latency, began) = (Latency::default(), Instant::now());
-    while latency.count() < 4 * u64::from(WRITES) && began.elapsed() < BUDGET {
+    while latency.count() < 4 * u64::from(SYNCED_WRITES) && began.elapsed() < TIME_LIMIT {
         let sent = Instant::now();
         interrupt.awaited(engine.client().append(
             micro::partition(0, 0),

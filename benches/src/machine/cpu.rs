@@ -6,7 +6,7 @@ use std::thread;
 
 use serde_json::{Map, Value, json};
 
-use super::text::{Limit, chosen, field, kib, limit_json, read, read_number};
+use super::text::{Limit, field, limit_json, parse_kib, read, read_number, selected_option};
 
 /// What computes, and how fast it may.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -25,7 +25,7 @@ pub(crate) struct Cpu {
 }
 
 impl Cpu {
-    pub(super) fn look() -> Cpu {
+    pub(super) fn detect() -> Cpu {
         let info = read("/proc/cpuinfo");
         Cpu {
             model: info.as_deref().and_then(|text| field(text, "model name")),
@@ -34,12 +34,12 @@ impl Cpu {
                 let flags = field(text, "flags")?;
                 Some(flags.split(' ').any(|flag| flag == "hypervisor"))
             }),
-            ..Cpu::read(Path::new("/sys/devices/system"))
+            ..Cpu::from_sysfs(Path::new("/sys/devices/system"))
         }
     }
 
     /// What sysfs has about all CPUs.
-    fn read(system: &Path) -> Cpu {
+    fn from_sysfs(system: &Path) -> Cpu {
         let cpu = system.join("cpu");
         Cpu {
             governor: read(cpu.join("cpu0/cpufreq/scaling_governor")),
@@ -62,7 +62,7 @@ impl Cpu {
         }
     }
 
-    pub(super) fn put(&self, into: &mut Map<String, Value>) {
+    pub(super) fn add_to_json(&self, into: &mut Map<String, Value>) {
         into.insert("cpu_model".into(), json!(self.model));
         into.insert("cpus".into(), json!(self.cpus));
         into.insert("cpu_governor".into(), json!(self.governor));
@@ -87,21 +87,21 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn look() -> Memory {
+    pub(super) fn detect() -> Memory {
         use rustix::process::{Resource, getrlimit};
         let info = read("/proc/meminfo").unwrap_or_default();
         let limit = |of| Some(getrlimit(of).current.map_or(Limit::Max, Limit::At));
         Memory {
-            total_bytes: field(&info, "MemTotal").and_then(|text| kib(&text)),
+            total_bytes: field(&info, "MemTotal").and_then(|text| parse_kib(&text)),
             transparent_huge_pages: read("/sys/kernel/mm/transparent_hugepage/enabled")
-                .and_then(|text| chosen(&text)),
+                .and_then(|text| selected_option(&text)),
             huge_pages_free: field(&info, "HugePages_Free").and_then(|text| text.parse().ok()),
             memlock_bytes: limit(Resource::Memlock),
             open_files: limit(Resource::Nofile),
         }
     }
 
-    pub(super) fn put(&self, into: &mut Map<String, Value>) {
+    pub(super) fn add_to_json(&self, into: &mut Map<String, Value>) {
         into.insert("memory_bytes".into(), json!(self.total_bytes));
         into.insert("transparent_huge_pages".into(), json!(self.transparent_huge_pages));
         into.insert("huge_pages_free".into(), json!(self.huge_pages_free));
@@ -115,10 +115,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_sysfs_has_and_has_not() {
-        let place = crate::place::tests::test_dir("machine-cpu");
-        let system = place.path().join("ceiling");
-        assert_eq!(Cpu::read(&system), Cpu::default());
+    fn cpu_settings_are_read_from_sysfs_and_missing_ones_are_unknown() {
+        let dir = crate::place::tests::test_dir("machine-cpu");
+        let system = dir.path().join("ceiling");
+        assert_eq!(Cpu::from_sysfs(&system), Cpu::default());
         for (file, text) in [
             ("cpu/cpu0/cpufreq/scaling_governor", "powersave\n"),
             ("cpu/intel_pstate/no_turbo", "1\n"),
@@ -138,6 +138,6 @@ mod tests {
             numa_nodes: Some(2),
             ..Cpu::default()
         };
-        assert_eq!(Cpu::read(&system), expected);
+        assert_eq!(Cpu::from_sysfs(&system), expected);
     }
 }

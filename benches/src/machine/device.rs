@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, stat};
 use serde_json::{Value, json};
 
-use super::text::{chosen, read, read_number};
+use super::text::{read, read_number, selected_option};
 
 /// Sysfs counts device sizes in these, whatever the device's sectors are.
 const SECTOR_BYTES: u64 = 512;
@@ -25,14 +25,14 @@ pub(crate) struct Device {
     pub(crate) rotational: Option<u64>,
     pub(crate) logical_block_bytes: Option<u64>,
     pub(crate) physical_block_bytes: Option<u64>,
-    pub(crate) requests: Option<u64>,
+    pub(crate) queue_depth: Option<u64>,
     pub(crate) request_bytes_max: Option<u64>,
     pub(crate) read_ahead_bytes: Option<u64>,
     pub(crate) discard: Option<bool>,
     /// Largest write that is whole or not at all after a power loss.
     pub(crate) atomic_write_bytes_max: Option<u64>,
     /// What it stands on itself: the members of a RAID, the disk below an encrypted one.
-    pub(crate) stands_on: Option<Vec<String>>,
+    pub(crate) underlying_devices: Option<Vec<String>>,
     pub(crate) temperature_celsius: Option<f64>,
 }
 
@@ -46,11 +46,11 @@ pub(crate) fn device_dir(dir: &Path) -> Option<PathBuf> {
     )
     .ok()?;
     let number = (stat.stx_dev_major, stat.stx_dev_minor);
-    disk_of(number).or_else(|| {
+    whole_disk_dir(number).or_else(|| {
         // btrfs and overlays have device numbers of no device: what is mounted has one.
         let source = super::Mount::of(dir)?.source;
         let device = source.starts_with("/dev/").then(|| stat_device(&source)).flatten()?;
-        disk_of(device)
+        whole_disk_dir(device)
     })
 }
 
@@ -60,7 +60,7 @@ fn stat_device(path: &str) -> Option<(u32, u32)> {
 }
 
 /// A partition has its disk's queue and counters.
-fn disk_of(number: (u32, u32)) -> Option<PathBuf> {
+fn whole_disk_dir(number: (u32, u32)) -> Option<PathBuf> {
     let own = fs::canonicalize(format!("/sys/dev/block/{}:{}", number.0, number.1)).ok()?;
     let is_partition = own.join("partition").exists();
     if is_partition { own.parent().map(Path::to_owned) } else { Some(own) }
@@ -80,18 +80,18 @@ impl Device {
                 .map(|revision| revision.trim().to_owned()),
             size_bytes: read_number(disk.join("size"))
                 .and_then(|sectors| sectors.checked_mul(SECTOR_BYTES)),
-            scheduler: read(queue("scheduler")).map(|text| chosen(&text).unwrap_or(text)),
+            scheduler: read(queue("scheduler")).map(|text| selected_option(&text).unwrap_or(text)),
             write_cache: read(queue("write_cache")),
             fua: number("fua"),
             rotational: number("rotational"),
             logical_block_bytes: number("logical_block_size"),
             physical_block_bytes: number("physical_block_size"),
-            requests: number("nr_requests"),
+            queue_depth: number("nr_requests"),
             request_bytes_max: kib("max_sectors_kb"),
             read_ahead_bytes: kib("read_ahead_kb"),
             discard: number("discard_max_bytes").map(|bytes| bytes > 0),
             atomic_write_bytes_max: number("atomic_write_unit_max_bytes"),
-            stands_on: stands_on(&disk.join("slaves")),
+            underlying_devices: underlying_devices(&disk.join("slaves")),
             temperature_celsius: temperature(disk),
         }
     }
@@ -108,18 +108,18 @@ impl Device {
             "rotational": self.rotational,
             "logical_block_bytes": self.logical_block_bytes,
             "physical_block_bytes": self.physical_block_bytes,
-            "requests": self.requests,
+            "requests": self.queue_depth,
             "request_bytes_max": self.request_bytes_max,
             "read_ahead_bytes": self.read_ahead_bytes,
             "discard": self.discard,
             "atomic_write_bytes_max": self.atomic_write_bytes_max,
-            "stands_on": self.stands_on,
+            "stands_on": self.underlying_devices,
             "temperature_celsius": self.temperature_celsius,
         })
     }
 }
 
-fn stands_on(slaves: &Path) -> Option<Vec<String>> {
+fn underlying_devices(slaves: &Path) -> Option<Vec<String>> {
     let entries = fs::read_dir(slaves).ok()?;
     let mut names: Vec<String> =
         entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
@@ -129,8 +129,8 @@ fn stands_on(slaves: &Path) -> Option<Vec<String>> {
 
 /// The first sensor of the drive; NVMe drives and, with the module `drivetemp`, SATA ones have one.
 fn temperature(disk: &Path) -> Option<f64> {
-    let sensors = ["device", "device/hwmon"].map(|place| disk.join(place));
-    let found = sensors.iter().filter_map(|place| fs::read_dir(place).ok()).flatten();
+    let sensors = ["device", "device/hwmon"].map(|dir| disk.join(dir));
+    let found = sensors.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten();
     found.filter_map(Result::ok).find_map(|entry| {
         let name = entry.file_name();
         name.to_str()?.starts_with("hwmon").then_some(())?;
@@ -143,9 +143,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_of_sysfs() {
-        let place = crate::place::tests::test_dir("machine-device");
-        let disk = place.path().join("nvme9n1");
+    fn device_properties_are_read_from_sysfs() {
+        let dir = crate::place::tests::test_dir("machine-device");
+        let disk = dir.path().join("nvme9n1");
         for (file, text) in [
             ("device/model", "Disk of tests   \n"),
             ("device/firmware_rev", "7.1 \n"),
@@ -174,13 +174,13 @@ mod tests {
             fua: Some(1),
             request_bytes_max: Some(131_072),
             discard: Some(false),
-            stands_on: Some(vec!["sda".into(), "sdb".into()]),
+            underlying_devices: Some(vec!["sda".into(), "sdb".into()]),
             temperature_celsius: Some(41.85),
             ..Device::default()
         };
         assert_eq!(Device::read(&disk), expected);
         fs::remove_dir_all(disk).unwrap();
         let unknown = Device { name: Some("gone".into()), ..Device::default() };
-        assert_eq!(Device::read(&place.path().join("gone")), unknown);
+        assert_eq!(Device::read(&dir.path().join("gone")), unknown);
     }
 }

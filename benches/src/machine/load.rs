@@ -7,8 +7,8 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 
 use super::text;
 
-const SAMPLE: Duration = Duration::from_millis(200);
-const BUSY_SHARE: f64 = 0.3;
+const SAMPLE_DURATION: Duration = Duration::from_millis(200);
+const BUSY_CPU_THRESHOLD: f64 = 0.3;
 
 /// The load while this process is idle.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -30,7 +30,7 @@ impl Load {
     fn sample_once() -> Option<Load> {
         let allowed = sched_getaffinity(None).ok()?;
         let before = text::read("/proc/stat")?;
-        thread::sleep(SAMPLE);
+        thread::sleep(SAMPLE_DURATION);
         let (after, average) = (text::read("/proc/stat")?, text::read("/proc/loadavg")?);
         Load::parse(&before, &after, &average, |cpu| cpu < CpuSet::MAX_CPU && allowed.is_set(cpu))
     }
@@ -39,10 +39,11 @@ impl Load {
         before: &str,
         after: &str,
         average: &str,
-        ours: impl Fn(usize) -> bool,
+        is_allowed: impl Fn(usize) -> bool,
     ) -> Option<Load> {
         let sum = |stat: &str| {
-            let cpus = stat.lines().filter_map(ticks).filter(|(cpu, ..)| ours(*cpu));
+            let cpus =
+                stat.lines().filter_map(parse_cpu_ticks).filter(|(cpu, ..)| is_allowed(*cpu));
             cpus.fold((0_u64, 0_u64), |sum, (_, busy, all)| (sum.0 + busy, sum.1 + all))
         };
         let (first, last) = (sum(before), sum(after));
@@ -54,7 +55,7 @@ impl Load {
     }
 
     pub(crate) fn is_busy(self) -> bool {
-        self.cpu_share >= BUSY_SHARE
+        self.cpu_share >= BUSY_CPU_THRESHOLD
     }
 
     pub(crate) fn warning(self) -> Option<String> {
@@ -70,7 +71,7 @@ impl fmt::Display for Load {
 }
 
 /// The CPU's number, busy ticks and all ticks in a `cpuN` line of `/proc/stat`.
-fn ticks(line: &str) -> Option<(usize, u64, u64)> {
+fn parse_cpu_ticks(line: &str) -> Option<(usize, u64, u64)> {
     let mut fields = line.split_whitespace();
     let cpu = fields.next()?.strip_prefix("cpu")?.parse().ok()?;
     // Later fields repeat guest time, which the first two include.
@@ -84,10 +85,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_means_our_cpus_are_used() {
+    fn only_the_cpus_this_process_may_use_count_towards_busy() {
         let before = "cpu 2 2 2 2 2 2 2 2\ncpu0 1 1 1 1 1 1 1 1 0\ncpu1 1 1 1 1 1 1 1 1 0\nctxt 9";
         let after = "cpu 7 2 2 22 12 2 2 7\ncpu0 6 1 1 11 1 1 1 6 5\ncpu1 1 1 1 11 11 1 1 1 0";
-        let load = |ours, average| Load::parse(before, after, average, |cpu| cpu == ours);
+        let load =
+            |allowed_cpu, average| Load::parse(before, after, average, |cpu| cpu == allowed_cpu);
         let used = load(0, "0.25 9 9 1/9 9").unwrap();
         assert_eq!(used, Load { cpu_share: 0.5, average: 0.25 });
         assert!(used.is_busy());

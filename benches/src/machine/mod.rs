@@ -11,7 +11,7 @@ use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
-use crate::ceiling::{Abilities, abilities};
+use crate::ceiling::{UringCapabilities, uring_capabilities};
 
 pub(crate) use corelog::machine::Cgroup;
 pub(crate) use cpu::{Cpu, Memory};
@@ -27,7 +27,7 @@ pub(crate) struct Machine {
     pub(crate) memory: Memory,
     pub(crate) kernel: Option<String>,
     pub(crate) os: Option<String>,
-    pub(crate) uring: Uring,
+    pub(crate) uring: UringSupport,
     pub(crate) cgroup: Cgroup,
     pub(crate) file_system: Option<Mount>,
     /// Whether ext4 has a journal; None if unknown, and on other file systems.
@@ -41,23 +41,23 @@ pub(crate) struct Machine {
 
 /// What is known of io_uring here.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Uring {
+pub(crate) struct UringSupport {
     /// `kernel.io_uring_disabled`: 0 allowed, 1 for a group only, 2 for nobody.
     pub(crate) disabled: Option<u64>,
     /// None when the kernel refused a ring; then the next field says how.
-    pub(crate) abilities: Option<Abilities>,
-    pub(crate) refusal: Option<String>,
+    pub(crate) abilities: Option<UringCapabilities>,
+    pub(crate) setup_error: Option<String>,
 }
 
 impl Machine {
     /// Looks at the machine and at what is below `dir`.
-    pub(crate) fn look(dir: &Path) -> Machine {
+    pub(crate) fn detect(dir: &Path) -> Machine {
         Machine {
-            cpu: Cpu::look(),
-            memory: Memory::look(),
+            cpu: Cpu::detect(),
+            memory: Memory::detect(),
             kernel: text::read("/proc/sys/kernel/osrelease"),
             os: text::read("/etc/os-release").and_then(|text| pretty_name(&text)),
-            uring: Uring::look(),
+            uring: UringSupport::detect(),
             cgroup: Cgroup::look(),
             file_system: Mount::of(dir),
             ext4_journal: mount::ext4_journal(Path::new("/sys"), dir),
@@ -80,8 +80,8 @@ impl Machine {
     pub(crate) fn to_json(&self) -> Value {
         let mount = self.file_system.as_ref();
         let mut facts = Map::new();
-        self.cpu.put(&mut facts);
-        self.memory.put(&mut facts);
+        self.cpu.add_to_json(&mut facts);
+        self.memory.add_to_json(&mut facts);
         facts.insert("kernel".into(), json!(self.kernel));
         facts.insert("os".into(), json!(self.os));
         facts.insert("architecture".into(), json!(std::env::consts::ARCH));
@@ -106,7 +106,7 @@ impl Machine {
     }
 
     /// The facts on one line, for people.
-    pub(crate) fn line(&self) -> String {
+    pub(crate) fn summary_line(&self) -> String {
         fn or_unknown<T: ToString>(fact: Option<T>) -> String {
             fact.map_or_else(|| "unknown".to_owned(), |fact| fact.to_string())
         }
@@ -127,12 +127,16 @@ impl Machine {
     }
 }
 
-impl Uring {
-    fn look() -> Uring {
+impl UringSupport {
+    fn detect() -> UringSupport {
         let disabled = text::read_number("/proc/sys/kernel/io_uring_disabled");
-        match abilities() {
-            Ok(abilities) => Uring { disabled, abilities: Some(abilities), refusal: None },
-            Err(error) => Uring { disabled, abilities: None, refusal: Some(error.to_string()) },
+        match uring_capabilities() {
+            Ok(abilities) => {
+                UringSupport { disabled, abilities: Some(abilities), setup_error: None }
+            }
+            Err(error) => {
+                UringSupport { disabled, abilities: None, setup_error: Some(error.to_string()) }
+            }
         }
     }
 
@@ -140,7 +144,7 @@ impl Uring {
         let abilities = self.abilities.as_ref();
         json!({
             "disabled": self.disabled,
-            "refusal": self.refusal,
+            "refusal": self.setup_error,
             "features": abilities.map(|abilities| &abilities.features),
             "missing_operations": abilities.map(|abilities| &abilities.missing_operations),
             "deferred_taskrun": abilities.map(|abilities| abilities.deferred_taskrun),
@@ -159,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_is_null_and_every_key_is_there() {
+    fn the_json_has_every_key_and_unknown_values_are_null() {
         fn keys(path: &str, value: &Value, into: &mut Vec<String>) {
             into.push(path.to_owned());
             for (key, value) in value.as_object().into_iter().flatten() {
@@ -167,8 +171,8 @@ mod tests {
             }
         }
         let unknown = Machine::default().to_json();
-        let here = crate::place::tests::test_dir("machine");
-        let known = Machine::look(here.path()).to_json();
+        let dir = crate::place::tests::test_dir("machine");
+        let known = Machine::detect(dir.path()).to_json();
         let (mut of_unknown, mut of_known) = (Vec::new(), Vec::new());
         keys("", &unknown, &mut of_unknown);
         keys("", &known, &mut of_known);
@@ -187,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_a_distribution() {
+    fn the_distribution_name_is_parsed_from_os_release() {
         let text = "NAME=\"X\"\nPRETTY_NAME=\"X 12 (y)\"\nID=x\n";
         assert_eq!(pretty_name(text).as_deref(), Some("X 12 (y)"));
         assert_eq!(pretty_name("NAME=X\n"), None);

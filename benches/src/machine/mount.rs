@@ -24,7 +24,7 @@ impl Mount {
         let dir = fs::canonicalize(dir).ok()?;
         let stat = statx(CWD, &dir, AtFlags::empty(), StatxFlags::BASIC_STATS).ok()?;
         let mountinfo = fs::read_to_string("/proc/self/mountinfo").ok()?;
-        find(&mountinfo, (stat.stx_dev_major, stat.stx_dev_minor), &dir)
+        find_mount(&mountinfo, (stat.stx_dev_major, stat.stx_dev_minor), &dir)
     }
 
     /// The warning for a file system that keeps its files in memory.
@@ -66,7 +66,7 @@ pub(crate) struct Alignment {
 
 /// The mount of the device `number` that holds `dir`. File systems such as btrfs report another device number than
 /// their mount does; then the longest mount point that contains the directory decides.
-fn find(mountinfo: &str, number: (u32, u32), dir: &Path) -> Option<Mount> {
+fn find_mount(mountinfo: &str, number: (u32, u32), dir: &Path) -> Option<Mount> {
     let wanted = format!("{}:{}", number.0, number.1);
     let candidates = mountinfo.lines().filter_map(|line| {
         let (left, right) = line.split_once(" - ")?;
@@ -131,8 +131,8 @@ mod tests {
 32 22 259:3 / /data/with\\040space rw - xfs /dev/nvme0n1p3 rw";
 
     #[test]
-    fn a_directory_is_on_the_mount_that_holds_it() {
-        let find = |number, dir| find(MOUNTINFO, number, Path::new(dir)).unwrap();
+    fn a_directory_is_matched_to_the_mount_that_contains_it() {
+        let find = |number, dir| find_mount(MOUNTINFO, number, Path::new(dir)).unwrap();
         let root = find((254, 0), "/srv/x");
         assert_eq!((root.kind.as_str(), root.source.as_str()), ("ext4", "/dev/vda"));
         assert_eq!(root.options, "rw,relatime;rw,discard");
@@ -141,13 +141,13 @@ mod tests {
         assert_eq!(find((259, 3), "/data/with space/x").kind, "xfs");
         // A name that only begins like a mount point is not below it.
         assert_eq!(find((254, 0), "/database").kind, "ext4");
-        assert_eq!(super::find("", (1, 2), Path::new("/")), None);
+        assert_eq!(super::find_mount("", (1, 2), Path::new("/")), None);
     }
 
     #[test]
     fn the_journal_of_ext4_is_read_from_sysfs() {
-        let place = crate::place::tests::test_dir("machine-journal");
-        let (dir, sys) = (place.path(), place.path().join("sys"));
+        let temp_dir = crate::place::tests::test_dir("machine-journal");
+        let (dir, sys) = (temp_dir.path(), temp_dir.path().join("sys"));
         for folder in ["dev/block", "fs/ext4/sda2"] {
             fs::create_dir_all(sys.join(folder)).unwrap();
         }
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_of_nothing_is_nothing() {
+    fn used_percent_handles_zero_and_inconsistent_sizes() {
         let space = |total_bytes, available_bytes| Space { total_bytes, available_bytes };
         assert_eq!(space(0, 0).used_percent(), 0.0);
         assert_eq!(space(200, 50).used_percent(), 75.0);

@@ -26,12 +26,12 @@ pub(super) fn field(text: &str, name: &str) -> Option<String> {
 }
 
 /// Bytes of `123 kB`, which the kernel means as KiB.
-pub(super) fn kib(text: &str) -> Option<u64> {
+pub(super) fn parse_kib(text: &str) -> Option<u64> {
     text.strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
 /// The word in brackets of a kernel choice such as `always [madvise] never`.
-pub(super) fn chosen(text: &str) -> Option<String> {
+pub(super) fn selected_option(text: &str) -> Option<String> {
     let (_, rest) = text.split_once('[')?;
     Some(rest.split_once(']')?.0.to_owned())
 }
@@ -49,10 +49,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kernel_texts() {
-        assert_eq!(chosen("always [madvise] never").as_deref(), Some("madvise"));
-        assert_eq!(chosen("none"), None);
-        assert_eq!(kib("24684096 kB"), Some(25_276_514_304));
+    fn kernel_text_formats_are_parsed() {
+        assert_eq!(selected_option("always [madvise] never").as_deref(), Some("madvise"));
+        assert_eq!(selected_option("none"), None);
+        assert_eq!(parse_kib("24684096 kB"), Some(25_276_514_304));
         assert_eq!(field("a : 1\nmodel name\t: X Y\n", "model name").as_deref(), Some("X Y"));
         assert_eq!(field("model names: X", "model name"), None);
         assert_eq!(read("/no/such/file"), None);

@@ -21,13 +21,13 @@ use corelog::machine::HugePageAlloc;
 pub struct BenchAlloc;
 
 /// Which allocator serves large aligned memory; decided once, by the first who asks.
-static POOLS: AtomicU8 = AtomicU8::new(UNDECIDED);
+static POOL_ALLOCATOR: AtomicU8 = AtomicU8::new(UNDECIDED);
 const UNDECIDED: u8 = 0;
 const HUGE: u8 = 1;
 const SYSTEM: u8 = 2;
 
 thread_local! {
-    static COUNT: Cell<u64> = const { Cell::new(0) };
+    static ALLOCATION_COUNT: Cell<u64> = const { Cell::new(0) };
     static IS_TRACED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -35,14 +35,15 @@ thread_local! {
 static TRACES: Mutex<Vec<Backtrace>> = Mutex::new(Vec::new());
 
 /// Lets the system's allocator serve everything. Called before any pool is made (asserted).
-pub(super) fn use_system_alone() {
-    let decided = POOLS.compare_exchange(UNDECIDED, SYSTEM, Ordering::Relaxed, Ordering::Relaxed);
+pub(super) fn use_system_allocator_only() {
+    let decided =
+        POOL_ALLOCATOR.compare_exchange(UNDECIDED, SYSTEM, Ordering::Relaxed, Ordering::Relaxed);
     assert!(decided != Err(HUGE), "a pool was made before the flags were read");
 }
 
 /// Allocations that the calling thread has made since it began, growing ones included.
 pub fn counted() -> u64 {
-    COUNT.get()
+    ALLOCATION_COUNT.get()
 }
 
 /// Remembers where the calling thread allocates from now on, or, with false, does no longer and
@@ -55,8 +56,8 @@ pub fn traced(on: bool) -> Vec<Backtrace> {
     }
 }
 
-fn count() {
-    COUNT.set(COUNT.get() + 1);
+fn record_allocation() {
+    ALLOCATION_COUNT.set(ALLOCATION_COUNT.get() + 1);
     if IS_TRACED.get() {
         // What this allocates itself is not of interest.
         IS_TRACED.set(false);
@@ -68,11 +69,15 @@ fn count() {
 
 /// True where `HugePageAlloc` serves. Never changes between the first allocation that asks and the
 /// end of the process, so that memory is freed by the allocator that gave it.
-fn is_huge() -> bool {
-    match POOLS.load(Ordering::Relaxed) {
+fn uses_huge_pages() -> bool {
+    match POOL_ALLOCATOR.load(Ordering::Relaxed) {
         UNDECIDED => {
-            let decided =
-                POOLS.compare_exchange(UNDECIDED, HUGE, Ordering::Relaxed, Ordering::Relaxed);
+            let decided = POOL_ALLOCATOR.compare_exchange(
+                UNDECIDED,
+                HUGE,
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            );
             decided != Err(SYSTEM)
         }
         decided => decided == HUGE,
@@ -90,8 +95,8 @@ fn may_be_pool(layout: Layout) -> bool {
 // or lazy start, so touching them cannot allocate or run after they are gone.
 unsafe impl GlobalAlloc for BenchAlloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count();
-        if may_be_pool(layout) && is_huge() {
+        record_allocation();
+        if may_be_pool(layout) && uses_huge_pages() {
             // SAFETY: the caller keeps `alloc`'s contract, which is the same.
             return unsafe { HugePageAlloc.alloc(layout) };
         }
@@ -100,7 +105,7 @@ unsafe impl GlobalAlloc for BenchAlloc {
     }
 
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
-        if may_be_pool(layout) && is_huge() {
+        if may_be_pool(layout) && uses_huge_pages() {
             // SAFETY: the memory came from `HugePageAlloc`, see above, with this layout.
             return unsafe { HugePageAlloc.dealloc(start, layout) };
         }
@@ -109,8 +114,8 @@ unsafe impl GlobalAlloc for BenchAlloc {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count();
-        if may_be_pool(layout) && is_huge() {
+        record_allocation();
+        if may_be_pool(layout) && uses_huge_pages() {
             // SAFETY: the caller keeps the contract, which is the same.
             return unsafe { HugePageAlloc.alloc_zeroed(layout) };
         }
@@ -119,8 +124,8 @@ unsafe impl GlobalAlloc for BenchAlloc {
     }
 
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count();
-        if may_be_pool(layout) && is_huge() {
+        record_allocation();
+        if may_be_pool(layout) && uses_huge_pages() {
             // SAFETY: the memory came from `HugePageAlloc`, see above, with this layout.
             return unsafe { HugePageAlloc.realloc(start, layout, size) };
         }
@@ -135,7 +140,7 @@ mod tests {
 
     // The library's tests have the system's allocator, so the trait is called by hand.
     #[test]
-    fn every_way_of_asking_is_counted_once_and_memory_survives_growing() {
+    fn each_allocation_method_counts_once_and_realloc_preserves_contents() {
         let small = Layout::from_size_align(4096, 4096).expect("valid");
         let before = counted();
         // SAFETY: layouts are those of the allocations; nothing is read that was not written.

@@ -24,14 +24,14 @@ impl Blamed {
 
 /// The author of the allocation with this backtrace; None where no line is known.
 pub fn blame(trace: &Backtrace) -> Option<Blamed> {
-    blame_in(&trace.to_string())
+    blame_from_text(&trace.to_string())
 }
 
 /// The same, from a backtrace's text: each frame has a line `at FILE:LINE:COLUMN`.
-fn blame_in(text: &str) -> Option<Blamed> {
-    let places = text.lines().filter_map(|line| line.trim().strip_prefix("at "));
-    let mut owned = places.filter_map(|place| {
-        let (owner, path) = owner(place)?;
+fn blame_from_text(text: &str) -> Option<Blamed> {
+    let locations = text.lines().filter_map(|line| line.trim().strip_prefix("at "));
+    let mut owned = locations.filter_map(|location| {
+        let (owner, path) = owner(location)?;
         let (path, _column) = path.rsplit_once(':')?;
         Some(Blamed { owner, place: path.to_owned() })
     });
@@ -68,7 +68,7 @@ fn owner(path: &str) -> Option<(String, &str)> {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "   0: count
+    const SAMPLE_BACKTRACE: &str = "   0: count
              at ./src/micro/allocator.rs:63:21
    1: alloc_impl
              at /rustc/59807616/library/alloc/src/alloc.rs:312:9
@@ -82,19 +82,19 @@ mod tests {
              at ./misc/../sysdeps/unix/sysv/linux/x86_64/clone3.S:81:0";
 
     #[test]
-    fn the_innermost_line_that_is_no_plumbing_is_the_author() {
-        let blamed = blame_in(TEXT).unwrap();
+    fn the_innermost_frame_outside_std_and_the_benchmark_is_blamed() {
+        let blamed = blame_from_text(SAMPLE_BACKTRACE).unwrap();
         assert_eq!(blamed.owner, "glommio");
         assert_eq!(blamed.place, "task/raw.rs:100 for corelog-engine runtime/spawn.rs:88");
         assert!(!blamed.is_ours());
-        let ours = blame_in(&TEXT.replace("glommio-0.9.0", "misc")).unwrap();
+        let ours = blame_from_text(&SAMPLE_BACKTRACE.replace("glommio-0.9.0", "misc")).unwrap();
         assert_eq!((ours.owner.as_str(), ours.is_ours()), ("corelog-engine", true));
         assert_eq!(ours.place, "runtime/spawn.rs:88");
-        assert_eq!(blame_in("   0: malloc\n   1: main\n"), None);
+        assert_eq!(blame_from_text("   0: malloc\n   1: main\n"), None);
     }
 
     #[test]
-    fn packages_are_found_wherever_they_lie() {
+    fn package_names_are_derived_from_workspace_and_vendor_paths() {
         let name = |path| owner(path).map(|(name, _)| name);
         assert_eq!(name("./crates/shard/src/shard.rs:1:1").as_deref(), Some("corelog-shard"));
         assert_eq!(name("/x/vendor/bytes-1.12.0/src/bytes.rs:1:1").as_deref(), Some("bytes"));

@@ -8,10 +8,10 @@ use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, Write};
 use std::process::{Child, Command, ExitCode, Stdio};
 
-use super::{Failed, Options, obey};
+use super::{Failed, Options, apply_global_options};
 
 /// The line with which a measured process waits to be killed.
-const READY: &str = "ready";
+const READY_LINE: &str = "ready";
 
 /// What a measured process told, in its order.
 pub type Told = Vec<(String, f64)>;
@@ -22,7 +22,7 @@ pub fn be_measured(
     what: impl Display,
     work: impl FnOnce() -> Result<(), Failed>,
 ) -> ExitCode {
-    obey(options);
+    apply_global_options(options);
     match work() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -44,7 +44,7 @@ pub fn find(told: &Told, name: &str) -> Option<f64> {
 
 /// Waits to be killed; returns where the benchmark itself has died instead.
 pub fn await_kill() -> Result<(), Failed> {
-    println!("{READY}");
+    println!("{READY_LINE}");
     io::stdout().flush()?;
     io::stdin().read_line(&mut String::new())?;
     Ok(())
@@ -64,14 +64,14 @@ pub fn program(options: &Options) -> io::Result<Command> {
 /// is not killed must end well.
 pub fn observe(mut command: Command) -> Result<Told, Failed> {
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let mut child = Ended(child);
+    let mut child = KillOnDrop(child);
     let stdout = child.0.stdout.take().expect("piped");
-    let (mut told, mut is_killed) = (Told::new(), false);
+    let (mut measurements, mut is_killed) = (Told::new(), false);
     for line in BufReader::new(stdout).lines() {
         let line = line?;
         match line.split_once(' ') {
-            Some((name, value)) => told.push((name.to_owned(), value.parse()?)),
-            None if line == READY => {
+            Some((name, value)) => measurements.push((name.to_owned(), value.parse()?)),
+            None if line == READY_LINE => {
                 child.0.kill()?;
                 is_killed = true;
             }
@@ -82,15 +82,15 @@ pub fn observe(mut command: Command) -> Result<Told, Failed> {
     }
     let status = child.0.wait()?;
     match is_killed || status.success() {
-        true => Ok(told),
+        true => Ok(measurements),
         false => Err(format!("the measured process ended with {status}").into()),
     }
 }
 
 /// A process that ends with this value at the latest: one that is left behind holds its files.
-struct Ended(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Ended {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -108,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn what_it_tells_is_heard_and_it_is_killed_where_it_waits() {
-        let told = shell("echo a 1.5; echo b 2; echo ready; read never; echo c 3").unwrap();
-        assert_eq!(told, [("a".to_owned(), 1.5), ("b".to_owned(), 2.0)]);
+    fn reported_values_are_collected_and_a_waiting_child_is_killed() {
+        let measurements = shell("echo a 1.5; echo b 2; echo ready; read never; echo c 3").unwrap();
+        assert_eq!(measurements, [("a".to_owned(), 1.5), ("b".to_owned(), 2.0)]);
         assert_eq!(shell("true").unwrap(), []);
     }
 
     #[test]
-    fn one_that_fails_or_mumbles_is_an_error() {
+    fn a_failing_child_or_malformed_output_is_an_error() {
         for (script, words) in [
             ("echo a 1; exit 3", "exit status: 3"),
             ("echo nonsense; read never", "`nonsense`"),

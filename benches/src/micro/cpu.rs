@@ -17,33 +17,33 @@ pub struct Cpu {
 }
 
 /// CPU time of the calling thread.
-pub(super) fn of_thread() -> Duration {
-    read(ClockId::ThreadCPUTime)
+pub(super) fn thread_time() -> Duration {
+    read_clock(ClockId::ThreadCPUTime)
 }
 
 /// When a phase began, by all three clocks.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Begun {
+pub(super) struct ClockSnapshot {
     wall: Instant,
     process: Duration,
     shard: Duration,
 }
 
-impl Begun {
+impl ClockSnapshot {
     /// Now; `shard` is what `of_thread` said on the shard.
-    pub(super) fn now(shard: Duration) -> Begun {
-        Begun { wall: Instant::now(), process: read(ClockId::ProcessCPUTime), shard }
+    pub(super) fn now(shard: Duration) -> ClockSnapshot {
+        ClockSnapshot { wall: Instant::now(), process: read_clock(ClockId::ProcessCPUTime), shard }
     }
 
     /// The shares since then.
-    pub(super) fn until(&self, end: &Begun) -> Cpu {
+    pub(super) fn usage_until(&self, end: &ClockSnapshot) -> Cpu {
         let wall = end.wall.duration_since(self.wall).as_secs_f64().max(1e-9);
         let share = |begin: Duration, end: Duration| end.saturating_sub(begin).as_secs_f64() / wall;
         Cpu { shard: share(self.shard, end.shard), process: share(self.process, end.process) }
     }
 }
 
-pub(super) fn read(clock: ClockId) -> Duration {
+pub(super) fn read_clock(clock: ClockId) -> Duration {
     let time = clock_gettime(clock);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     let nanos = u32::try_from(time.tv_nsec).unwrap_or(0);
@@ -55,17 +55,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_works_is_charged_and_one_that_waits_is_not() {
-        let before = of_thread();
-        let work = || while of_thread() < Duration::from_millis(30) {};
+    fn cpu_time_is_counted_per_thread_and_converted_to_usage() {
+        let before = thread_time();
+        let work = || while thread_time() < Duration::from_millis(30) {};
         std::thread::spawn(work).join().unwrap();
-        assert!(of_thread() - before < Duration::from_millis(20));
-        let begin = Begun { wall: Instant::now(), process: Duration::ZERO, shard: before };
-        let end = Begun {
+        assert!(thread_time() - before < Duration::from_millis(20));
+        let begin = ClockSnapshot { wall: Instant::now(), process: Duration::ZERO, shard: before };
+        let end = ClockSnapshot {
             wall: begin.wall + Duration::from_secs(1),
             process: Duration::from_millis(1500),
             shard: before + Duration::from_millis(250),
         };
-        assert_eq!(begin.until(&end), Cpu { shard: 0.25, process: 1.5 });
+        assert_eq!(begin.usage_until(&end), Cpu { shard: 0.25, process: 1.5 });
     }
 }

@@ -12,10 +12,10 @@ use corelog::{Ack, Client, TopicConfig};
 use super::{Failed, partition};
 
 /// Partitions that one request creates.
-const A_REQUEST: u32 = 1000;
+const PARTITIONS_PER_REQUEST: u32 = 1000;
 /// Calls that the producer has outstanding, and their bytes.
-const OUTSTANDING: usize = 512;
-const OUTSTANDING_BYTES: usize = 64 << 20;
+const IN_FLIGHT_CALLS_MAX: usize = 512;
+const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 
 /// The partitions of one topic.
 #[derive(Clone, Copy)]
@@ -37,9 +37,9 @@ impl Many<'_> {
             catalog.create_stream("bench").wait()?;
         }
         let (name, mut longest) = (self.topic.to_string(), Duration::ZERO);
-        for created in (0..self.partitions).step_by(A_REQUEST as usize) {
+        for created in (0..self.partitions).step_by(PARTITIONS_PER_REQUEST as usize) {
             let begun = Instant::now();
-            let partitions = (self.partitions - created).min(A_REQUEST);
+            let partitions = (self.partitions - created).min(PARTITIONS_PER_REQUEST);
             let config = TopicConfig { partitions, ..config.clone() };
             match created {
                 0 => catalog.create_topic(0, &name, config).wait()?,
@@ -69,14 +69,17 @@ impl Many<'_> {
     ) -> Result<(), Failed> {
         let to = |number: u32| partition(self.topic, number / run % self.partitions);
         let calls = numbers.map(|number| self.client.append(to(number), batch.clone(), ack));
-        wait_for_all(calls, (OUTSTANDING_BYTES / batch.len()).clamp(1, OUTSTANDING))
+        wait_for_all(calls, (IN_FLIGHT_BYTES_MAX / batch.len()).clamp(1, IN_FLIGHT_CALLS_MAX))
     }
 
     /// Flushes the partitions of these turns, each once. This also opens those that are not open yet.
     pub fn flush(&self, turns: Range<u32>) -> Result<(), Failed> {
         let to = |turn: u32| partition(self.topic, turn % self.partitions);
         let turns = turns.take(self.partitions as usize);
-        wait_for_all(turns.map(|turn| self.client.flush(to(turn), Ack::Written)), OUTSTANDING)
+        wait_for_all(
+            turns.map(|turn| self.client.flush(to(turn), Ack::Written)),
+            IN_FLIGHT_CALLS_MAX,
+        )
     }
 }
 
@@ -85,16 +88,16 @@ fn wait_for_all<V, E: From<Unavailable> + std::error::Error + Send + Sync + 'sta
     calls: impl Iterator<Item = Call<V, E>>,
     outstanding: usize,
 ) -> Result<(), Failed> {
-    let mut flying = VecDeque::new();
+    let mut in_flight = VecDeque::new();
     for call in calls {
-        flying.push_back(call);
-        if flying.len() > outstanding
-            && let Some(oldest) = flying.pop_front()
+        in_flight.push_back(call);
+        if in_flight.len() > outstanding
+            && let Some(oldest) = in_flight.pop_front()
         {
             oldest.wait()?;
         }
     }
-    for call in flying {
+    for call in in_flight {
         call.wait()?;
     }
     Ok(())

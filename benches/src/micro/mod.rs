@@ -49,8 +49,8 @@ use crate::output_file;
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
 
-pub use crate::account::{JournalUse, STEADY_LAPS};
 pub use crate::size::journal_bytes;
+pub use crate::usage::{JournalUse, STEADY_LAPS};
 pub use allocator::{BenchAlloc, counted, traced};
 pub use blame::{Blamed, blame};
 pub use cpu::Cpu;
@@ -95,11 +95,11 @@ pub fn main<O: HasOptions>(
 }
 
 /// Obeys `--system-alloc` and `--runtime`.
-fn obey(options: &Options) {
+fn apply_global_options(options: &Options) {
     if options.system_alloc {
-        allocator::use_system_alone();
+        allocator::use_system_allocator_only();
     }
-    one_shard::run_on(options.runtime);
+    one_shard::set_runtime(options.runtime);
 }
 
 fn measure<O: HasOptions>(
@@ -109,17 +109,17 @@ fn measure<O: HasOptions>(
     bench: impl FnOnce(&Run<'_>, &O) -> Result<Vec<Table>, Failed>,
 ) -> Result<(), Failed> {
     let options = all.options();
-    obey(options);
+    apply_global_options(options);
     let dir = Some(options.dir.as_deref().unwrap_or(default));
     output_file::check(options.json.as_deref().as_slice(), &[], dir)?;
     let interrupt = Interrupt::on_signals()?;
-    let place = Place::take(dir, false)?;
-    place.leftovers().iter().for_each(|notice| eprintln!("{name}: {notice}"));
-    let machine = Machine::look(place.path());
-    let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt.clone());
-    let run = Run { options, place, ceiling, interrupt, name };
+    let work_dir = Place::take(dir, false)?;
+    work_dir.leftover_notices().iter().for_each(|notice| eprintln!("{name}: {notice}"));
+    let machine = Machine::detect(work_dir.path());
+    let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
+    let run = Run { options, place: work_dir, ceiling, interrupt, name };
     let tables = bench(&run, all)?;
-    tell(&mut io::stdout().lock(), &run, &machine, &tables)?;
+    print_report(&mut io::stdout().lock(), &run, &machine, &tables)?;
     if let Some(path) = &options.json {
         let json = json!({
             "schema": 1,
@@ -136,9 +136,19 @@ fn measure<O: HasOptions>(
     Ok(())
 }
 
-fn tell(out: &mut dyn Write, run: &Run<'_>, machine: &Machine, tables: &[Table]) -> io::Result<()> {
+fn print_report(
+    out: &mut dyn Write,
+    run: &Run<'_>,
+    machine: &Machine,
+    tables: &[Table],
+) -> io::Result<()> {
     let (rounds, runtime) = (run.options.rounds(), run.options.runtime);
-    writeln!(out, "<!-- {}; on {runtime}; {rounds} rounds; {} -->", run.name, machine.line())?;
+    writeln!(
+        out,
+        "<!-- {}; on {runtime}; {rounds} rounds; {} -->",
+        run.name,
+        machine.summary_line()
+    )?;
     if run.options.quick {
         writeln!(out, "\nSmoke test only: these figures are not meaningful.")?;
     }
@@ -168,7 +178,7 @@ impl Run<'_> {
         ceiling: impl FnOnce() -> Result<C, Failed>,
         engine: impl FnOnce() -> Result<E, Failed>,
     ) -> Result<(C, E), Failed> {
-        crate::ceiling::pairs::pair(&self.place, round, ceiling, engine)
+        crate::ceiling::pairs::run_pair(&self.place, round, ceiling, engine)
     }
 
     /// The data directory number `number`, emptied.
@@ -193,9 +203,9 @@ pub fn mib(bytes: u64) -> f64 {
 
 /// Different batches of `messages` messages with `payload` random bytes each, ready to append.
 pub fn batches(messages: u32, payload: usize) -> Result<Vec<Bytes>, BuildError> {
-    const DIFFERENT: u32 = 4;
+    const DISTINCT_BATCHES: u32 = 4;
     let content = Content::new(1, messages, payload)?;
     let mut outbox = Outbox::new(&content);
     let id = |sequence| BatchId { round: 0, producer: 0, partition: 0, sequence };
-    Ok((0..DIFFERENT).map(|sequence| outbox.batch(id(sequence))).collect())
+    Ok((0..DISTINCT_BATCHES).map(|sequence| outbox.batch(id(sequence))).collect())
 }

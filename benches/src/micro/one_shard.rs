@@ -10,7 +10,7 @@ use corelog::stats::PartitionStats;
 use corelog::{Client, Engine, EngineBuilder, Limits, PartitionId, ShardContext, TopicConfig};
 
 use super::Failed;
-use super::cpu::{self, Begun, Cpu};
+use super::cpu::{self, ClockSnapshot, Cpu};
 use crate::interrupt::Interrupt;
 use crate::outstanding::Outstanding;
 
@@ -26,7 +26,7 @@ pub fn partition(topic: u32, partition: u32) -> PartitionId {
 static RUNTIME: OnceLock<Runtime> = OnceLock::new();
 
 /// All engines from here on run on `runtime`.
-pub(super) fn run_on(runtime: Runtime) {
+pub(super) fn set_runtime(runtime: Runtime) {
     // A process has one: the second choice of a test that measures twice is the first.
     let _ = RUNTIME.set(runtime);
 }
@@ -126,15 +126,15 @@ impl OneShard {
         &self,
         phase: impl FnOnce() -> Result<T, Failed>,
     ) -> Result<(T, Cpu), Failed> {
-        let begin = self.clocks()?;
+        let begin = self.read_clocks()?;
         let result = phase()?;
-        let end = self.clocks()?;
-        Ok((result, begin.until(&end)))
+        let end = self.read_clocks()?;
+        Ok((result, begin.usage_until(&end)))
     }
 
-    fn clocks(&self) -> Result<Begun, Failed> {
-        let shard = self.on_shard(|_| async { Ok(cpu::of_thread()) })?;
-        Ok(Begun::now(shard))
+    fn read_clocks(&self) -> Result<ClockSnapshot, Failed> {
+        let shard = self.on_shard(|_| async { Ok(cpu::thread_time()) })?;
+        Ok(ClockSnapshot::now(shard))
     }
 
     /// Counters of one partition.
@@ -160,11 +160,11 @@ impl OneShard {
 impl Interrupt {
     /// Blocks until `future` completes, or fails if the user stops the wait.
     pub fn awaited<F: Future>(&self, future: F) -> Result<F::Output, Failed> {
-        let mut alone = Outstanding::on_this_thread();
-        if let Some((output, _)) = alone.push(Instant::now(), future) {
+        let mut outstanding = Outstanding::on_this_thread();
+        if let Some((output, _)) = outstanding.push(Instant::now(), future) {
             return Ok(output);
         }
-        let ended = alone.wait_any(self).map_err(|_| "stopped")?;
+        let ended = outstanding.wait_any(self).map_err(|_| "stopped")?;
         Ok(ended.expect("one is in flight").0)
     }
 }

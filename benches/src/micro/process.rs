@@ -35,7 +35,7 @@ pub fn open_descriptors() -> io::Result<usize> {
 
 /// CPU time of all threads of this process, the kernel's work for it included.
 pub fn cpu_time() -> Duration {
-    cpu::read(ClockId::ProcessCPUTime)
+    cpu::read_clock(ClockId::ProcessCPUTime)
 }
 
 /// Lets this process open `descriptors` files and not more.
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_and_a_mebibyte_are_noticed() {
+    fn opening_a_file_and_allocating_memory_increase_the_reported_usage() {
         let before = open_descriptors().unwrap();
         let file = fs::File::open("/proc/self/status").unwrap();
         assert!(open_descriptors().unwrap() > before);

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use serde_json::{Value, json};
 
 use super::Cpu;
-use crate::stats::{including, median, median_interval};
-use crate::units::{figure, quantity, time};
+use crate::stats::{median, median_interval, widen_to_include};
+use crate::units::{format_number, quantity, time};
 
 /// What a row's figures count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub struct Sample {
 /// A measured thing.
 #[derive(Debug, Clone)]
 pub struct Row {
-    what: String,
+    name: String,
     unit: Unit,
     ratio: Ratio,
     /// What stands beside the engine; empty for nothing.
@@ -77,9 +77,9 @@ impl Table {
 
     /// The row `what`, to add a sample to; `new` describes it when it is met first.
     pub fn row(&mut self, what: &str, new: impl FnOnce(Row) -> Row) -> &mut Row {
-        let at = self.rows.iter().position(|row| row.what == what).unwrap_or_else(|| {
+        let at = self.rows.iter().position(|row| row.name == what).unwrap_or_else(|| {
             self.rows.push(new(Row {
-                what: what.to_owned(),
+                name: what.to_owned(),
                 unit: Unit::Number,
                 ratio: Ratio::Percent,
                 beside: "",
@@ -151,7 +151,7 @@ impl Row {
         self.samples.push(sample);
     }
 
-    fn each(&self, figure: impl Fn(&Sample) -> Option<f64>) -> Vec<f64> {
+    fn per_round(&self, figure: impl Fn(&Sample) -> Option<f64>) -> Vec<f64> {
         self.samples.iter().filter_map(figure).collect()
     }
 
@@ -160,53 +160,53 @@ impl Row {
         if self.ratio == Ratio::None {
             return Vec::new();
         }
-        self.each(|sample| Some(sample.engine / sample.beside?))
+        self.per_round(|sample| Some(sample.engine / sample.beside?))
     }
 
     fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        let engine = self.told(&self.each(|sample| Some(sample.engine)));
-        let beside = match self.told(&self.each(|sample| sample.beside)) {
-            told if told.is_empty() => String::new(),
-            told => format!("{told} ({})", self.beside),
+        let engine = self.format_median(&self.per_round(|sample| Some(sample.engine)));
+        let beside = match self.format_median(&self.per_round(|sample| sample.beside)) {
+            text if text.is_empty() => String::new(),
+            text => format!("{text} ({})", self.beside),
         };
         let share = |figure: &dyn Fn(Cpu) -> f64| {
-            let values = self.each(|sample| sample.cpu.map(figure));
+            let values = self.per_round(|sample| sample.cpu.map(figure));
             median(&values).map_or(String::new(), |value| format!("{:.0} %", value * 100.0))
         };
-        let left = share(&|cpu| (1.0 - cpu.shard).max(0.0));
+        let shard_idle = share(&|cpu| (1.0 - cpu.shard).max(0.0));
         let process = share(&|cpu| cpu.process);
         writeln!(
             out,
-            "| {} | {engine} | {beside} | {} | {} | {left} | {process} |",
-            self.what,
-            self.told_ratio(),
+            "| {} | {engine} | {beside} | {} | {} | {shard_idle} | {process} |",
+            self.name,
+            self.format_ratio(),
             self.reach
         )
     }
 
-    fn told(&self, values: &[f64]) -> String {
-        let Some(middle) = median(values) else { return String::new() };
+    fn format_median(&self, values: &[f64]) -> String {
+        let Some(estimate) = median(values) else { return String::new() };
         match self.unit {
-            Unit::MbPerS => format!("{} MB/s", figure(middle)),
-            Unit::PerS => format!("{} /s", figure(middle)),
-            Unit::Us => time(middle),
-            Unit::Ms => quantity(middle, "ms"),
-            Unit::Mib => format!("{} MiB", figure(middle)),
-            Unit::Number => format!("{middle:.2}"),
+            Unit::MbPerS => format!("{} MB/s", format_number(estimate)),
+            Unit::PerS => format!("{} /s", format_number(estimate)),
+            Unit::Us => time(estimate),
+            Unit::Ms => quantity(estimate, "ms"),
+            Unit::Mib => format!("{} MiB", format_number(estimate)),
+            Unit::Number => format!("{estimate:.2}"),
         }
     }
 
     /// The ratio that the table shows.
     fn ratio_of_medians(&self) -> Option<f64> {
-        let engine = median(&self.each(|sample| Some(sample.engine)))?;
-        let beside = median(&self.each(|sample| sample.beside))?;
+        let engine = median(&self.per_round(|sample| Some(sample.engine)))?;
+        let beside = median(&self.per_round(|sample| sample.beside))?;
         (self.ratio != Ratio::None).then_some(engine / beside)
     }
 
-    fn told_ratio(&self) -> String {
+    fn format_ratio(&self) -> String {
         let ratios = self.ratios();
-        let Some(middle) = self.ratio_of_medians() else { return String::new() };
-        let told = |ratio: f64| match self.ratio {
+        let Some(estimate) = self.ratio_of_medians() else { return String::new() };
+        let format_value = |ratio: f64| match self.ratio {
             Ratio::Percent => format!("{:.0}", ratio * 100.0),
             _ => format!("{ratio:.2}"),
         };
@@ -214,10 +214,15 @@ impl Row {
             Ratio::Percent => "%",
             _ => "x",
         };
-        match median_interval(&ratios).map(|interval| including(interval, middle)) {
-            None => format!("{} {sign}", told(middle)),
+        match median_interval(&ratios).map(|interval| widen_to_include(interval, estimate)) {
+            None => format!("{} {sign}", format_value(estimate)),
             Some((low, high)) => {
-                format!("{} {sign} ({} to {})", told(middle), told(low), told(high))
+                format!(
+                    "{} {sign} ({} to {})",
+                    format_value(estimate),
+                    format_value(low),
+                    format_value(high)
+                )
             }
         }
     }
@@ -225,7 +230,7 @@ impl Row {
     fn to_json(&self) -> Value {
         let ratios = self.ratios();
         json!({
-            "what": self.what,
+            "what": self.name,
             "unit": match self.unit {
                 Unit::MbPerS => "MB/s",
                 Unit::PerS => "1/s",
@@ -234,18 +239,18 @@ impl Row {
                 Unit::Mib => "MiB",
                 Unit::Number => "1",
             },
-            "engine": median(&self.each(|sample| Some(sample.engine))),
-            "beside": median(&self.each(|sample| sample.beside)),
+            "engine": median(&self.per_round(|sample| Some(sample.engine))),
+            "beside": median(&self.per_round(|sample| sample.beside)),
             "beside_what": self.beside,
             "ratio_of_medians": self.ratio_of_medians(),
             "ratio": median(&ratios),
             "ratio_interval": median_interval(&ratios).map(|(low, high)| [low, high]),
             "reach": self.reach,
-            "shard_cpu": median(&self.each(|sample| sample.cpu.map(|cpu| cpu.shard))),
-            "process_cpu": median(&self.each(|sample| sample.cpu.map(|cpu| cpu.process))),
+            "shard_cpu": median(&self.per_round(|sample| sample.cpu.map(|cpu| cpu.shard))),
+            "process_cpu": median(&self.per_round(|sample| sample.cpu.map(|cpu| cpu.process))),
             "rounds": {
-                "engine": self.each(|sample| Some(sample.engine)),
-                "beside": self.each(|sample| sample.beside),
+                "engine": self.per_round(|sample| Some(sample.engine)),
+                "beside": self.per_round(|sample| sample.beside),
             },
         })
     }
@@ -274,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_tells_medians_of_its_rounds() {
+    fn a_printed_row_shows_the_medians_of_its_rounds() {
         let mut text = Vec::new();
         table().print("no allocator", &mut text).unwrap();
         let text = String::from_utf8(text).unwrap();

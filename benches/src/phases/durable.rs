@@ -3,16 +3,16 @@
 
 use std::time::{Duration, Instant};
 
-use super::moved::{Moved, Operation};
-use super::poll::{Log, read_log};
-use super::produce::{self, Go, Load};
-use super::{LOOK, Stage};
+use super::phase_stats::{Operation, PhaseStats};
+use super::poll::{PartitionRange, read_log};
+use super::produce::{self, ProducerLoad, StartBarrier};
+use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
 use crate::check::Checker;
 use crate::content::{BatchId, Outbox};
+use crate::engine_adapter::{Engine, Topic};
 use crate::outstanding::Outstanding;
-use crate::phases::plan::{Plan, Sent};
+use crate::phases::plan::{Plan, SentCounts};
 use crate::run_error::RunError;
-use crate::subject::{Engine, Topic};
 
 /// Appends that are made whatever the budget.
 const SAMPLES_MIN: u32 = 20;
@@ -22,75 +22,75 @@ const SAMPLES_MIN: u32 = 20;
 /// `begin` is called when answers begin to count.
 pub(crate) fn run<E: Engine>(
     engine: &E,
-    stage: Stage<'_>,
+    context: RoundContext<'_>,
     samples: u32,
     budget: Duration,
     begin: &(dyn Fn() + Sync),
-) -> Result<(Moved, Sent), RunError> {
-    let mut outbox = Outbox::new(stage.content);
+) -> Result<(PhaseStats, SentCounts), RunError> {
+    let mut outbox = Outbox::new(context.content);
     // Opens the file and writes its first blocks, off the clock.
-    append(engine, stage, &mut outbox, 0)?;
+    append(engine, context, &mut outbox, 0)?;
     begin();
     let start = Instant::now();
-    let mut moved = Moved::new(start);
-    let mut made = 0;
-    while made < samples && (made < SAMPLES_MIN || start.elapsed() < budget) {
-        if stage.interrupt.is_raised() {
+    let mut stats = PhaseStats::new(start);
+    let mut appended = 0;
+    while appended < samples && (appended < SAMPLES_MIN || start.elapsed() < budget) {
+        if context.interrupt.is_raised() {
             break;
         }
-        made += 1;
-        let (operation, answered) = append(engine, stage, &mut outbox, made)?;
-        stage.live.add(operation.bytes, operation.messages);
-        moved.record(operation, answered);
+        appended += 1;
+        let (operation, acked_at) = append(engine, context, &mut outbox, appended)?;
+        context.live.add(operation.bytes, operation.messages);
+        stats.record(operation, acked_at);
     }
-    let mut sent = Sent::nothing(1, 1);
-    sent.raise(0, 0, made + 1);
-    Ok((moved, sent))
+    let mut sent = SentCounts::empty(1, 1);
+    sent.raise_to(0, 0, appended + 1);
+    Ok((stats, sent))
 }
 
 /// Producers that append to partitions `first_partition` and up of [`Topic::Durable`] for `time`, one
 /// batch each at a time; their plan's lanes say who appends where. Also what they sent.
 /// `begin` is called when answers begin to count.
-pub(crate) fn many<E: Engine>(
+pub(crate) fn run_concurrent<E: Engine>(
     engine: &E,
-    stage: Stage<'_>,
+    context: RoundContext<'_>,
     first_partition: u32,
     plan: &Plan,
     time: Duration,
     begin: &(dyn Fn() + Sync),
-) -> Result<(Moved, Sent), RunError> {
-    let load = Load {
+) -> Result<(PhaseStats, SentCounts), RunError> {
+    let load = ProducerLoad {
         topic: Topic::Durable,
         first_partition,
         plan,
         in_flight: 1,
         schedule: None,
-        time: Some(time),
+        duration: Some(time),
         warm_up: Duration::ZERO,
         on_begin: Some(begin),
-        on_answer: None,
+        on_ack: None,
     };
-    let mut sent = Sent::nothing(plan.producers, plan.partitions);
-    let moved = produce::run(engine, stage, load, &Go::new(&load), None, &mut sent)?;
-    Ok((moved, sent))
+    let mut sent = SentCounts::empty(plan.producers, plan.partitions);
+    let stats = produce::run(engine, context, load, &StartBarrier::new(&load), None, &mut sent)?;
+    Ok((stats, sent))
 }
 
 /// Reads back what was `sent` to partitions `first_partition` and up of [`Topic::Durable`]: every
 /// batch is there, byte by byte.
-pub(crate) fn check<E: Engine>(
+pub(crate) fn verify<E: Engine>(
     engine: &E,
-    stage: Stage<'_>,
+    context: RoundContext<'_>,
     first_partition: u32,
-    sent: &Sent,
+    sent: &SentCounts,
 ) -> Result<(), RunError> {
     for number in 0..sent.partitions() {
         let (partition, batches) = (first_partition + number, sent.batches(number));
-        let end = batches.iter().map(|batches| u64::from(*batches)).sum();
-        let log = Log { topic: Topic::Durable, partition, end };
-        let checker = Checker::new(stage.content, stage.round, partition, sent.producers());
-        let mut read = Moved::new(Instant::now());
-        if let Some(checker) = read_log(engine, stage, log, checker, &mut read)? {
-            checker.end_log(batches)?;
+        let end_offset = batches.iter().map(|batches| u64::from(*batches)).sum();
+        let log = PartitionRange { topic: Topic::Durable, partition, end_offset };
+        let checker = Checker::new(context.content, context.round, partition, sent.producers());
+        let mut read = PhaseStats::new(Instant::now());
+        if let Some(checker) = read_log(engine, context, log, checker, &mut read)? {
+            checker.check_log_end(batches)?;
         }
     }
     Ok(())
@@ -99,25 +99,27 @@ pub(crate) fn check<E: Engine>(
 /// One append, alone, to its answer.
 fn append<E: Engine>(
     engine: &E,
-    stage: Stage<'_>,
+    context: RoundContext<'_>,
     outbox: &mut Outbox<'_>,
     sequence: u32,
 ) -> Result<(Operation, Instant), RunError> {
-    let id = BatchId { round: stage.round, producer: 0, partition: 0, sequence };
+    let id = BatchId { round: context.round, producer: 0, partition: 0, sequence };
     let batch = outbox.batch(id);
-    let (bytes, messages) = (batch.len() as u64, u64::from(stage.content.message_count(id)));
-    let sent = Instant::now();
-    let mut alone = Outstanding::on_this_thread();
-    let mut ended = alone.push(sent, engine.append(Topic::Durable, 0, batch));
+    let (bytes, messages) = (batch.len() as u64, u64::from(context.content.message_count(id)));
+    let sent_at = Instant::now();
+    let mut outstanding = Outstanding::on_this_thread();
+    let mut ended = outstanding.push(sent_at, engine.append(Topic::Durable, 0, batch));
     let result = loop {
-        if let Some((result, _)) = ended.or_else(|| alone.wait_until(Instant::now() + LOOK)) {
+        if let Some((result, _)) =
+            ended.or_else(|| outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL))
+        {
             break result;
         }
-        stage.interrupt.check()?;
+        context.interrupt.check()?;
         ended = None;
     };
-    let answered = Instant::now();
+    let acked_at = Instant::now();
     let doing = || "appending durably".to_owned();
     result.map_err(|source| RunError::Engine { doing: doing(), source })?;
-    Ok((Operation { intended: None, sent, bytes, messages }, answered))
+    Ok((Operation { scheduled_at: None, sent_at, bytes, messages }, acked_at))
 }

@@ -12,31 +12,31 @@ use std::time::Instant;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, UnverifiedBatch};
 use rustix::fs::{Advice, Mode, OFlags, fadvise, open};
 
-use super::Stage;
-use super::moved::{Moved, Operation};
-use crate::ceiling::{Ring, Slots};
-use crate::check::{Checker, InFile, Mismatch, What};
-use crate::phases::plan::Sent;
+use super::RoundContext;
+use super::phase_stats::{Operation, PhaseStats};
+use crate::ceiling::{BufferSlots, Ring};
+use crate::check::{BatchLocation, Checker, Mismatch, MismatchKind};
+use crate::phases::plan::SentCounts;
 use crate::run_error::RunError;
 
 /// Bytes of one read.
-const BLOCK: usize = 1 << 20;
+const READ_BYTES: usize = 1 << 20;
 
 /// Reads in flight of one reader.
-const DEPTH: usize = 4;
+const QUEUE_DEPTH: usize = 4;
 
 /// What is read back.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Written<'a> {
+pub(crate) struct StoredTopic<'a> {
     /// The directory that holds a directory for each partition.
     pub(crate) dir: &'a Path,
     pub(crate) partitions: u32,
     pub(crate) readers: u32,
     /// What was sent; None where that is not known, as after a crash.
-    pub(crate) sent: Option<&'a Sent>,
+    pub(crate) sent: Option<&'a SentCounts>,
     pub(crate) producers: u16,
     /// What is old may have been deleted.
-    pub(crate) is_retained: bool,
+    pub(crate) has_retention: bool,
 }
 
 /// Where the engine keeps the partitions of a topic, below its data directory.
@@ -45,24 +45,27 @@ pub(crate) fn topic_dir(data: &Path, stream: u32, topic: u32) -> PathBuf {
 }
 
 /// Reads all partitions, each by one of the readers.
-pub(crate) fn run(stage: Stage<'_>, written: Written<'_>) -> Result<Moved, RunError> {
-    let readers = written.readers.clamp(1, written.partitions.max(1));
+pub(crate) fn run(
+    context: RoundContext<'_>,
+    topic: StoredTopic<'_>,
+) -> Result<PhaseStats, RunError> {
+    let readers = topic.readers.clamp(1, topic.partitions.max(1));
     let start = Instant::now();
-    let read: Vec<Result<Moved, RunError>> = thread::scope(|scope| {
+    let read: Vec<Result<PhaseStats, RunError>> = thread::scope(|scope| {
         let work = move |reader: u32| {
-            let mut moved = Moved::new(start);
-            for partition in (reader..written.partitions).step_by(readers as usize) {
-                if !read_partition(stage, written, partition, &mut moved)? {
+            let mut stats = PhaseStats::new(start);
+            for partition in (reader..topic.partitions).step_by(readers as usize) {
+                if !read_partition(context, topic, partition, &mut stats)? {
                     break;
                 }
             }
-            Ok(moved)
+            Ok(stats)
         };
         let threads: Vec<_> =
             (0..readers).map(|reader| scope.spawn(move || work(reader))).collect();
         threads.into_iter().map(|one| one.join().expect("a reader panicked")).collect()
     });
-    let mut all = Moved::new(start);
+    let mut all = PhaseStats::new(start);
     for one in read {
         all.merge(&one?);
     }
@@ -71,36 +74,37 @@ pub(crate) fn run(stage: Stage<'_>, written: Written<'_>) -> Result<Moved, RunEr
 
 /// False when the user stopped it.
 fn read_partition(
-    stage: Stage<'_>,
-    written: Written<'_>,
+    context: RoundContext<'_>,
+    topic: StoredTopic<'_>,
     partition: u32,
-    moved: &mut Moved,
+    stats: &mut PhaseStats,
 ) -> Result<bool, RunError> {
-    let Stage { content, round, .. } = stage;
-    let checker = if written.is_retained {
-        Checker::retained(content, round, partition, written.producers)
+    let RoundContext { content, round, .. } = context;
+    let checker = if topic.has_retention {
+        Checker::with_unknown_start(content, round, partition, topic.producers)
     } else {
-        Checker::new(content, round, partition, written.producers)
+        Checker::new(content, round, partition, topic.producers)
     };
-    let dir = written.dir.join(partition.to_string());
-    let mut reader = Reader { checker, path: PathBuf::new(), position: 0, batch: Vec::new() };
-    for path in segments(&dir).map_err(|source| failed(&dir, source))? {
-        let io = |source| failed(&path, source);
+    let dir = topic.dir.join(partition.to_string());
+    let mut reader =
+        SegmentReader { checker, path: PathBuf::new(), position: 0, batch: Vec::new() };
+    for path in segment_paths(&dir).map_err(|source| read_back_error(&dir, source))? {
+        let io = |source| read_back_error(&path, source);
         reader.path.clone_from(&path);
         (reader.position, reader.batch) = (0, Vec::new());
-        if !reader.read_file(stage, moved).map_err(|error| error.or_io(io))? {
+        if !reader.read_file(context, stats).map_err(|error| error.into_run_error(io))? {
             return Ok(false);
         }
     }
-    moved.messages += reader.checker.seen();
-    if let Some(sent) = written.sent {
-        reader.checker.end_log(sent.batches(partition))?;
+    stats.messages += reader.checker.messages_checked();
+    if let Some(sent) = topic.sent {
+        reader.checker.check_log_end(sent.batches(partition))?;
     }
     Ok(true)
 }
 
 /// The logs of a partition, oldest first: their names are their first offsets.
-fn segments(dir: &Path) -> io::Result<Vec<PathBuf>> {
+fn segment_paths(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -112,7 +116,7 @@ fn segments(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(logs)
 }
 
-fn failed(path: &Path, source: io::Error) -> RunError {
+fn read_back_error(path: &Path, source: io::Error) -> RunError {
     RunError::Engine { doing: format!("reading back {}", path.display()), source: source.into() }
 }
 
@@ -123,7 +127,7 @@ enum ReadError {
 }
 
 impl ReadError {
-    fn or_io(self, io: impl FnOnce(io::Error) -> RunError) -> RunError {
+    fn into_run_error(self, io: impl FnOnce(io::Error) -> RunError) -> RunError {
         match self {
             ReadError::Io(error) => io(error),
             ReadError::Mismatch(mismatch) => RunError::Mismatch(mismatch),
@@ -132,7 +136,7 @@ impl ReadError {
 }
 
 /// Puts batches together from blocks and checks each.
-struct Reader<'a> {
+struct SegmentReader<'a> {
     checker: Checker<'a>,
     path: PathBuf,
     /// Of the first byte of `batch`, in the file.
@@ -141,44 +145,49 @@ struct Reader<'a> {
     batch: Vec<u8>,
 }
 
-impl Reader<'_> {
+impl SegmentReader<'_> {
     /// False when the user stopped it.
-    fn read_file(&mut self, stage: Stage<'_>, moved: &mut Moved) -> Result<bool, ReadError> {
-        let file = open_cold(&self.path).map_err(ReadError::Io)?;
+    fn read_file(
+        &mut self,
+        context: RoundContext<'_>,
+        stats: &mut PhaseStats,
+    ) -> Result<bool, ReadError> {
+        let file = open_uncached(&self.path).map_err(ReadError::Io)?;
         let len = file.metadata().map_err(ReadError::Io)?.len();
-        let blocks = len.div_ceil(BLOCK as u64);
+        let blocks = len.div_ceil(READ_BYTES as u64);
         if blocks == 0 {
             return Ok(true);
         }
-        let depth = DEPTH.min(usize::try_from(blocks).unwrap_or(DEPTH));
-        let slots = Slots::new(depth, BLOCK).map_err(ReadError::Io)?;
+        let depth = QUEUE_DEPTH.min(usize::try_from(blocks).unwrap_or(QUEUE_DEPTH));
+        let slots = BufferSlots::new(depth, READ_BYTES).map_err(ReadError::Io)?;
         let mut ring = Ring::new(file, slots).map_err(ReadError::Io)?;
         let mut slots: Vec<(Instant, Option<usize>)> = vec![(Instant::now(), None); depth];
         for (slot, state) in slots.iter_mut().enumerate() {
             *state = (Instant::now(), None);
-            ring.read(slot, (slot * BLOCK) as u64);
+            ring.read(slot, (slot * READ_BYTES) as u64);
         }
         for block in 0..blocks {
-            if stage.interrupt.is_raised() {
+            if context.interrupt.is_raised() {
                 return Ok(false);
             }
             let slot = (block % depth as u64) as usize;
-            let (sent, got) = wait_for(&mut ring, &mut slots, slot).map_err(ReadError::Io)?;
+            let (sent_at, got) =
+                wait_for_read(&mut ring, &mut slots, slot).map_err(ReadError::Io)?;
             let bytes = &ring.idle_slot(slot)[..got];
             let operation =
-                Operation { intended: None, sent, bytes: bytes.len() as u64, messages: 0 };
-            moved.record(operation, Instant::now());
-            let seen = self.checker.seen();
+                Operation { scheduled_at: None, sent_at, bytes: bytes.len() as u64, messages: 0 };
+            stats.record(operation, Instant::now());
+            let seen = self.checker.messages_checked();
             self.feed(bytes, len)?;
-            stage.live.add(operation.bytes, self.checker.seen() - seen);
+            context.live.add(operation.bytes, self.checker.messages_checked() - seen);
             let next = block + depth as u64;
             if next < blocks {
                 slots[slot] = (Instant::now(), None);
-                ring.read(slot, next * BLOCK as u64);
+                ring.read(slot, next * READ_BYTES as u64);
             }
         }
         if !self.batch.is_empty() {
-            return Err(self.mismatch(What::Cut));
+            return Err(self.mismatch(MismatchKind::TruncatedReply));
         }
         Ok(true)
     }
@@ -186,7 +195,7 @@ impl Reader<'_> {
     /// Takes the file's next bytes; the file has `file_len`.
     fn feed(&mut self, mut bytes: &[u8], file_len: u64) -> Result<(), ReadError> {
         loop {
-            let needed = self.needed(file_len)?;
+            let needed = self.needed_len(file_len)?;
             let (now, rest) = bytes.split_at(bytes.len().min(needed - self.batch.len()));
             self.batch.extend_from_slice(now);
             bytes = rest;
@@ -200,7 +209,7 @@ impl Reader<'_> {
     }
 
     /// Bytes that `batch` has to hold: a header, then all that the header says.
-    fn needed(&mut self, file_len: u64) -> Result<usize, ReadError> {
+    fn needed_len(&mut self, file_len: u64) -> Result<usize, ReadError> {
         if self.batch.len() < BATCH_HEADER_LEN {
             return Ok(BATCH_HEADER_LEN);
         }
@@ -208,46 +217,48 @@ impl Reader<'_> {
         match BatchHeader::parse(&self.batch) {
             Ok(header) if header.batch_length <= BATCH_HEADER_LEN as u64 => {
                 let error = "a batch without a message".to_owned();
-                Err(self.mismatch(What::Invalid { error }))
+                Err(self.mismatch(MismatchKind::InvalidBatch { error }))
             }
             Ok(header) if header.batch_length <= left => Ok(header.batch_length as usize),
             Ok(header) => {
                 let error = format!("{} bytes long, but only {left} remain", header.batch_length);
-                Err(self.mismatch(What::Invalid { error }))
+                Err(self.mismatch(MismatchKind::InvalidBatch { error }))
             }
-            Err(error) => Err(self.mismatch(What::Invalid { error: error.to_string() })),
+            Err(error) => {
+                Err(self.mismatch(MismatchKind::InvalidBatch { error: error.to_string() }))
+            }
         }
     }
 
     /// The batch has come whole: its content, then its checksums.
     fn check_batch(&mut self) -> Result<(), ReadError> {
         let batch = std::mem::take(&mut self.batch);
-        self.checker.feed(&batch).map_err(|mismatch| self.in_file(mismatch))?;
+        self.checker.feed(&batch).map_err(|mismatch| self.with_file_position(mismatch))?;
         let end = self.checker.next_offset();
-        self.checker.end_reply(end).map_err(|mismatch| self.in_file(mismatch))?;
+        self.checker.check_reply_end(end).map_err(|mismatch| self.with_file_position(mismatch))?;
         // Equal bytes have equal checksums; that the checksums are those of the bytes is the other
         // half of the promise.
-        UnverifiedBatch::new(&batch)
-            .and_then(UnverifiedBatch::verify)
-            .map_err(|error| self.mismatch(What::Invalid { error: error.to_string() }))?;
+        UnverifiedBatch::new(&batch).and_then(UnverifiedBatch::verify).map_err(|error| {
+            self.mismatch(MismatchKind::InvalidBatch { error: error.to_string() })
+        })?;
         self.position += batch.len() as u64;
         self.batch = batch;
         self.batch.clear();
         Ok(())
     }
 
-    fn mismatch(&self, what: What) -> ReadError {
-        self.in_file(self.checker.mismatch(what))
+    fn mismatch(&self, what: MismatchKind) -> ReadError {
+        self.with_file_position(self.checker.mismatch(what))
     }
 
-    fn in_file(&self, mismatch: Mismatch) -> ReadError {
-        let file = Some(InFile { path: self.path.clone(), position: self.position });
-        ReadError::Mismatch(Mismatch { file, ..mismatch })
+    fn with_file_position(&self, mismatch: Mismatch) -> ReadError {
+        let location = Some(BatchLocation { path: self.path.clone(), position: self.position });
+        ReadError::Mismatch(Mismatch { location, ..mismatch })
     }
 }
 
 /// Waits for the read of `slot`: when it was sent and how many bytes came.
-fn wait_for(
+fn wait_for_read(
     ring: &mut Ring,
     slots: &mut [(Instant, Option<usize>)],
     slot: usize,
@@ -257,14 +268,14 @@ fn wait_for(
             return Ok((sent, bytes));
         }
         ring.submit(1)?;
-        while let Some(done) = ring.ended() {
+        while let Some(done) = ring.next_completion() {
             slots[done.slot].1 = Some(done.result? as usize);
         }
     }
 }
 
 /// Opens a file whose pages are not in the cache any more, and will not be.
-fn open_cold(path: &Path) -> io::Result<File> {
+fn open_uncached(path: &Path) -> io::Result<File> {
     let file = open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?;
     let file = File::from(file);
     file.sync_data()?;

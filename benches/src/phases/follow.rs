@@ -4,22 +4,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::moved::{Moved, Operation};
-use super::produce::{Go, SendTimes};
-use super::{LOOK, Stage};
+use super::phase_stats::{Operation, PhaseStats};
+use super::produce::{SendTimes, StartBarrier};
+use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
 use crate::check::Checker;
 use crate::content::BatchId;
+use crate::engine_adapter::{Engine, EngineError, Records, Topic};
 use crate::outstanding::Outstanding;
-use crate::phases::plan::Sent;
+use crate::phases::plan::SentCounts;
 use crate::run_error::RunError;
-use crate::subject::{Engine, EngineError, Records, Topic};
 
 /// How long a poll waits for messages where there are none.
-const WAIT: Duration = Duration::from_millis(20);
+const POLL_WAIT: Duration = Duration::from_millis(20);
 
 /// Where consumers begin, and what they measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum From {
+pub(crate) enum StartPosition {
     /// Behind what was sent before the phase. An operation is a batch: from its append until it is
     /// in the consumer's hands.
     End,
@@ -30,36 +30,36 @@ pub(crate) enum From {
 
 /// What the consumers of a phase share.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Follow<'a> {
-    pub(crate) from: From,
+pub(crate) struct ConsumerSetup<'a> {
+    pub(crate) start_position: StartPosition,
     pub(crate) consumers: u32,
     pub(crate) partitions: u32,
     /// What was sent before the phase.
-    pub(crate) before: &'a Sent,
-    pub(crate) go: &'a Go,
-    pub(crate) times: &'a SendTimes,
+    pub(crate) sent_before: &'a SentCounts,
+    pub(crate) start_barrier: &'a StartBarrier,
+    pub(crate) send_times: &'a SendTimes,
     /// Raised when the producers have all their answers.
-    pub(crate) is_over: &'a AtomicBool,
+    pub(crate) producers_done: &'a AtomicBool,
 }
 
 /// Consumers, each a thread with its share of the partitions; every byte is checked. None when the
 /// producers never started.
 pub(crate) fn run<E: Engine>(
     engine: &E,
-    stage: Stage<'_>,
-    follow: Follow<'_>,
-) -> Result<Option<Moved>, RunError> {
-    let consumers: Vec<Result<Option<Moved>, RunError>> = thread::scope(|scope| {
-        let threads: Vec<_> = (0..follow.consumers)
-            .map(|number| scope.spawn(move || Follower::new(engine, stage, follow, number).run()))
+    context: RoundContext<'_>,
+    setup: ConsumerSetup<'_>,
+) -> Result<Option<PhaseStats>, RunError> {
+    let consumers: Vec<Result<Option<PhaseStats>, RunError>> = thread::scope(|scope| {
+        let threads: Vec<_> = (0..setup.consumers)
+            .map(|number| scope.spawn(move || Consumer::new(engine, context, setup, number).run()))
             .collect();
         threads.into_iter().map(|one| one.join().expect("a consumer panicked")).collect()
     });
-    let mut all: Option<Moved> = None;
+    let mut all: Option<PhaseStats> = None;
     for one in consumers {
         match (&mut all, one?) {
-            (Some(all), Some(moved)) => all.merge(&moved),
-            (None, moved) => all = moved,
+            (Some(all), Some(stats)) => all.merge(&stats),
+            (None, stats) => all = stats,
             (Some(_), None) => {}
         }
     }
@@ -67,94 +67,103 @@ pub(crate) fn run<E: Engine>(
 }
 
 /// One partition of a consumer.
-struct Place<'a> {
+struct PartitionCursor<'a> {
     partition: u32,
     checker: Checker<'a>,
     /// Where catching up ends.
-    until: u64,
+    catch_up_offset: u64,
 }
 
-struct Follower<'a, E: Engine> {
+struct Consumer<'a, E: Engine> {
     engine: &'a E,
-    stage: Stage<'a>,
-    follow: Follow<'a>,
-    places: Vec<Place<'a>>,
+    context: RoundContext<'a>,
+    setup: ConsumerSetup<'a>,
+    cursors: Vec<PartitionCursor<'a>>,
 }
 
 /// A poll that was answered: of which place, sent when, whether nothing more could be appended
 /// then, and its reply.
-type Answer<R> = (usize, Instant, bool, Result<R, EngineError>);
-type Pending<'a, R> = std::pin::Pin<Box<dyn Future<Output = Answer<R>> + Send + 'a>>;
+type PollReply<R> = (usize, Instant, bool, Result<R, EngineError>);
+type PendingPoll<'a, R> = std::pin::Pin<Box<dyn Future<Output = PollReply<R>> + Send + 'a>>;
 
-impl<'a, E: Engine> Follower<'a, E> {
-    fn new(engine: &'a E, stage: Stage<'a>, follow: Follow<'a>, number: u32) -> Self {
-        let Stage { content, round, .. } = stage;
-        let place = |partition| {
-            let batches = follow.before.batches(partition);
-            let end = follow.before.end(partition, content, round);
+impl<'a, E: Engine> Consumer<'a, E> {
+    fn new(
+        engine: &'a E,
+        context: RoundContext<'a>,
+        setup: ConsumerSetup<'a>,
+        number: u32,
+    ) -> Self {
+        let RoundContext { content, round, .. } = context;
+        let cursor = |partition| {
+            let batches = setup.sent_before.batches(partition);
+            let end = setup.sent_before.end_offset(partition, content, round);
             let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
-            let checker = match follow.from {
-                From::Start => Checker::new(content, round, partition, producers),
-                From::End => Checker::resumed(content, round, partition, end, batches),
+            let checker = match setup.start_position {
+                StartPosition::Start => Checker::new(content, round, partition, producers),
+                StartPosition::End => Checker::starting_at(content, round, partition, end, batches),
             };
-            Place { partition, checker: checker.noting(), until: end }
+            PartitionCursor {
+                partition,
+                checker: checker.recording_batches(),
+                catch_up_offset: end,
+            }
         };
-        let mine = (number..follow.partitions).step_by(follow.consumers.max(1) as usize);
-        Follower { engine, stage, follow, places: mine.map(place).collect() }
+        let mine = (number..setup.partitions).step_by(setup.consumers.max(1) as usize);
+        Consumer { engine, context, setup, cursors: mine.map(cursor).collect() }
     }
 
-    fn run(mut self) -> Result<Option<Moved>, RunError> {
+    fn run(mut self) -> Result<Option<PhaseStats>, RunError> {
         let start = loop {
-            match self.follow.go.counted_from() {
+            match self.setup.start_barrier.measurement_start() {
                 Some(start) => break start,
-                None if self.is_over() => return Ok(None),
+                None if self.producers_done() => return Ok(None),
                 None => thread::sleep(Duration::from_millis(1)),
             }
         };
-        let mut moved = Moved::new(start);
+        let mut stats = PhaseStats::new(start);
         let mut outstanding = Outstanding::on_this_thread();
-        let mut answers = Vec::new();
-        for number in 0..self.places.len() {
-            answers.extend(outstanding.push(start, self.poll(number)).map(|ended| ended.0));
+        let mut replies = Vec::new();
+        for number in 0..self.cursors.len() {
+            replies.extend(outstanding.push(start, self.poll(number)).map(|ended| ended.0));
         }
-        while !self.stage.interrupt.is_raised() {
-            let answer = match answers.pop() {
-                Some(answer) => answer,
+        while !self.context.interrupt.is_raised() {
+            let reply = match replies.pop() {
+                Some(reply) => reply,
                 None if outstanding.in_flight() == 0 => break,
-                None => match outstanding.wait_until(Instant::now() + LOOK) {
-                    Some((answer, _)) => answer,
+                None => match outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
+                    Some((reply, _)) => reply,
                     None => continue,
                 },
             };
-            if let Some(number) = self.take(answer, &mut moved)? {
-                answers.extend(outstanding.push(start, self.poll(number)).map(|ended| ended.0));
+            if let Some(number) = self.handle_reply(reply, &mut stats)? {
+                replies.extend(outstanding.push(start, self.poll(number)).map(|ended| ended.0));
             }
         }
-        Ok(Some(moved))
+        Ok(Some(stats))
     }
 
-    fn is_over(&self) -> bool {
-        self.follow.is_over.load(Ordering::Acquire)
+    fn producers_done(&self) -> bool {
+        self.setup.producers_done.load(Ordering::Acquire)
     }
 
-    fn poll(&self, number: usize) -> Pending<'a, E::Records> {
-        let place = &self.places[number];
-        let is_last = self.is_over();
-        let wait = if is_last { Duration::ZERO } else { WAIT };
-        let (offset, bytes) = (place.checker.next_offset(), self.stage.poll_bytes);
-        let call = self.engine.poll(Topic::Written, place.partition, offset, bytes, wait);
+    fn poll(&self, number: usize) -> PendingPoll<'a, E::Records> {
+        let cursor = &self.cursors[number];
+        let is_last = self.producers_done();
+        let wait = if is_last { Duration::ZERO } else { POLL_WAIT };
+        let (offset, bytes) = (cursor.checker.next_offset(), self.context.poll_bytes);
+        let call = self.engine.poll(Topic::Written, cursor.partition, offset, bytes, wait);
         let sent = Instant::now();
         Box::pin(async move { (number, sent, is_last, call.await) })
     }
 
     /// Checks a reply and counts it; the place, unless it is done.
-    fn take(
+    fn handle_reply(
         &mut self,
-        (number, sent, is_last, records): Answer<E::Records>,
-        moved: &mut Moved,
+        (number, sent_at, is_last, records): PollReply<E::Records>,
+        stats: &mut PhaseStats,
     ) -> Result<Option<usize>, RunError> {
-        let answered = Instant::now();
-        let Place { partition, checker, until } = &mut self.places[number];
+        let received_at = Instant::now();
+        let PartitionCursor { partition, checker, catch_up_offset } = &mut self.cursors[number];
         let before = checker.next_offset();
         let records = records.map_err(|source| RunError::Engine {
             doing: format!("polling partition {partition} at offset {before} during appends"),
@@ -168,17 +177,20 @@ impl<'a, E: Engine> Follower<'a, E> {
         if bytes == 0 {
             return Ok((!is_last).then_some(number));
         }
-        checker.end_reply(records.next_offset())?;
+        checker.check_reply_end(records.next_offset())?;
         let messages = checker.next_offset() - before;
-        match self.follow.from {
-            From::Start => {
-                moved.record(Operation { intended: None, sent, bytes, messages }, answered);
-                let is_done = checker.next_offset() >= *until || self.is_over();
+        match self.setup.start_position {
+            StartPosition::Start => {
+                stats.record(
+                    Operation { scheduled_at: None, sent_at, bytes, messages },
+                    received_at,
+                );
+                let is_done = checker.next_offset() >= *catch_up_offset || self.producers_done();
                 Ok((!is_done).then_some(number))
             }
-            From::End => {
-                for id in checker.take_whole() {
-                    self.count(id, answered, moved);
+            StartPosition::End => {
+                for id in checker.take_completed_batches() {
+                    self.record_delivery(id, received_at, stats);
                 }
                 Ok(Some(number))
             }
@@ -186,15 +198,15 @@ impl<'a, E: Engine> Follower<'a, E> {
     }
 
     /// Counts a batch that reached its consumer.
-    fn count(&self, id: BatchId, answered: Instant, moved: &mut Moved) {
-        let Some((intended, sent)) = self.follow.times.take(id) else { return };
+    fn record_delivery(&self, id: BatchId, received_at: Instant, stats: &mut PhaseStats) {
+        let Some((scheduled_at, sent_at)) = self.setup.send_times.take(id) else { return };
         // Warm-up.
-        if sent < moved.start() {
+        if sent_at < stats.start() {
             return;
         }
-        let content = self.stage.content;
+        let content = self.context.content;
         let bytes = content.batch_len(id) as u64;
         let messages = u64::from(content.message_count(id));
-        moved.record(Operation { intended, sent, bytes, messages }, answered);
+        stats.record(Operation { scheduled_at, sent_at, bytes, messages }, received_at);
     }
 }

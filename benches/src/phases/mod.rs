@@ -16,7 +16,7 @@
 pub(crate) mod durable;
 pub(crate) mod files;
 pub(crate) mod follow;
-pub(crate) mod moved;
+pub(crate) mod phase_stats;
 pub(crate) mod plan;
 pub(crate) mod poll;
 pub(crate) mod produce;
@@ -26,25 +26,25 @@ use std::time::Duration;
 
 use crate::content::Content;
 use crate::interrupt::Interrupt;
-use crate::live::Live;
+use crate::live::LiveCounters;
 
 /// What the phases of a round share.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stage<'a> {
+pub(crate) struct RoundContext<'a> {
     pub(crate) content: &'a Content,
     pub(crate) round: u32,
     /// Most bytes of a poll's reply.
     pub(crate) poll_bytes: usize,
     pub(crate) interrupt: &'a Interrupt,
     /// What was answered, told at once. Consumers beside producers tell nothing: it is one figure.
-    pub(crate) live: &'a Live,
+    pub(crate) live: &'a LiveCounters,
 }
 
 /// How long a stopped phase waits for the answers that are still out.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a wait goes on before it looks whether the user stopped it.
-const LOOK: Duration = Duration::from_millis(100);
+const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests;

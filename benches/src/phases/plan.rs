@@ -6,7 +6,7 @@ use crate::content::{BatchId, Content, draw_in};
 
 /// Batches that one producer appends to one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Lane {
+pub(crate) struct Assignment {
     pub(crate) producer: u16,
     pub(crate) partition: u32,
     /// The first of them is sent before the clock starts: it opens files and fills caches.
@@ -15,9 +15,9 @@ pub(crate) struct Lane {
 
 /// In which order a producer's lanes have their turns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum SendOrder {
     /// One after the other, so that all of a producer's partitions grow alike.
-    InTurns,
+    RoundRobin,
     /// Drawn from this seed, each by how many batches it has left: every batch crosses to another
     /// shard than the one before, or not.
     Shuffled(u64),
@@ -28,8 +28,8 @@ pub(crate) enum Order {
 pub(crate) struct Plan {
     pub(crate) producers: u16,
     pub(crate) partitions: u32,
-    order: Order,
-    lanes: Vec<Lane>,
+    order: SendOrder,
+    assignments: Vec<Assignment>,
 }
 
 impl Plan {
@@ -40,9 +40,9 @@ impl Plan {
     pub(crate) fn new(producers: u16, partitions: u32, batches: u64) -> Plan {
         let count = partitions.max(u32::from(producers));
         let pairs = (0..count)
-            .map(|lane| ((lane % u32::from(producers)) as u16, lane % partitions))
+            .map(|assignment| ((assignment % u32::from(producers)) as u16, assignment % partitions))
             .collect();
-        Plan::of(producers, partitions, Order::InTurns, pairs, batches, |_| 1.0)
+        Plan::from_pairs(producers, partitions, SendOrder::RoundRobin, pairs, batches, |_| 1.0)
     }
 
     /// The same where every producer appends to every partition, in an order drawn from `seed`.
@@ -61,127 +61,139 @@ impl Plan {
     ) -> Plan {
         let all = (0..producers).flat_map(|producer| (0..partitions).map(move |to| (producer, to)));
         let weight = |partition: u32| (f64::from(partition) + 1.0).powf(-skew);
-        Plan::of(producers, partitions, Order::Shuffled(seed), all.collect(), batches, weight)
+        Plan::from_pairs(
+            producers,
+            partitions,
+            SendOrder::Shuffled(seed),
+            all.collect(),
+            batches,
+            weight,
+        )
     }
 
-    fn of(
+    fn from_pairs(
         producers: u16,
         partitions: u32,
-        order: Order,
+        order: SendOrder,
         pairs: Vec<(u16, u32)>,
         batches: u64,
         weight: impl Fn(u32) -> f64,
     ) -> Plan {
         let all: f64 = pairs.iter().map(|(_, partition)| weight(*partition)).sum();
         let (mut weighed, mut shared) = (0.0, 0);
-        let lane = |(producer, partition): (u16, u32)| {
+        let assignment = |(producer, partition): (u16, u32)| {
             weighed += weight(partition);
             // Up to here: so the shares of all lanes are all batches, whatever is rounded.
             let until = (batches as f64 * (weighed / all)).round() as u64;
             let timed = (until - shared).clamp(1, u64::from(u32::MAX - 1));
             shared = until;
-            Lane { producer, partition, batches: timed as u32 + 1 }
+            Assignment { producer, partition, batches: timed as u32 + 1 }
         };
-        let lanes = pairs.into_iter().map(lane).collect();
-        Plan { producers, partitions, order, lanes }
+        let assignments = pairs.into_iter().map(assignment).collect();
+        Plan { producers, partitions, order, assignments }
     }
 
     /// The same lanes without an end: who uses them stops at a time.
     pub(crate) fn endless(mut self) -> Plan {
-        self.lanes.iter_mut().for_each(|lane| lane.batches = u32::MAX);
+        self.assignments.iter_mut().for_each(|assignment| assignment.batches = u32::MAX);
         self
     }
 
     /// A producer's batches in their order, as pairs of partition and sequence: each lane's first
     /// one for the warm-up, then the others. Sequences go on behind what was `sent` before.
-    pub(crate) fn deal(&self, producer: u16, sent: &Sent) -> Deal {
-        let lanes = self.lanes.iter().filter(|lane| lane.producer == producer);
-        let lane = |lane: &Lane| {
-            let first = sent.batches(lane.partition)[usize::from(producer)];
-            Turn { partition: lane.partition, next: first, end: first.saturating_add(lane.batches) }
+    pub(crate) fn cursor_for(&self, producer: u16, sent: &SentCounts) -> PlanCursor {
+        let assignments =
+            self.assignments.iter().filter(|assignment| assignment.producer == producer);
+        let assignment = |assignment: &Assignment| {
+            let first = sent.batches(assignment.partition)[usize::from(producer)];
+            SequenceRange {
+                partition: assignment.partition,
+                next: first,
+                end: first.saturating_add(assignment.batches),
+            }
         };
         let rng = match self.order {
-            Order::InTurns => None,
-            Order::Shuffled(seed) => Some(Rng::new(seed ^ u64::from(producer) << 32)),
+            SendOrder::RoundRobin => None,
+            SendOrder::Shuffled(seed) => Some(Rng::new(seed ^ u64::from(producer) << 32)),
         };
-        Deal { lanes: lanes.map(lane).collect(), at: 0, rng }
+        PlanCursor { assignments: assignments.map(assignment).collect(), next_index: 0, rng }
     }
 
     /// All batches, warm-up included.
     pub(crate) fn batches(&self) -> u64 {
-        self.lanes.iter().map(|lane| u64::from(lane.batches)).sum()
+        self.assignments.iter().map(|assignment| u64::from(assignment.batches)).sum()
     }
 
     /// The batches that are timed.
     pub(crate) fn timed_batches(&self) -> u64 {
-        self.batches() - self.lanes.len() as u64
+        self.batches() - self.assignments.len() as u64
     }
 
     /// How many lanes there are, which is how many batches warm up.
-    pub(crate) fn lane_count(&self) -> u64 {
-        self.lanes.len() as u64
+    pub(crate) fn assignment_count(&self) -> u64 {
+        self.assignments.len() as u64
     }
 }
 
 /// A producer's lanes while it sends.
 #[derive(Debug)]
-pub(crate) struct Deal {
-    lanes: Vec<Turn>,
-    at: usize,
+pub(crate) struct PlanCursor {
+    assignments: Vec<SequenceRange>,
+    next_index: usize,
     /// Draws the next lane; in turns without one.
     rng: Option<Rng>,
 }
 
 #[derive(Debug)]
-struct Turn {
+struct SequenceRange {
     partition: u32,
     next: u32,
     end: u32,
 }
 
-impl Deal {
+impl PlanCursor {
     /// Each lane's next batch, once: the warm-up.
-    pub(crate) fn one_each(&mut self) -> Vec<(u32, u32)> {
-        self.lanes.iter_mut().filter_map(Turn::take).collect()
+    pub(crate) fn take_warm_up_batches(&mut self) -> Vec<(u32, u32)> {
+        self.assignments.iter_mut().filter_map(SequenceRange::take).collect()
     }
 
     /// The next batch's partition and sequence; None when all were dealt.
     pub(crate) fn next(&mut self) -> Option<(u32, u32)> {
-        while !self.lanes.is_empty() {
-            self.at = match &mut self.rng {
-                Some(rng) => drawn(&self.lanes, rng),
-                None => self.at % self.lanes.len(),
+        while !self.assignments.is_empty() {
+            self.next_index = match &mut self.rng {
+                Some(rng) => pick_weighted(&self.assignments, rng),
+                None => self.next_index % self.assignments.len(),
             };
-            if let Some(batch) = self.lanes[self.at].take() {
-                self.at += 1;
+            if let Some(batch) = self.assignments[self.next_index].take() {
+                self.next_index += 1;
                 return Some(batch);
             }
             // In order, so that the turns of the others stay as they are.
-            self.lanes.remove(self.at);
+            self.assignments.remove(self.next_index);
         }
         None
     }
 }
 
 /// A lane, each by how many batches it has left; any of them where none has.
-fn drawn(lanes: &[Turn], rng: &mut Rng) -> usize {
-    let left = |lane: &Turn| u64::from(lane.end - lane.next);
-    let all: u64 = lanes.iter().map(left).sum();
+fn pick_weighted(assignments: &[SequenceRange], rng: &mut Rng) -> usize {
+    let left = |assignment: &SequenceRange| u64::from(assignment.end - assignment.next);
+    let all: u64 = assignments.iter().map(left).sum();
     if all == 0 {
         return 0;
     }
     let mut number = draw_in(rng, 0, all);
-    let holds = |lane: &Turn| match number.checked_sub(left(lane)) {
+    let holds = |assignment: &SequenceRange| match number.checked_sub(left(assignment)) {
         Some(less) => {
             number = less;
             false
         }
         None => true,
     };
-    lanes.iter().position(holds).expect("the number is less than all that is left")
+    assignments.iter().position(holds).expect("the number is less than all that is left")
 }
 
-impl Turn {
+impl SequenceRange {
     fn take(&mut self) -> Option<(u32, u32)> {
         let sequence = self.next;
         (sequence < self.end).then(|| {
@@ -193,22 +205,22 @@ impl Turn {
 
 /// How many batches each producer has sent to each partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Sent {
+pub(crate) struct SentCounts {
     by_partition: Vec<Vec<u32>>,
 }
 
-impl Sent {
+impl SentCounts {
     /// Nothing yet.
-    pub(crate) fn nothing(producers: u16, partitions: u32) -> Sent {
-        Sent { by_partition: vec![vec![0; usize::from(producers)]; partitions as usize] }
+    pub(crate) fn empty(producers: u16, partitions: u32) -> SentCounts {
+        SentCounts { by_partition: vec![vec![0; usize::from(producers)]; partitions as usize] }
     }
 
     /// By partition and producer; None when the rows differ in length or there is none.
-    pub(crate) fn of(by_partition: Vec<Vec<u32>>) -> Option<Sent> {
+    pub(crate) fn from_rows(by_partition: Vec<Vec<u32>>) -> Option<SentCounts> {
         let producers = by_partition.first()?.len();
         let is_even = by_partition.iter().all(|row| row.len() == producers);
         (is_even && producers > 0 && producers <= usize::from(u16::MAX))
-            .then_some(Sent { by_partition })
+            .then_some(SentCounts { by_partition })
     }
 
     /// How many partitions there are.
@@ -232,7 +244,7 @@ impl Sent {
     }
 
     /// Counts up to the `batches`-th batch of a producer, where fewer were counted.
-    pub(crate) fn raise(&mut self, producer: u16, partition: u32, batches: u32) {
+    pub(crate) fn raise_to(&mut self, producer: u16, partition: u32, batches: u32) {
         let mine = &mut self.by_partition[partition as usize][usize::from(producer)];
         *mine = batches.max(*mine);
     }
@@ -243,7 +255,7 @@ impl Sent {
     }
 
     /// Adds what another producer's count has more than `base`, which both began with.
-    pub(crate) fn join(&mut self, base: &Sent, other: &Sent) {
+    pub(crate) fn add_difference(&mut self, base: &SentCounts, other: &SentCounts) {
         let rows = self.by_partition.iter_mut().zip(&base.by_partition).zip(&other.by_partition);
         for ((mine, base), other) in rows {
             for ((mine, base), other) in mine.iter_mut().zip(base).zip(other) {
@@ -253,7 +265,7 @@ impl Sent {
     }
 
     /// The offset behind everything that was sent to `partition`.
-    pub(crate) fn end(&self, partition: u32, content: &Content, round: u32) -> u64 {
+    pub(crate) fn end_offset(&self, partition: u32, content: &Content, round: u32) -> u64 {
         let messages = |(producer, batches): (u16, &u32)| {
             content.messages_of(BatchId { round, producer, partition, sequence: 0 }, *batches)
         };
@@ -268,12 +280,12 @@ mod tests {
     use super::*;
 
     /// All batches of a plan, and what was sent then.
-    fn all(plan: &Plan, before: &Sent) -> (HashSet<(u16, u32, u32)>, Sent) {
+    fn send_all(plan: &Plan, before: &SentCounts) -> (HashSet<(u16, u32, u32)>, SentCounts) {
         let (mut seen, mut sent) = (HashSet::new(), before.clone());
         for producer in 0..plan.producers {
-            let mut deal = plan.deal(producer, before);
-            let mut batches = deal.one_each();
-            batches.extend(std::iter::from_fn(|| deal.next()));
+            let mut cursor = plan.cursor_for(producer, before);
+            let mut batches = cursor.take_warm_up_batches();
+            batches.extend(std::iter::from_fn(|| cursor.next()));
             for (partition, sequence) in batches {
                 // In the order of their sequences: that is the order of the log.
                 assert_eq!(sequence, sent.batches(partition)[usize::from(producer)]);
@@ -285,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn every_producer_works_and_every_partition_is_written() {
+    fn a_plan_uses_every_producer_and_every_partition() {
         for producers in 1..6 {
             for partitions in 1..9 {
                 for plan in [
@@ -293,7 +305,7 @@ mod tests {
                     Plan::shuffled(producers, partitions, 100, 7),
                 ] {
                     assert_eq!(plan.timed_batches(), 100);
-                    let (seen, sent) = all(&plan, &Sent::nothing(producers, partitions));
+                    let (seen, sent) = send_all(&plan, &SentCounts::empty(producers, partitions));
                     assert_eq!(seen.len() as u64, plan.batches());
                     assert!((0..producers).all(|one| seen.iter().any(|batch| batch.0 == one)));
                     let is_written = |one| sent.batches(one).iter().any(|batches| *batches > 0);
@@ -304,27 +316,27 @@ mod tests {
     }
 
     #[test]
-    fn too_little_for_all_lanes_is_one_batch_each() {
+    fn every_assignment_gets_at_least_one_timed_batch() {
         let plan = Plan::new(3, 5, 1);
-        assert_eq!((plan.timed_batches(), plan.lane_count()), (5, 5));
+        assert_eq!((plan.timed_batches(), plan.assignment_count()), (5, 5));
     }
 
     #[test]
-    fn a_second_phase_goes_on_behind_the_first() {
+    fn a_second_phase_continues_the_sequences_of_the_first() {
         let plan = Plan::new(2, 3, 12);
-        let (_, before) = all(&plan, &Sent::nothing(2, 3));
-        let (_, after) = all(&plan, &before);
+        let (_, before) = send_all(&plan, &SentCounts::empty(2, 3));
+        let (_, after) = send_all(&plan, &before);
         assert_eq!(after.batches(1), [0, 2 * before.batches(1)[1]]);
         let mut joined = before.clone();
-        joined.join(&before, &after);
+        joined.add_difference(&before, &after);
         assert_eq!(joined, after);
     }
 
     #[test]
-    fn turns_are_even_and_shuffled_ones_are_not_but_repeat() {
+    fn round_robin_order_is_cyclic_and_shuffled_order_is_reproducible() {
         let order = |plan: &Plan| {
-            let mut deal = plan.deal(0, &Sent::nothing(1, 4));
-            std::iter::from_fn(|| deal.next()).map(|batch| batch.0).collect::<Vec<_>>()
+            let mut cursor = plan.cursor_for(0, &SentCounts::empty(1, 4));
+            std::iter::from_fn(|| cursor.next()).map(|batch| batch.0).collect::<Vec<_>>()
         };
         assert_eq!(order(&Plan::new(1, 4, 4)), [0, 1, 2, 3, 0, 1, 2, 3]);
         let shuffled = Plan::shuffled(1, 4, 400, 3);
@@ -337,29 +349,29 @@ mod tests {
     fn a_skewed_plan_has_hot_partitions_from_its_first_batch_to_its_last() {
         let plan = Plan::skewed(2, 8, 8000, 5, 1.0);
         assert_eq!(plan.timed_batches(), 8000);
-        let (_, sent) = all(&plan, &Sent::nothing(2, 8));
+        let (_, sent) = send_all(&plan, &SentCounts::empty(2, 8));
         let of = |partition| sent.batches(partition).iter().sum::<u32>();
         // 1/1 of 1/1 + 1/2 + .. + 1/8 is 36.8 %, and half of that is the second one's.
         assert!((2930..2960).contains(&of(0)) && (1465..1485).contains(&of(1)), "{sent:?}");
         assert!((1..8).all(|partition| of(partition) < of(partition - 1)), "{sent:?}");
-        let mut deal = plan.deal(0, &Sent::nothing(2, 8));
-        let dealt: Vec<u32> = std::iter::from_fn(|| deal.next()).map(|batch| batch.0).collect();
+        let mut cursor = plan.cursor_for(0, &SentCounts::empty(2, 8));
+        let dealt: Vec<u32> = std::iter::from_fn(|| cursor.next()).map(|batch| batch.0).collect();
         for part in dealt.chunks_exact(1000) {
             let hot = part.iter().filter(|partition| **partition == 0).count();
             assert!((300..450).contains(&hot), "{hot} of {}", part.len());
         }
         // A share of nothing is still a batch: every partition is written.
         let steep = Plan::skewed(1, 100, 100, 5, 4.0);
-        let (_, sent) = all(&steep, &Sent::nothing(1, 100));
+        let (_, sent) = send_all(&steep, &SentCounts::empty(1, 100));
         assert!((0..100).all(|partition| sent.batches(partition)[0] >= 2));
     }
 
     #[test]
-    fn the_end_of_a_partition_is_the_messages_of_all_its_batches() {
+    fn the_end_offset_is_the_message_count_of_all_sent_batches() {
         let content = Content::new(1, 3, 10).unwrap();
-        let mut sent = Sent::nothing(2, 2);
+        let mut sent = SentCounts::empty(2, 2);
         (0..5).for_each(|_| sent.add(0, 1));
         (0..2).for_each(|_| sent.add(1, 1));
-        assert_eq!((sent.end(0, &content, 0), sent.end(1, &content, 0)), (0, 21));
+        assert_eq!((sent.end_offset(0, &content, 0), sent.end_offset(1, &content, 0)), (0, 21));
     }
 }

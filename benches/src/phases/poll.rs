@@ -7,13 +7,13 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::moved::{Moved, Operation};
-use super::{LOOK, Stage};
-use crate::check::{Checker, Mismatch, What};
+use super::phase_stats::{Operation, PhaseStats};
+use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
+use crate::check::{Checker, Mismatch, MismatchKind};
+use crate::engine_adapter::{Engine, Records, Topic};
 use crate::outstanding::Outstanding;
-use crate::phases::plan::Sent;
+use crate::phases::plan::SentCounts;
 use crate::run_error::RunError;
-use crate::subject::{Engine, Records, Topic};
 
 /// Reads all partitions of [`Topic::Written`], several at a time, each by one of the consumers.
 /// Where `is_retained`, what is old may have been deleted meanwhile.
@@ -22,39 +22,40 @@ use crate::subject::{Engine, Records, Topic};
 /// reply before lies in between.
 pub(crate) fn run<E: Engine>(
     engine: &E,
-    stage: Stage<'_>,
-    sent: &Sent,
+    context: RoundContext<'_>,
+    sent: &SentCounts,
     partitions: u32,
     consumers: u32,
     is_retained: bool,
-) -> Result<Moved, RunError> {
+) -> Result<PhaseStats, RunError> {
     let consumers = consumers.clamp(1, partitions.max(1));
     let start = Instant::now();
-    let read: Vec<Result<Moved, RunError>> = thread::scope(|scope| {
+    let read: Vec<Result<PhaseStats, RunError>> = thread::scope(|scope| {
         let consume = move |consumer: u32| {
-            let mut moved = Moved::new(start);
+            let mut stats = PhaseStats::new(start);
             for partition in (consumer..partitions).step_by(consumers as usize) {
                 let batches = sent.batches(partition);
                 let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
-                let Stage { content, round, .. } = stage;
+                let RoundContext { content, round, .. } = context;
                 let checker = if is_retained {
-                    Checker::retained(content, round, partition, producers).jumping()
+                    Checker::with_unknown_start(content, round, partition, producers)
+                        .allowing_gaps()
                 } else {
                     Checker::new(content, round, partition, producers)
                 };
-                let end = sent.end(partition, content, round);
-                let log = Log { topic: Topic::Written, partition, end };
-                if let Some(checker) = read_log(engine, stage, log, checker, &mut moved)? {
-                    checker.end_log(batches)?;
+                let end_offset = sent.end_offset(partition, content, round);
+                let log = PartitionRange { topic: Topic::Written, partition, end_offset };
+                if let Some(checker) = read_log(engine, context, log, checker, &mut stats)? {
+                    checker.check_log_end(batches)?;
                 }
             }
-            Ok(moved)
+            Ok(stats)
         };
         let threads: Vec<_> =
             (0..consumers).map(|consumer| scope.spawn(move || consume(consumer))).collect();
         threads.into_iter().map(|one| one.join().expect("a consumer panicked")).collect()
     });
-    let mut all = Moved::new(start);
+    let mut all = PhaseStats::new(start);
     for one in read {
         all.merge(&one?);
     }
@@ -63,63 +64,64 @@ pub(crate) fn run<E: Engine>(
 
 /// A log to read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Log {
+pub(crate) struct PartitionRange {
     pub(crate) topic: Topic,
     pub(crate) partition: u32,
     /// The offset behind its last message.
-    pub(crate) end: u64,
+    pub(crate) end_offset: u64,
 }
 
 /// Reads a log from where the checker stands to its end; None when the user stopped it before.
 pub(crate) fn read_log<'a, E: Engine>(
     engine: &E,
-    stage: Stage<'_>,
-    log: Log,
+    context: RoundContext<'_>,
+    log: PartitionRange,
     mut checker: Checker<'a>,
-    moved: &mut Moved,
+    stats: &mut PhaseStats,
 ) -> Result<Option<Checker<'a>>, RunError> {
-    let Log { topic, partition, end } = log;
+    let PartitionRange { topic, partition, end_offset } = log;
     let mut outstanding = Outstanding::on_this_thread();
     let poll = |offset| {
-        let call = engine.poll(topic, partition, offset, stage.poll_bytes, Duration::ZERO);
-        let sent = Instant::now();
-        async move { (sent, call.await) }
+        let call = engine.poll(topic, partition, offset, context.poll_bytes, Duration::ZERO);
+        let sent_at = Instant::now();
+        async move { (sent_at, call.await) }
     };
-    if checker.next_offset() >= end {
+    if checker.next_offset() >= end_offset {
         return Ok(Some(checker));
     }
     let mut ended = outstanding.push(Instant::now(), poll(checker.next_offset()));
-    while checker.next_offset() < end {
-        if stage.interrupt.is_raised() {
+    while checker.next_offset() < end_offset {
+        if context.interrupt.is_raised() {
             return Ok(None);
         }
-        let Some(((sent, records), _)) =
-            ended.take().or_else(|| outstanding.wait_until(Instant::now() + LOOK))
+        let Some(((sent_at, records), _)) = ended
+            .take()
+            .or_else(|| outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL))
         else {
             continue;
         };
-        let answered = Instant::now();
-        let (before, seen) = (checker.next_offset(), checker.seen());
+        let received_at = Instant::now();
+        let (before, seen) = (checker.next_offset(), checker.messages_checked());
         let records = records.map_err(|source| RunError::Engine {
             doing: format!("polling partition {partition} at offset {before}"),
             source,
         })?;
         let next = records.next_offset();
-        if next < end {
+        if next < end_offset {
             ended = outstanding.push(Instant::now(), poll(next));
         }
         for slice in records.slices() {
             checker.feed(slice)?;
         }
         if checker.next_offset() == before {
-            let what = What::Missing { appended: end };
-            return Err(Mismatch { partition, offset: before, what, file: None }.into());
+            let kind = MismatchKind::MissingMessages { appended: end_offset };
+            return Err(Mismatch { partition, offset: before, kind, location: None }.into());
         }
-        checker.end_reply(next)?;
+        checker.check_reply_end(next)?;
         let bytes = records.slices().iter().map(|slice| slice.len() as u64).sum();
-        let messages = checker.seen() - seen;
-        stage.live.add(bytes, messages);
-        moved.record(Operation { intended: None, sent, bytes, messages }, answered);
+        let messages = checker.messages_checked() - seen;
+        context.live.add(bytes, messages);
+        stats.record(Operation { scheduled_at: None, sent_at, bytes, messages }, received_at);
     }
     Ok(Some(checker))
 }

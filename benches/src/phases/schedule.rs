@@ -28,7 +28,7 @@ impl Arrivals {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Schedule {
     /// Appends a second of all producers, more than 0.
-    pub(crate) per_s: f64,
+    pub(crate) appends_per_s: f64,
     pub(crate) arrivals: Arrivals,
     /// Appends of a producer that are due at the same moment, at least 1.
     pub(crate) burst: u32,
@@ -36,56 +36,62 @@ pub(crate) struct Schedule {
     pub(crate) seed: u64,
     /// What was due in the time of a phase is sent up to so long after its end: a log that only
     /// stalled is asked for all of it, and one that is too slow not for ever.
-    pub(crate) late: Duration,
+    pub(crate) grace_period: Duration,
 }
 
 impl Schedule {
     /// When the appends of producer `number` of `producers` are due, from `start` on, without an
     /// end.
-    pub(super) fn starts(&self, start: Instant, number: u16, producers: u16) -> Starts {
-        let gap_s = f64::from(producers) * f64::from(self.burst) / self.per_s;
+    pub(super) fn start_times(&self, start: Instant, number: u16, producers: u16) -> StartTimes {
+        let gap_s = f64::from(producers) * f64::from(self.burst) / self.appends_per_s;
         let rng = match self.arrivals {
             Arrivals::Even => None,
             Arrivals::Poisson => Some(Rng::new(self.seed ^ u64::from(number) << 32)),
         };
-        let mut starts = Starts { at: start, gap_s, rng, burst: self.burst, left: self.burst };
+        let mut starts = StartTimes {
+            burst_start: start,
+            gap_s,
+            rng,
+            burst: self.burst,
+            left_in_burst: self.burst,
+        };
         // Producers take turns: their schedules are shifted against each other.
         let first = match self.arrivals {
             Arrivals::Even => {
                 Duration::from_secs_f64(gap_s * f64::from(number) / f64::from(producers))
             }
-            Arrivals::Poisson => starts.gap(),
+            Arrivals::Poisson => starts.next_gap(),
         };
-        starts.at += first;
+        starts.burst_start += first;
         starts
     }
 }
 
 /// The intended starts of one producer's appends, in order.
 #[derive(Debug)]
-pub(super) struct Starts {
-    at: Instant,
+pub(super) struct StartTimes {
+    burst_start: Instant,
     /// Mean time from one burst to the next, in seconds.
     gap_s: f64,
     /// Draws the gaps; even without one.
     rng: Option<Rng>,
     burst: u32,
     /// Of the burst at `at`.
-    left: u32,
+    left_in_burst: u32,
 }
 
-impl Starts {
+impl StartTimes {
     pub(super) fn next(&mut self) -> Instant {
-        if self.left == 0 {
-            let gap = self.gap();
-            self.at += gap;
-            self.left = self.burst;
+        if self.left_in_burst == 0 {
+            let gap = self.next_gap();
+            self.burst_start += gap;
+            self.left_in_burst = self.burst;
         }
-        self.left -= 1;
-        self.at
+        self.left_in_burst -= 1;
+        self.burst_start
     }
 
-    fn gap(&mut self) -> Duration {
+    fn next_gap(&mut self) -> Duration {
         let factor = match &mut self.rng {
             None => 1.0,
             // 53 random bits are a number in 0..1, without the 1 whose logarithm has no end.
@@ -100,16 +106,16 @@ mod tests {
     use super::*;
 
     const EVEN: Schedule = Schedule {
-        per_s: 100.0,
+        appends_per_s: 100.0,
         arrivals: Arrivals::Even,
         burst: 1,
         seed: 7,
-        late: Duration::ZERO,
+        grace_period: Duration::ZERO,
     };
 
     fn starts(schedule: Schedule, number: u16, producers: u16, count: usize) -> Vec<f64> {
         let start = Instant::now();
-        let mut starts = schedule.starts(start, number, producers);
+        let mut starts = schedule.start_times(start, number, producers);
         (0..count).map(|_| (starts.next() - start).as_secs_f64()).collect()
     }
 
@@ -118,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn producers_take_turns() {
+    fn the_schedules_of_producers_are_evenly_staggered() {
         // 100 a second by four: each every 40 ms, 10 ms behind the one before.
         for number in 0..4 {
             for (nth, at) in starts(EVEN, number, 4, 5).into_iter().enumerate() {
@@ -128,14 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_is_due_at_once_and_the_rate_stays() {
+    fn a_burst_is_due_at_once_without_changing_the_mean_rate() {
         let starts = starts(Schedule { burst: 5, ..EVEN }, 0, 1, 100);
         assert!(starts[..5].iter().all(|at| *at == 0.0) && is_near(starts[5], 0.05), "{starts:?}");
         assert!(is_near(starts[99], 0.95), "{starts:?}");
     }
 
     #[test]
-    fn random_gaps_have_the_mean_of_the_even_ones_and_scatter_as_much() {
+    fn poisson_gaps_have_the_expected_mean_and_standard_deviation() {
         let poisson = Schedule { arrivals: Arrivals::Poisson, ..EVEN };
         let all = starts(poisson, 0, 1, 20_000);
         let gaps: Vec<f64> = all.windows(2).map(|pair| pair[1] - pair[0]).collect();

@@ -27,7 +27,7 @@ const MARKER_TEXT: &str = "This directory belongs to corelog-bench, which remove
 const TEMPORARY_TEXT: &str = "The files are temporary.\n";
 
 /// Directories that a file system creates itself; a mount point with only these is empty.
-const OF_FILE_SYSTEM: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
+const FILE_SYSTEM_DIRS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
 
 /// A directory to work in. Dropping it removes what the run left there, unless it is to be kept.
 #[derive(Debug)]
@@ -35,59 +35,64 @@ pub struct Place {
     path: PathBuf,
     /// Holds the lock.
     marker: File,
-    made_directory: bool,
+    created_directory: bool,
     keep: bool,
-    leftovers: Vec<String>,
+    leftover_notices: Vec<String>,
 }
 
 impl Place {
     /// Takes `dir`, or a fresh directory under the working directory when None.
     pub fn take(dir: Option<&Path>, keep: bool) -> Result<Place, PlaceError> {
         let Some(dir) = dir else { return Place::create_in(Path::new("."), keep) };
-        let path =
-            std::path::absolute(dir).map_err(|source| PlaceError::new(dir, Why::Make(source)))?;
+        let path = std::path::absolute(dir)
+            .map_err(|source| PlaceError::new(dir, FailureReason::Create(source)))?;
         let mut leftovers = leftovers::clean(dir);
-        let made_directory = match fs::read_dir(&path) {
+        let created_directory = match fs::read_dir(&path) {
             Ok(mut entries) => {
                 let is_empty =
-                    entries.all(|entry| entry.is_ok_and(|entry| is_of_file_system(&entry)));
+                    entries.all(|entry| entry.is_ok_and(|entry| is_file_system_dir(&entry)));
                 if !is_empty && read_marker(&path).is_none() {
-                    return Err(PlaceError::new(&path, Why::NotOurs { leftovers }));
+                    return Err(PlaceError::new(
+                        &path,
+                        FailureReason::NotEmptyAndUnmarked { leftovers },
+                    ));
                 }
                 false
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir_all(&path)
-                    .map_err(|source| PlaceError::new(&path, Why::Make(source)))?;
+                    .map_err(|source| PlaceError::new(&path, FailureReason::Create(source)))?;
                 true
             }
-            Err(source) => return Err(PlaceError::new(&path, Why::Look(source))),
+            Err(source) => return Err(PlaceError::new(&path, FailureReason::Read(source))),
         };
         if read_marker(&path).is_some() {
             leftovers.push(format!("removed the files of an earlier run from {}", dir.display()));
         }
-        mark(path, made_directory, keep)?.begin(leftovers)
+        lock_and_mark(path, created_directory, keep)?.prepare_for_run(leftovers)
     }
 
     /// Takes a new directory in `parent`, after removing those that killed runs left there.
     pub(crate) fn create_in(parent: &Path, keep: bool) -> Result<Place, PlaceError> {
         let leftovers = leftovers::clean(parent);
-        let dir = parent.join(leftovers::fresh_name());
-        let path =
-            std::path::absolute(&dir).map_err(|source| PlaceError::new(&dir, Why::Make(source)))?;
-        fs::create_dir(&path).map_err(|source| PlaceError::new(&path, Why::Make(source)))?;
-        mark(path, true, keep)?.begin(leftovers)
+        let dir = parent.join(leftovers::unique_dir_name());
+        let path = std::path::absolute(&dir)
+            .map_err(|source| PlaceError::new(&dir, FailureReason::Create(source)))?;
+        fs::create_dir(&path)
+            .map_err(|source| PlaceError::new(&path, FailureReason::Create(source)))?;
+        lock_and_mark(path, true, keep)?.prepare_for_run(leftovers)
     }
 
-    fn begin(mut self, leftovers: Vec<String>) -> Result<Place, PlaceError> {
-        self.leftovers = leftovers;
+    fn prepare_for_run(mut self, leftovers: Vec<String>) -> Result<Place, PlaceError> {
+        self.leftover_notices = leftovers;
         self.clear()?;
-        self.record_keep().map_err(|source| PlaceError::new(&self.path, Why::Make(source)))?;
+        self.record_keep_in_marker()
+            .map_err(|source| PlaceError::new(&self.path, FailureReason::Create(source)))?;
         Ok(self)
     }
 
     /// Records in the marker whether a later run may remove the files.
-    fn record_keep(&mut self) -> io::Result<()> {
+    fn record_keep_in_marker(&mut self) -> io::Result<()> {
         self.marker.set_len(MARKER_TEXT.len() as u64)?;
         if self.keep {
             self.marker.sync_data()
@@ -97,29 +102,31 @@ impl Place {
     }
 
     /// Notices about the files of earlier runs that were found or removed.
-    pub(crate) fn leftovers(&self) -> &[String] {
-        &self.leftovers
+    pub(crate) fn leftover_notices(&self) -> &[String] {
+        &self.leftover_notices
     }
 
     /// Removes the data of all rounds and baselines.
     pub(crate) fn clear(&self) -> Result<(), PlaceError> {
-        remove_ours(&self.path).map_err(|source| PlaceError::new(&self.path, Why::Clean(source)))
+        remove_run_dirs(&self.path)
+            .map_err(|source| PlaceError::new(&self.path, FailureReason::CleanUp(source)))
     }
 
     /// Takes a directory that an earlier run kept, and leaves everything in it as it is.
     pub fn revisit(dir: &Path) -> Result<Place, PlaceError> {
-        let path =
-            std::path::absolute(dir).map_err(|source| PlaceError::new(dir, Why::Look(source)))?;
+        let path = std::path::absolute(dir)
+            .map_err(|source| PlaceError::new(dir, FailureReason::Read(source)))?;
         if read_marker(&path).is_none() {
-            return Err(PlaceError::new(&path, Why::NotKept));
+            return Err(PlaceError::new(&path, FailureReason::MarkerMissing));
         }
-        mark(path, false, true)
+        lock_and_mark(path, false, true)
     }
 
     /// The directory that says what the kept files hold, made on first use.
     pub fn contents_dir(&self) -> Result<PathBuf, PlaceError> {
         let path = self.path.join("contents");
-        fs::create_dir_all(&path).map_err(|source| PlaceError::new(&path, Why::Make(source)))?;
+        fs::create_dir_all(&path)
+            .map_err(|source| PlaceError::new(&path, FailureReason::Create(source)))?;
         Ok(path)
     }
 
@@ -136,7 +143,7 @@ impl Place {
     /// Keeps the files after all: bytes in them are wrong, and somebody will want to look.
     pub fn keep_evidence(&mut self) {
         self.keep = true;
-        if let Err(error) = self.record_keep() {
+        if let Err(error) = self.record_keep_in_marker() {
             eprintln!("corelog-bench: the next run may remove {}: {error}", self.path.display());
         }
     }
@@ -144,7 +151,8 @@ impl Place {
     /// The probe's directory, made on first use.
     pub fn ceiling_dir(&self) -> Result<PathBuf, PlaceError> {
         let path = self.path.join("ceiling");
-        fs::create_dir_all(&path).map_err(|source| PlaceError::new(&path, Why::Make(source)))?;
+        fs::create_dir_all(&path)
+            .map_err(|source| PlaceError::new(&path, FailureReason::Create(source)))?;
         Ok(path)
     }
 
@@ -159,24 +167,28 @@ impl Place {
             return Ok(());
         }
         let path = self.round_dir(round);
-        remove_tree(&path).map_err(|source| PlaceError::new(&path, Why::Clean(source)))
+        remove_tree(&path).map_err(|source| PlaceError::new(&path, FailureReason::CleanUp(source)))
     }
 
     /// Flushes the file system, so that the next phase starts from a quiet device: what the last
     /// one left to write back, journal or discard is paid off the clock.
     pub fn settle(&self) -> Result<(), PlaceError> {
         rustix::fs::syncfs(&self.marker)
-            .map_err(|error| PlaceError::new(&self.path, Why::Settle(error.into())))
+            .map_err(|error| PlaceError::new(&self.path, FailureReason::Flush(error.into())))
     }
 
     /// Refuses when the file system has less than `bytes` available. `lower` names the flag that
     /// asks for less, where there is one.
-    pub fn need_space(&self, bytes: u64, lower: Option<&'static str>) -> Result<(), PlaceError> {
+    pub fn need_space(
+        &self,
+        bytes: u64,
+        flag_to_lower: Option<&'static str>,
+    ) -> Result<(), PlaceError> {
         let available = self.available()?;
         // Some file systems, such as ramfs and many FUSE ones, report no size.
         if available < bytes && fstatvfs(&self.marker).is_ok_and(|stat| stat.f_blocks > 0) {
-            let why = Why::NoSpace { needed: bytes, available, lower };
-            return Err(PlaceError::new(&self.path, why));
+            let reason = FailureReason::NoSpace { needed: bytes, available, flag_to_lower };
+            return Err(PlaceError::new(&self.path, reason));
         }
         Ok(())
     }
@@ -184,7 +196,7 @@ impl Place {
     /// Bytes that the file system has available.
     pub fn available(&self) -> Result<u64, PlaceError> {
         let stat = fstatvfs(&self.marker)
-            .map_err(|error| PlaceError::new(&self.path, Why::Look(error.into())))?;
+            .map_err(|error| PlaceError::new(&self.path, FailureReason::Read(error.into())))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
@@ -199,20 +211,20 @@ impl Drop for Place {
         if self.keep {
             return;
         }
-        if let Err(error) = vacate(&self.path) {
+        if let Err(error) = remove_run_dirs_and_marker(&self.path) {
             eprintln!("corelog-bench: cannot clean up {}: {error}", self.path.display());
-        } else if self.made_directory {
+        } else if self.created_directory {
             // Not empty when somebody put something beside our files: theirs, so it stays.
             let _ = fs::remove_dir(&self.path);
         }
     }
 }
 
-fn remove_ours(path: &Path) -> io::Result<()> {
+fn remove_run_dirs(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         // `file_type` does not follow links, and neither does `remove_tree`.
-        if entry.file_name().to_str().is_some_and(is_ours) && entry.file_type()?.is_dir() {
+        if entry.file_name().to_str().is_some_and(is_run_dir_name) && entry.file_type()?.is_dir() {
             remove_tree(&entry.path())?;
         }
     }
@@ -220,13 +232,13 @@ fn remove_ours(path: &Path) -> io::Result<()> {
 }
 
 /// Removes the marker last, so that a later run can finish an interrupted removal.
-fn vacate(path: &Path) -> io::Result<()> {
-    remove_ours(path)?;
+fn remove_run_dirs_and_marker(path: &Path) -> io::Result<()> {
+    remove_run_dirs(path)?;
     fs::remove_file(path.join(MARKER))
 }
 
-fn mark(path: PathBuf, made_directory: bool, keep: bool) -> Result<Place, PlaceError> {
-    let failed = |source| PlaceError::new(&path, Why::Make(source));
+fn lock_and_mark(path: PathBuf, created_directory: bool, keep: bool) -> Result<Place, PlaceError> {
+    let failed = |source| PlaceError::new(&path, FailureReason::Create(source));
     let mut marker = File::options()
         .read(true)
         .append(true)
@@ -234,24 +246,28 @@ fn mark(path: PathBuf, made_directory: bool, keep: bool) -> Result<Place, PlaceE
         .open(path.join(MARKER))
         .map_err(failed)?;
     match flock(&marker, FlockOperation::NonBlockingLockExclusive) {
-        Err(rustix::io::Errno::WOULDBLOCK) => return Err(PlaceError::new(&path, Why::InUse)),
-        locked => locked.map_err(|error| PlaceError::new(&path, Why::Make(error.into())))?,
+        Err(rustix::io::Errno::WOULDBLOCK) => {
+            return Err(PlaceError::new(&path, FailureReason::InUse));
+        }
+        locked => {
+            locked.map_err(|error| PlaceError::new(&path, FailureReason::Create(error.into())))?
+        }
     }
     if marker.metadata().map_err(failed)?.len() == 0 {
         marker.write_all(MARKER_TEXT.as_bytes()).map_err(failed)?;
     }
-    Ok(Place { path, marker, made_directory, keep, leftovers: Vec::new() })
+    Ok(Place { path, marker, created_directory, keep, leftover_notices: Vec::new() })
 }
 
 /// True for the name of a directory that a run creates.
-fn is_ours(name: &str) -> bool {
+fn is_run_dir_name(name: &str) -> bool {
     matches!(name, "ceiling" | "contents")
         || name.strip_prefix("round-").is_some_and(|round| round.parse::<u64>().is_ok())
 }
 
 /// Whether a run creates, and later removes, an entry with this name in its directory.
 pub(crate) fn is_reserved(name: &OsStr) -> bool {
-    name == MARKER || name.to_str().is_some_and(is_ours)
+    name == MARKER || name.to_str().is_some_and(is_run_dir_name)
 }
 
 /// Whether `dir` is the directory of a run.
@@ -259,27 +275,27 @@ pub(crate) fn is_marked(dir: &Path) -> bool {
     read_marker(dir).is_some()
 }
 
-fn is_of_file_system(entry: &fs::DirEntry) -> bool {
-    OF_FILE_SYSTEM.iter().any(|name| entry.file_name() == *name)
+fn is_file_system_dir(entry: &fs::DirEntry) -> bool {
+    FILE_SYSTEM_DIRS.iter().any(|name| entry.file_name() == *name)
         && entry.file_type().is_ok_and(|kind| kind.is_dir())
 }
 
 /// What a marker records about the files next to it.
-enum Files {
+enum MarkerState {
     Temporary,
     /// Releases before 0.1.4 mark all their files like this.
     Kept,
 }
 
 /// None if `dir` has no valid marker.
-fn read_marker(dir: &Path) -> Option<Files> {
+fn read_marker(dir: &Path) -> Option<MarkerState> {
     let path = dir.join(MARKER);
     fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file)?;
     let (mut text, longest) = (String::new(), MARKER_TEXT.len() + TEMPORARY_TEXT.len());
     File::open(path).ok()?.take(longest as u64 + 1).read_to_string(&mut text).ok()?;
     match text.strip_prefix(MARKER_TEXT)? {
-        "" => Some(Files::Kept),
-        TEMPORARY_TEXT => Some(Files::Temporary),
+        "" => Some(MarkerState::Kept),
+        TEMPORARY_TEXT => Some(MarkerState::Temporary),
         _ => None,
     }
 }
@@ -288,32 +304,32 @@ fn read_marker(dir: &Path) -> Option<Files> {
 #[derive(Debug)]
 pub struct PlaceError {
     path: PathBuf,
-    why: Why,
+    reason: FailureReason,
 }
 
 #[derive(Debug)]
-enum Why {
-    NotOurs { leftovers: Vec<String> },
-    NotKept,
+enum FailureReason {
+    NotEmptyAndUnmarked { leftovers: Vec<String> },
+    MarkerMissing,
     InUse,
-    Make(io::Error),
-    Look(io::Error),
-    Clean(io::Error),
-    Settle(io::Error),
-    NoSpace { needed: u64, available: u64, lower: Option<&'static str> },
+    Create(io::Error),
+    Read(io::Error),
+    CleanUp(io::Error),
+    Flush(io::Error),
+    NoSpace { needed: u64, available: u64, flag_to_lower: Option<&'static str> },
 }
 
 impl PlaceError {
-    fn new(path: &Path, why: Why) -> PlaceError {
-        PlaceError { path: path.to_owned(), why }
+    fn new(path: &Path, reason: FailureReason) -> PlaceError {
+        PlaceError { path: path.to_owned(), reason }
     }
 }
 
 impl fmt::Display for PlaceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
-        match &self.why {
-            Why::NotOurs { leftovers } => {
+        match &self.reason {
+            FailureReason::NotEmptyAndUnmarked { leftovers } => {
                 write!(
                     f,
                     "{path} is not empty and not a corelog-bench directory (no {MARKER} file); use \
@@ -321,26 +337,28 @@ impl fmt::Display for PlaceError {
                 )?;
                 leftovers.iter().try_for_each(|notice| write!(f, " ({notice})"))
             }
-            Why::NotKept => write!(
+            FailureReason::MarkerMissing => write!(
                 f,
                 "{path} is not a corelog-bench directory (no {MARKER} file); pass the --dir of a \
                  run with --keep"
             ),
-            Why::InUse => write!(
+            FailureReason::InUse => write!(
                 f,
                 "{path} is in use by another corelog-bench; wait for it to finish or use another \
                  --dir"
             ),
-            Why::Make(source) => write!(f, "cannot create {path}: {source}"),
-            Why::Look(source) => write!(f, "cannot read {path}: {source}"),
-            Why::Clean(source) => write!(f, "cannot clean up {path}: {source}"),
-            Why::Settle(source) => write!(f, "cannot flush the file system of {path}: {source}"),
-            Why::NoSpace { needed, available, lower } => write!(
+            FailureReason::Create(source) => write!(f, "cannot create {path}: {source}"),
+            FailureReason::Read(source) => write!(f, "cannot read {path}: {source}"),
+            FailureReason::CleanUp(source) => write!(f, "cannot clean up {path}: {source}"),
+            FailureReason::Flush(source) => {
+                write!(f, "cannot flush the file system of {path}: {source}")
+            }
+            FailureReason::NoSpace { needed, available, flag_to_lower } => write!(
                 f,
                 "at least {} needed in {path} but only {} available; {}use another --dir",
-                crate::size::human(*needed),
-                crate::size::human(*available),
-                lower.map_or(String::new(), |flag| format!("lower {flag} or "))
+                crate::size::format_bytes(*needed),
+                crate::size::format_bytes(*available),
+                flag_to_lower.map_or(String::new(), |flag| format!("lower {flag} or "))
             ),
         }
     }
@@ -348,11 +366,15 @@ impl fmt::Display for PlaceError {
 
 impl std::error::Error for PlaceError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match &self.why {
-            Why::Make(source) | Why::Look(source) | Why::Clean(source) | Why::Settle(source) => {
-                Some(source)
-            }
-            Why::NotOurs { .. } | Why::NotKept | Why::InUse | Why::NoSpace { .. } => None,
+        match &self.reason {
+            FailureReason::Create(source)
+            | FailureReason::Read(source)
+            | FailureReason::CleanUp(source)
+            | FailureReason::Flush(source) => Some(source),
+            FailureReason::NotEmptyAndUnmarked { .. }
+            | FailureReason::MarkerMissing
+            | FailureReason::InUse
+            | FailureReason::NoSpace { .. } => None,
         }
     }
 }
@@ -363,11 +385,11 @@ pub(crate) mod tests {
 
     /// A place under the build's own directory: a real file system that supports O_DIRECT.
     pub(crate) fn test_dir(name: &str) -> Place {
-        Place::take(Some(&outside(name).join("place")), false).unwrap()
+        Place::take(Some(&empty_dir(name).join("place")), false).unwrap()
     }
 
     /// An empty directory for the test `name`, in `target/tmp`.
-    fn outside(name: &str) -> PathBuf {
+    fn empty_dir(name: &str) -> PathBuf {
         let binary = std::env::current_exe().unwrap();
         let target = binary.ancestors().nth(3).expect("target/PROFILE/deps/BINARY");
         let path = target.join("tmp/corelog-bench").join(name);
@@ -376,7 +398,7 @@ pub(crate) mod tests {
         path
     }
 
-    fn names(dir: &Path) -> Vec<String> {
+    fn sorted_entry_names(dir: &Path) -> Vec<String> {
         let entries = fs::read_dir(dir).unwrap();
         let mut names: Vec<_> =
             entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -385,102 +407,111 @@ pub(crate) mod tests {
     }
 
     /// What a run leaves in its place.
-    fn work_in(place: &Place) {
-        fs::write(place.ceiling_dir().unwrap().join("sequential-0"), "x").unwrap();
-        fs::create_dir_all(place.round_dir(3).join("streams")).unwrap();
+    fn create_run_files(work_dir: &Place) {
+        fs::write(work_dir.ceiling_dir().unwrap().join("sequential-0"), "x").unwrap();
+        fs::create_dir_all(work_dir.round_dir(3).join("streams")).unwrap();
     }
 
     #[test]
-    fn an_absent_directory_is_made_and_removed() {
-        let path = outside("place-absent").join("a/b");
-        let place = Place::take(Some(&path), false).unwrap();
-        work_in(&place);
-        assert_eq!(names(&path), ["ceiling", MARKER, "round-3"]);
-        drop(place);
+    fn an_absent_directory_is_created_and_removed_afterwards() {
+        let path = empty_dir("place-absent").join("a/b");
+        let work_dir = Place::take(Some(&path), false).unwrap();
+        create_run_files(&work_dir);
+        assert_eq!(sorted_entry_names(&path), ["ceiling", MARKER, "round-3"]);
+        drop(work_dir);
         assert!(!path.exists());
     }
 
     #[test]
     fn an_empty_directory_is_left_empty() {
-        let path = outside("place-empty");
-        let place = Place::take(Some(&path), false).unwrap();
-        work_in(&place);
-        drop(place);
-        assert!(names(&path).is_empty());
+        let path = empty_dir("place-empty");
+        let work_dir = Place::take(Some(&path), false).unwrap();
+        create_run_files(&work_dir);
+        drop(work_dir);
+        assert!(sorted_entry_names(&path).is_empty());
     }
 
     #[test]
-    fn a_directory_that_is_not_ours_is_refused_and_left_alone() {
-        let path = outside("place-foreign");
+    fn an_unmarked_non_empty_directory_is_refused_and_left_unchanged() {
+        let path = empty_dir("place-foreign");
         fs::create_dir(path.join("round-1")).unwrap();
         let error = Place::take(Some(&path), false).unwrap_err();
         assert!(
             error.to_string().contains("not empty and not a corelog-bench directory"),
             "{error}"
         );
-        assert_eq!(names(&path), ["round-1"]);
+        assert_eq!(sorted_entry_names(&path), ["round-1"]);
 
         // A file with the marker's name and other words in it is no marker.
         fs::write(path.join(MARKER), "mine").unwrap();
-        assert!(matches!(Place::take(Some(&path), false).unwrap_err().why, Why::NotOurs { .. }));
+        assert!(matches!(
+            Place::take(Some(&path), false).unwrap_err().reason,
+            FailureReason::NotEmptyAndUnmarked { .. }
+        ));
         assert_eq!(fs::read_to_string(path.join(MARKER)).unwrap(), "mine");
     }
 
     #[test]
-    fn a_file_is_no_directory() {
-        let path = outside("place-file").join("file");
+    fn a_regular_file_is_refused_as_the_working_directory() {
+        let path = empty_dir("place-file").join("file");
         fs::write(&path, "x").unwrap();
-        assert!(matches!(Place::take(Some(&path), false).unwrap_err().why, Why::Look(_)));
+        assert!(matches!(
+            Place::take(Some(&path), false).unwrap_err().reason,
+            FailureReason::Read(_)
+        ));
     }
 
     #[test]
-    fn kept_files_stay_until_the_next_run_and_what_is_not_ours_for_ever() {
-        let path = outside("place-kept");
-        let place = Place::take(Some(&path), true).unwrap();
-        work_in(&place);
-        place.remove_round(3).unwrap();
-        drop(place);
-        assert_eq!(names(&path), ["ceiling", MARKER, "round-3"]);
+    fn the_next_run_removes_kept_files_but_never_unrelated_ones() {
+        let path = empty_dir("place-kept");
+        let work_dir = Place::take(Some(&path), true).unwrap();
+        create_run_files(&work_dir);
+        work_dir.remove_round(3).unwrap();
+        drop(work_dir);
+        assert_eq!(sorted_entry_names(&path), ["ceiling", MARKER, "round-3"]);
 
         fs::create_dir(path.join("round-results")).unwrap();
         fs::write(path.join("round-table.txt"), "x").unwrap();
-        let place = Place::take(Some(&path), false).unwrap();
-        assert_eq!(names(&path), [MARKER, "round-results", "round-table.txt"]);
-        work_in(&place);
-        place.remove_round(3).unwrap();
-        assert!(!place.round_dir(3).exists());
-        drop(place);
-        assert_eq!(names(&path), ["round-results", "round-table.txt"]);
+        let work_dir = Place::take(Some(&path), false).unwrap();
+        assert_eq!(sorted_entry_names(&path), [MARKER, "round-results", "round-table.txt"]);
+        create_run_files(&work_dir);
+        work_dir.remove_round(3).unwrap();
+        assert!(!work_dir.round_dir(3).exists());
+        drop(work_dir);
+        assert_eq!(sorted_entry_names(&path), ["round-results", "round-table.txt"]);
     }
 
     #[test]
-    fn evidence_survives_the_next_run() {
-        let parent = outside("place-evidence");
-        let mut place = Place::create_in(&parent, false).unwrap();
-        work_in(&place);
-        place.keep_evidence();
-        let evidence = place.round_dir(3);
-        drop(place);
+    fn files_kept_for_investigation_survive_the_next_run() {
+        let parent = empty_dir("place-evidence");
+        let mut work_dir = Place::create_in(&parent, false).unwrap();
+        create_run_files(&work_dir);
+        work_dir.keep_evidence();
+        let evidence = work_dir.round_dir(3);
+        drop(work_dir);
         Place::create_in(&parent, false).unwrap();
         assert!(evidence.exists());
     }
 
     #[test]
-    fn one_run_at_a_time() {
-        let path = outside("place-locked");
-        let place = Place::take(Some(&path), false).unwrap();
-        assert!(matches!(Place::take(Some(&path), false).unwrap_err().why, Why::InUse));
-        drop(place);
+    fn a_directory_in_use_by_another_run_is_refused() {
+        let path = empty_dir("place-locked");
+        let work_dir = Place::take(Some(&path), false).unwrap();
+        assert!(matches!(
+            Place::take(Some(&path), false).unwrap_err().reason,
+            FailureReason::InUse
+        ));
+        drop(work_dir);
         Place::take(Some(&path), false).unwrap();
     }
 
     #[test]
     fn a_disk_that_is_too_small_is_refused_before_the_run() {
-        let place = test_dir("place-space");
-        place.need_space(1, None).unwrap();
-        let error = place.need_space(u64::MAX, Some("--total")).unwrap_err().to_string();
+        let work_dir = test_dir("place-space");
+        work_dir.need_space(1, None).unwrap();
+        let error = work_dir.need_space(u64::MAX, Some("--total")).unwrap_err().to_string();
         assert!(error.contains("lower --total or use another --dir"), "{error}");
-        let error = place.need_space(u64::MAX, None).unwrap_err().to_string();
+        let error = work_dir.need_space(u64::MAX, None).unwrap_err().to_string();
         assert!(!error.contains("lower") && error.contains("; use another --dir"), "{error}");
     }
 }

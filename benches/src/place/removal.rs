@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 /// Files that are removed at a time.
-const AT_A_TIME: usize = 16;
+const REMOVAL_THREADS: usize = 16;
 
 /// Removes a directory and everything below it; links are removed, not followed.
 pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     let mut files = Vec::new();
-    files_below(path, &mut files);
+    collect_files(path, &mut files);
     let next = AtomicUsize::new(0);
     let remove = || {
         while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -25,7 +25,7 @@ pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
         }
     };
     thread::scope(|scope| {
-        for _ in 1..files.len().min(AT_A_TIME) {
+        for _ in 1..files.len().min(REMOVAL_THREADS) {
             scope.spawn(remove);
         }
         remove();
@@ -34,11 +34,11 @@ pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
 }
 
 /// What can be seen of them: the end meets the rest again.
-fn files_below(dir: &Path, files: &mut Vec<PathBuf>) {
+fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         // Of the entry itself, not of what a link leads to.
         match entry.file_type() {
-            Ok(kind) if kind.is_dir() => files_below(&entry.path(), files),
+            Ok(kind) if kind.is_dir() => collect_files(&entry.path(), files),
             _ => files.push(entry.path()),
         }
     }
@@ -50,9 +50,9 @@ mod tests {
     use crate::place::tests::test_dir;
 
     #[test]
-    fn everything_below_goes_and_nothing_that_a_link_leads_to() {
-        let place = test_dir("removal");
-        let (ours, other) = (place.path().join("round-0"), place.path().join("other"));
+    fn remove_tree_deletes_everything_without_following_symlinks() {
+        let work_dir = test_dir("removal");
+        let (ours, other) = (work_dir.path().join("round-0"), work_dir.path().join("other"));
         for number in 0..50 {
             let dir = ours.join(format!("streams/{number}"));
             fs::create_dir_all(&dir).unwrap();

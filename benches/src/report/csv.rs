@@ -16,14 +16,14 @@ impl Report<'_> {
             phase.rounds.iter().enumerate().map(move |(number, round)| (phase.name, number, round))
         });
         let mut rounds: Vec<_> = rounds.collect();
-        rounds.sort_by_key(|(_, _, round)| round.begun);
+        rounds.sort_by_key(|(_, _, round)| round.started_after);
         for (name, number, round) in rounds {
             for (begin, length, slot) in round.series.intervals(round.elapsed) {
                 let seconds = length.as_secs_f64();
                 writeln!(
                     out,
                     "{name},{number},{:.6},{seconds:.6},{},{},{},{:.3},{:.3},{:.3}",
-                    (round.begun + begin).as_secs_f64(),
+                    (round.started_after + begin).as_secs_f64(),
                     slot.bytes,
                     slot.messages,
                     slot.operations,

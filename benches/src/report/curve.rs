@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::latency::Latency;
 
 /// Percentiles of a curve; each is given only where the samples reach it.
-const PERCENTS: [f64; 20] = [
+const CURVE_PERCENTILES: [f64; 20] = [
     0.0, 10.0, 20.0, 30.0, 40.0, 50.0, 60.0, 70.0, 80.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.9, 99.95,
     99.99, 99.995, 99.999, 99.9999,
 ];
@@ -28,13 +28,13 @@ pub(crate) fn percentiles(latency: &Latency) -> Value {
 ///
 /// With 300 samples there is no 99.9th percentile that differs from the maximum: one sample in a
 /// thousand does not exist. Points end where fewer than one sample lies above.
-pub(super) fn points(latency: &Latency) -> Vec<(f64, f64)> {
+pub(super) fn curve_points(latency: &Latency) -> Vec<(f64, f64)> {
     let count = latency.count() as f64;
     if count == 0.0 {
         return Vec::new();
     }
     let supported = |percent: &f64| (1.0 - percent / 100.0) * count >= 1.0;
-    let mut points: Vec<(f64, f64)> = PERCENTS
+    let mut points: Vec<(f64, f64)> = CURVE_PERCENTILES
         .into_iter()
         .filter(supported)
         .map(|percent| (percent, latency.percentile_us(percent)))
@@ -50,12 +50,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_curve_ends_where_the_samples_do() {
+    fn a_curve_omits_percentiles_that_have_too_few_samples() {
         let mut latency = Latency::default();
-        assert!(points(&latency).is_empty());
+        assert!(curve_points(&latency).is_empty());
         assert!(percentiles(&latency)["p50"].is_null() && percentiles(&latency)["max"].is_null());
         (1..=300).for_each(|us| latency.record(Duration::from_micros(us)));
-        let points = points(&latency);
+        let points = curve_points(&latency);
         // One of 300 is a third of a percent: the 99.5th percentile lies above it, the 99th below.
         let percents: Vec<f64> = points.iter().rev().take(3).map(|point| point.0).collect();
         assert_eq!(percents, [100.0, 99.5, 99.0]);

@@ -14,7 +14,7 @@ use hdrhistogram::serialization::interval_log::{
 };
 
 use super::Report;
-use crate::run::Ended;
+use crate::run::RunEndReason;
 
 /// Nanoseconds of the unit of the interval's maximum.
 const MAX_DIVISOR: f64 = 1e6;
@@ -22,9 +22,9 @@ const MAX_DIVISOR: f64 = 1e6;
 /// A histogram and where it belongs.
 struct Interval {
     tag: String,
-    begun: Duration,
+    start: Duration,
     elapsed: Duration,
-    nanos: Histogram<u64>,
+    histogram_ns: Histogram<u64>,
 }
 
 impl Report<'_> {
@@ -33,31 +33,35 @@ impl Report<'_> {
         let mut intervals = Vec::new();
         for phase in &self.outcome.phases {
             for round in &phase.rounds {
-                let seconds = round.seconds.histograms(round.elapsed).into_iter();
-                intervals.extend(seconds.map(|(begin, elapsed, nanos)| Interval {
+                let seconds = round.latency_by_second.histograms(round.elapsed).into_iter();
+                intervals.extend(seconds.map(|(begin, elapsed, histogram_ns)| Interval {
                     tag: phase.name.to_owned(),
-                    begun: round.begun + begin,
+                    start: round.started_after + begin,
                     elapsed,
-                    nanos,
+                    histogram_ns,
                 }));
-                intervals.extend(round.response.is_some().then(|| Interval {
+                intervals.extend(round.response_time.is_some().then(|| Interval {
                     tag: format!("{}.service", phase.name),
-                    begun: round.begun,
+                    start: round.started_after,
                     elapsed: round.elapsed,
-                    nanos: round.service.nanos().clone(),
+                    histogram_ns: round.service_time.nanos().clone(),
                 }));
             }
         }
-        intervals.sort_by_key(|interval| interval.begun);
-        write(out, self.started, &intervals)?;
-        if self.outcome.ended == Ended::Interrupted {
+        intervals.sort_by_key(|interval| interval.start);
+        write_interval_log(out, self.started, &intervals)?;
+        if self.outcome.end_reason == RunEndReason::Interrupted {
             writeln!(out, "#corelog-bench: the run was interrupted, so this log is partial")?;
         }
         Ok(())
     }
 }
 
-fn write(mut out: &mut dyn Write, started: SystemTime, all: &[Interval]) -> io::Result<()> {
+fn write_interval_log(
+    mut out: &mut dyn Write,
+    started: SystemTime,
+    all: &[Interval],
+) -> io::Result<()> {
     let mut serializer = V2DeflateSerializer::new();
     let mut log: IntervalLogWriter<'_, '_, _, _> = IntervalLogWriterBuilder::new()
         .add_comment("[Histogram log format version 1.3]")
@@ -66,12 +70,16 @@ fn write(mut out: &mut dyn Write, started: SystemTime, all: &[Interval]) -> io::
         .with_base_time(started)
         .with_max_value_divisor(MAX_DIVISOR)
         .begin_log_with(&mut out, &mut serializer)?;
-    for Interval { tag, begun, elapsed, nanos } in all {
+    for Interval { tag, start, elapsed, histogram_ns } in all {
         let tag = Tag::new(tag).expect("names of phases have neither commas nor spaces");
-        log.write_histogram(nanos, *begun, *elapsed, Some(tag)).map_err(|error| match error {
-            IntervalLogWriterError::IoError(error) => error,
-            IntervalLogWriterError::SerializeError(error) => io::Error::other(error.to_string()),
-        })?;
+        log.write_histogram(histogram_ns, *start, *elapsed, Some(tag)).map_err(
+            |error| match error {
+                IntervalLogWriterError::IoError(error) => error,
+                IntervalLogWriterError::SerializeError(error) => {
+                    io::Error::other(error.to_string())
+                }
+            },
+        )?;
     }
     Ok(())
 }

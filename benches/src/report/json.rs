@@ -5,35 +5,35 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
 
-use super::curve::{percentiles, points};
-use super::{Report, SCHEMA, summarised};
-use crate::account::Used;
+use super::curve::{curve_points, percentiles};
+use super::{Report, SCHEMA_VERSION, with_summaries};
 use crate::ceiling::sweep::granted_json;
-use crate::results::{INTERVAL, Pacing, Phase, PhaseRound, Series};
-use crate::run::Ended;
+use crate::results::{INTERVAL, Pacing, Phase, PhaseRound, ThroughputSeries};
+use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
+use crate::usage::ResourceUsage;
 
 impl Report<'_> {
     /// The keys that describe where and how the run took place, and its warnings.
-    pub(crate) fn conditions(&self) -> Map<String, Value> {
+    pub(crate) fn conditions_json(&self) -> Map<String, Value> {
         let Report { settings, machine, outcome, started, .. } = self;
         let mut json = Map::new();
         let mut put = |key: &str, value: Value| json.insert(key.to_owned(), value);
-        put("schema", json!(SCHEMA));
-        put("program", program());
+        put("schema", json!(SCHEMA_VERSION));
+        put("program", program_json());
         put("machine", machine.to_json());
         put("settings", settings.to_json(outcome.batch_bytes));
         let since = started.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         put("started_unix_s", json!(since.as_secs_f64()));
-        put("ended", json!(ended_name(outcome.ended)));
+        put("ended", json!(end_reason_name(outcome.end_reason)));
         put("notes", json!(outcome.notes));
-        put("doubts", json!(self.doubts()));
+        put("doubts", json!(self.validity_warnings()));
         json
     }
 
     /// The report for scripts.
     pub(crate) fn to_json(&self) -> Value {
-        let (outcome, mut json) = (self.outcome, self.conditions());
+        let (outcome, mut json) = (self.outcome, self.conditions_json());
         let mut put = |key: &str, value: Value| json.insert(key.to_owned(), value);
         let names: Vec<_> = outcome.phases.iter().map(|phase| phase.name).collect();
         put("phases", json!(names));
@@ -46,16 +46,19 @@ impl Report<'_> {
             json["limit"] = self.utilisation(phase).to_json();
             put(phase.name, json);
         }
-        put("ceiling", self.ceiling_json());
-        put("ratio", self.of_phases(|phase| json!(phase.ratio())));
-        put("ratio_interval_95", self.of_phases(|phase| interval_json(phase.ratio_interval())));
+        put("ceiling", self.baseline_json());
+        put("ratio", self.per_phase_json(|phase| json!(phase.ratio())));
+        put(
+            "ratio_interval_95",
+            self.per_phase_json(|phase| interval_json(phase.ratio_interval())),
+        );
         let rounds = 0..outcome.rounds as usize;
-        put("rounds", rounds.map(|number| self.pairs_json(number)).collect());
-        summarised(Value::Object(json))
+        put("rounds", rounds.map(|number| self.round_overview_json(number)).collect());
+        with_summaries(Value::Object(json))
     }
 
     /// A value for each phase; for the latency of durable appends the key names the percentile.
-    fn of_phases(&self, of: impl Fn(&Phase) -> Value) -> Value {
+    fn per_phase_json(&self, of: impl Fn(&Phase) -> Value) -> Value {
         let mut values = Map::new();
         for name in ["append", "poll", "durable"] {
             values.insert(ratio_key(name), Value::Null);
@@ -67,7 +70,7 @@ impl Report<'_> {
     }
 
     /// Engine and ceiling of the three phases in one round: a table of the run at a glance.
-    fn pairs_json(&self, number: usize) -> Value {
+    fn round_overview_json(&self, number: usize) -> Value {
         let keys = [
             ("append", "append_mb_per_s", "ceiling_write_mb_per_s"),
             ("poll", "poll_mb_per_s", "ceiling_read_mb_per_s"),
@@ -76,38 +79,41 @@ impl Report<'_> {
         let mut pairs = Map::new();
         for (name, engine_key, ceiling_key) in keys {
             let round = self.phase(name).and_then(|phase| phase.rounds.get(number));
-            pairs.insert(engine_key.to_owned(), json!(round.map(|round| round.engine)));
-            pairs.insert(ceiling_key.to_owned(), json!(round.and_then(|round| round.ceiling)));
+            pairs.insert(engine_key.to_owned(), json!(round.map(|round| round.engine_value)));
+            pairs.insert(
+                ceiling_key.to_owned(),
+                json!(round.and_then(|round| round.baseline_value)),
+            );
         }
         Value::Object(pairs)
     }
 
-    fn ceiling_json(&self) -> Value {
+    fn baseline_json(&self) -> Value {
         let (settings, outcome) = (self.settings, self.outcome);
-        let figure = |name| self.phase(name).and_then(Phase::ceiling_figure);
-        let (method, synced) = outcome.synced.best();
+        let figure = |name| self.phase(name).and_then(Phase::baseline_median);
+        let (method, synced) = outcome.synced_write_latencies.best();
         let has_synced = synced.count() > 0;
         json!({
             "write_mb_per_s": figure("append"),
             "read_mb_per_s": figure("poll"),
             "sync_write_p50_us": figure("durable"),
             "sync_write_latency_us": has_synced.then(|| percentiles(synced)),
-            "sync_write_percentiles_us": has_synced.then(|| points(synced)),
+            "sync_write_percentiles_us": has_synced.then(|| curve_points(synced)),
             "sync_write_method": has_synced.then(|| method.name()),
             "sync_writes": has_synced.then(|| synced.count()),
-            "block_bytes": settings.shape.block,
-            "depth": settings.shape.depth,
-            "rings": settings.shape.rings,
+            "block_bytes": settings.baseline_shape.block,
+            "depth": settings.baseline_shape.depth,
+            "rings": settings.baseline_shape.rings,
             "matched_files": outcome.matched_files,
             "read_iops": outcome.iops.map(|iops| iops.read),
             "write_iops": outcome.iops.map(|iops| iops.write),
-            "granted": outcome.granted.map(granted_json),
+            "granted": outcome.granted_features.map(granted_json),
         })
     }
 }
 
 /// What was built from what.
-pub(crate) fn program() -> Value {
+pub(crate) fn program_json() -> Value {
     json!({
         "name": "corelog-bench",
         "version": env!("CARGO_PKG_VERSION"),
@@ -121,49 +127,49 @@ pub(super) fn ratio_key(phase: &str) -> String {
 }
 
 /// What `of` says of each round: the middle one.
-fn middle(phase: &Phase, of: impl Fn(&PhaseRound) -> f64) -> Option<f64> {
+fn median_over_rounds(phase: &Phase, of: impl Fn(&PhaseRound) -> f64) -> Option<f64> {
     median(&phase.rounds.iter().map(of).collect::<Vec<_>>())
 }
 
 fn phase_json(phase: &Phase) -> Value {
-    let (service, latency) = (phase.service(), phase.latency());
-    let is_append = !phase.answered_when.is_empty();
+    let (service, latency) = (phase.service_time(), phase.latency());
+    let is_append = !phase.ack_level.is_empty();
     let bytes = phase.bytes();
-    let used = Used::merged(phase.rounds.iter().map(|round| &round.used));
+    let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage));
     let (outstanding, scheduled) = match phase.pacing {
-        Pacing::Closed { outstanding } => (Some(outstanding), None),
-        Pacing::Open { operations_per_s } => (None, Some(operations_per_s)),
+        Pacing::ClosedLoop { outstanding } => (Some(outstanding), None),
+        Pacing::OpenLoop { operations_per_s } => (None, Some(operations_per_s)),
     };
     json!({
         "operation": phase.operation,
-        "answered_when": is_append.then_some(phase.answered_when),
+        "answered_when": is_append.then_some(phase.ack_level),
         // The engine refuses to open without it, and reopens before it reads.
         "direct_io": true,
         "page_cache": "bypassed",
         "loop": phase.pacing.name(),
         "outstanding": outstanding,
         "scheduled_operations_per_s": scheduled,
-        "mb_per_s": middle(phase, mb_per_s_of),
-        "messages_per_s": middle(phase, messages_per_s_of),
-        "operations_per_s": middle(phase, operations_per_s_of),
+        "mb_per_s": median_over_rounds(phase, mb_per_s_of),
+        "messages_per_s": median_over_rounds(phase, messages_per_s_of),
+        "operations_per_s": median_over_rounds(phase, operations_per_s_of),
         "bytes": bytes,
         "messages": phase.messages(),
         "operations": service.count(),
         "elapsed_s": phase.elapsed().as_secs_f64(),
         "latency_us": percentiles(&latency),
         "service_latency_us": percentiles(&service),
-        "response_latency_us": phase.response().map(|response| percentiles(&response)),
-        "percentiles_us": points(&latency),
+        "response_latency_us": phase.response_time().map(|response| percentiles(&response)),
+        "percentiles_us": curve_points(&latency),
         "figure": {
-            "unit": phase.figure.unit(),
-            "lower_is_better": phase.figure.lower_is_better(),
-            "engine": phase.engine(),
-            "ceiling": phase.ceiling_figure(),
-            "ceiling_is": phase.ceiling,
-            "of_ceiling": phase.of_ceiling(),
+            "unit": phase.metric.unit(),
+            "lower_is_better": phase.metric.lower_is_better(),
+            "engine": phase.engine_median(),
+            "ceiling": phase.baseline_median(),
+            "ceiling_is": phase.baseline_name,
+            "of_ceiling": phase.fraction_of_baseline(),
         },
-        "matched": phase.matched(),
-        "with_sync": phase.with_sync(),
+        "matched": phase.matched_comparison(),
+        "with_sync": phase.synced_throughput(),
         "equal_syncs": equal_syncs_json(phase),
         "usage": used.map(|used| used.to_json(bytes, is_append.then_some(bytes))),
         "rounds": phase.rounds.iter().map(round_json).collect::<Vec<_>>(),
@@ -177,9 +183,9 @@ fn equal_syncs_json(phase: &Phase) -> Option<Value> {
 }
 
 fn round_json(round: &PhaseRound) -> Value {
-    let latency = round.response.as_ref().unwrap_or(&round.service);
+    let latency = round.response_time.as_ref().unwrap_or(&round.service_time);
     json!({
-        "begun_s": round.begun.as_secs_f64(),
+        "begun_s": round.started_after.as_secs_f64(),
         "elapsed_s": round.elapsed.as_secs_f64(),
         "bytes": round.bytes,
         "messages": round.messages,
@@ -187,13 +193,13 @@ fn round_json(round: &PhaseRound) -> Value {
         "messages_per_s": messages_per_s_of(round),
         "operations_per_s": operations_per_s_of(round),
         "latency_us": percentiles(latency),
-        "cpu_percent": round.used.cpu_percent(),
-        "cpu_s_per_gb": round.used.cpu_s_per_gb(round.bytes),
-        "engine": round.engine,
-        "ceiling": round.ceiling,
-        "matched": round.matched,
-        "with_sync_mb_per_s": round.synced.map(|(engine, _)| engine),
-        "ceiling_with_sync_mb_per_s": round.synced.map(|(_, raw)| raw),
+        "cpu_percent": round.usage.cpu_percent(),
+        "cpu_s_per_gb": round.usage.cpu_s_per_gb(round.bytes),
+        "engine": round.engine_value,
+        "ceiling": round.baseline_value,
+        "matched": round.matched_mb_per_s,
+        "with_sync_mb_per_s": round.synced_mb_per_s.map(|(engine, _)| engine),
+        "ceiling_with_sync_mb_per_s": round.synced_mb_per_s.map(|(_, raw)| raw),
         "ceiling_equal_syncs_mb_per_s": round.equal_syncs.map(|raw| raw.ceiling_mb_per_s),
         "series": series_json(&round.series, round.elapsed),
     })
@@ -208,13 +214,13 @@ fn messages_per_s_of(round: &PhaseRound) -> f64 {
 }
 
 fn operations_per_s_of(round: &PhaseRound) -> f64 {
-    round.service.count() as f64 / round.elapsed.as_secs_f64()
+    round.service_time.count() as f64 / round.elapsed.as_secs_f64()
 }
 
 /// Columns, since a run of an hour has 36,000 rows.
-fn series_json(series: &Series, elapsed: Duration) -> Value {
+fn series_json(series: &ThroughputSeries, elapsed: Duration) -> Value {
     let slots: Vec<_> = series.intervals(elapsed).collect();
-    let column = |of: fn(&crate::results::Slot) -> u64| -> Vec<u64> {
+    let column = |of: fn(&crate::results::IntervalTotals) -> u64| -> Vec<u64> {
         slots.iter().map(|(_, _, slot)| of(slot)).collect()
     };
     json!({
@@ -231,10 +237,10 @@ fn interval_json(interval: Option<(f64, f64)>) -> Value {
 }
 
 /// How a run ended, as scripts know it.
-pub(crate) fn ended_name(ended: Ended) -> &'static str {
+pub(crate) fn end_reason_name(ended: RunEndReason) -> &'static str {
     match ended {
-        Ended::Complete => "complete",
-        Ended::TimeLimit => "time_limit",
-        Ended::Interrupted => "interrupted",
+        RunEndReason::Complete => "complete",
+        RunEndReason::TimeLimit => "time_limit",
+        RunEndReason::Interrupted => "interrupted",
     }
 }

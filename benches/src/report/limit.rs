@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 
 use super::Report;
-use crate::account::Used;
 use crate::results::{Pacing, Phase};
 use crate::units::percent;
+use crate::usage::ResourceUsage;
 
 /// A resource counts as the limit from this share on.
-const SATURATED: f64 = 0.8;
+const SATURATION_THRESHOLD: f64 = 0.8;
 
 /// The used share of each resource; None if unknown.
 #[derive(Debug, Default)]
@@ -17,12 +17,12 @@ pub(super) struct Utilisation {
     bandwidth: Option<f64>,
     cpu: Option<f64>,
     /// The shard polls while it waits for each request, so its CPU time shows no limit.
-    polls: bool,
+    busy_polls: bool,
 }
 
 impl Report<'_> {
     pub(super) fn utilisation(&self, phase: &Phase) -> Utilisation {
-        let used = Used::merged(phase.rounds.iter().map(|round| &round.used));
+        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage));
         let Some(used) = used.filter(|_| phase.is_long_enough()) else {
             return Utilisation::default();
         };
@@ -41,16 +41,16 @@ impl Report<'_> {
             iops,
             bandwidth,
             cpu,
-            polls: phase.pacing == Pacing::Closed { outstanding: 1 }
-                && !phase.answered_when.is_empty(),
+            busy_polls: phase.pacing == Pacing::ClosedLoop { outstanding: 1 }
+                && !phase.ack_level.is_empty(),
         }
     }
 
     /// The raw bandwidth for the phase's mix of reads and writes.
     fn raw_mb_per_s(&self, phase: &Phase) -> Option<f64> {
-        let raw = |name| self.phase(name).and_then(Phase::ceiling_figure);
+        let raw = |name| self.phase(name).and_then(Phase::baseline_median);
         match phase.name {
-            "poll" | "verify" => phase.ceiling_figure(),
+            "poll" | "verify" => phase.baseline_median(),
             "open_clean" | "open_killed" => None,
             _ => Some(raw("append")? + raw("catch_up").unwrap_or(0.0)),
         }
@@ -58,24 +58,27 @@ impl Report<'_> {
 }
 
 impl Utilisation {
-    fn shares(&self) -> [(&'static str, Option<f64>); 3] {
+    fn named_fractions(&self) -> [(&'static str, Option<f64>); 3] {
         [("IOPS", self.iops), ("bandwidth", self.bandwidth), ("CPU", self.cpu)]
     }
 
     /// A saturated device takes precedence, because more CPU would not help then.
-    fn limit(&self) -> Option<&'static str> {
-        let [iops, bandwidth, cpu] = self.shares();
+    fn limiting_resource(&self) -> Option<&'static str> {
+        let [iops, bandwidth, cpu] = self.named_fractions();
         let device = if iops.1 > bandwidth.1 { iops } else { bandwidth };
-        let cpu = (cpu.0, cpu.1.filter(|_| !self.polls));
-        [device, cpu].into_iter().find(|(_, share)| *share >= Some(SATURATED)).map(|(name, _)| name)
+        let cpu = (cpu.0, cpu.1.filter(|_| !self.busy_polls));
+        [device, cpu]
+            .into_iter()
+            .find(|(_, share)| *share >= Some(SATURATION_THRESHOLD))
+            .map(|(name, _)| name)
     }
 
-    pub(super) fn words(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let known = |(name, share): (&str, Option<f64>)| {
             share.map(|share| format!("{name} {}", percent(share)))
         };
-        let shares: Vec<_> = self.shares().into_iter().filter_map(known).collect();
-        let limit = self.limit().unwrap_or("cannot tell");
+        let shares: Vec<_> = self.named_fractions().into_iter().filter_map(known).collect();
+        let limit = self.limiting_resource().unwrap_or("cannot tell");
         match shares.is_empty() {
             true => format!("limit: {limit}"),
             false => format!("limit: {limit} (used: {})", shares.join(", ")),
@@ -84,7 +87,7 @@ impl Utilisation {
 
     pub(super) fn to_json(&self) -> Value {
         json!({
-            "resource": self.limit().unwrap_or("unknown").to_lowercase(),
+            "resource": self.limiting_resource().unwrap_or("unknown").to_lowercase(),
             "iops_share": self.iops,
             "bandwidth_share": self.bandwidth,
             "cpu_share": self.cpu,

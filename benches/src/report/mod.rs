@@ -6,7 +6,6 @@
 
 mod csv;
 mod curve;
-mod doubts;
 pub(crate) mod hdr;
 pub(crate) mod html;
 mod json;
@@ -14,28 +13,29 @@ mod limit;
 pub(crate) mod schema;
 mod summary;
 mod text;
+mod validity;
 pub(crate) mod warnings;
 
 use std::time::SystemTime;
 
 pub(crate) use curve::percentiles;
-pub(crate) use json::{ended_name, program};
-pub(crate) use summary::summarised;
+pub(crate) use json::{end_reason_name, program_json};
+pub(crate) use summary::with_summaries;
 
 use crate::args::Percentiles;
 use crate::machine::Machine;
 use crate::results::Phase;
-use crate::run::{Outcome, Settings};
+use crate::run::{RunResults, Settings};
 
 /// Version of the JSON: raised when a key changes its meaning or goes; new keys do not count.
-pub(crate) const SCHEMA: u32 = 1;
+pub(crate) const SCHEMA_VERSION: u32 = 1;
 
 /// A run, ready to be told.
 #[derive(Debug)]
 pub(crate) struct Report<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) machine: &'a Machine,
-    pub(crate) outcome: &'a Outcome,
+    pub(crate) outcome: &'a RunResults,
     /// When the run began, by the clock on the wall.
     pub(crate) started: SystemTime,
     /// Those that the text tells; files have their own.

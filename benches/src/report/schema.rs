@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use serde_json::{Value, json};
 
 /// Draft 2020-12.
-const RUN: &str = include_str!("../../schema/run-1.json");
+const RUN_SCHEMA: &str = include_str!("../../schema/run-1.json");
 
 /// A document that a command writes with `--json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -22,7 +22,7 @@ impl Document {
     /// Its schema, whole: what it shares with that of a run is defined there only.
     pub(crate) fn schema(self) -> Value {
         let own = match self {
-            Document::Run => RUN,
+            Document::Run => RUN_SCHEMA,
             Document::Ceiling => include_str!("../../schema/ceiling-1.json"),
             Document::Compare => include_str!("../../schema/compare-1.json"),
             Document::Crash => include_str!("../../schema/crash-1.json"),
@@ -33,7 +33,7 @@ impl Document {
         let parse = |text| serde_json::from_str::<Value>(text).expect("our schemas are JSON");
         let mut schema = parse(own);
         if self != Document::Run && own.contains("#/$defs/") {
-            let run = parse(RUN);
+            let run = parse(RUN_SCHEMA);
             let (properties, definitions) = (&run["properties"], &run["$defs"]);
             schema["$defs"] = json!({
                 "program": properties["program"],
@@ -59,18 +59,18 @@ mod tests {
     use super::check::violations;
     use super::*;
     use crate::args::{Cli, Command, Percentiles};
+    use crate::engine_adapter::engine::CorelogOpener;
     use crate::interrupt::Interrupt;
-    use crate::live::Live;
+    use crate::live::LiveCounters;
     use crate::machine::Machine;
     use crate::report::Report;
-    use crate::subject::engine::Corelog;
 
     fn schema() -> Value {
         Document::Run.schema()
     }
 
     #[test]
-    fn the_report_is_as_its_schema_says() {
+    fn the_golden_report_conforms_to_the_schema() {
         let golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
         // What the tests of the report take out of it, since it is the build's.
         let mut whole = golden;
@@ -85,20 +85,21 @@ mod tests {
     /// Every phase that there is, on the real engine and disk: no key that the schema does not
     /// know, none that it misses, and what was run is not null.
     #[test]
-    fn real_runs_are_as_the_schema_says() {
+    fn reports_of_real_runs_conform_to_the_schema() {
         let small = "--total 1MiB --rounds 2 --shards 1 --batch-messages 10 --message-size 300 \
                      --durable-samples 3 --durable-producers 2 --durable-time 100ms";
         let mut phases = Vec::new();
-        for words in ["standard --verify", "fsync", "mixed", "small-batches --rate 2000msg"] {
-            let json = run(&format!("corelog-bench run {words} {small}"));
+        for command_line in ["standard --verify", "fsync", "mixed", "small-batches --rate 2000msg"]
+        {
+            let json = run_to_json(&format!("corelog-bench run {command_line} {small}"));
             let schema = schema();
-            assert_eq!(violations(&schema, &json, words), [""; 0]);
+            assert_eq!(violations(&schema, &json, command_line), [""; 0]);
             for phase in json["phases"].as_array().unwrap() {
                 let phase = phase.as_str().unwrap();
-                assert!(json[phase]["mb_per_s"].as_f64().unwrap() > 0.0, "{words}: {phase}");
+                assert!(json[phase]["mb_per_s"].as_f64().unwrap() > 0.0, "{command_line}: {phase}");
                 assert!(json[phase]["latency_us"]["max"].as_f64().unwrap() > 0.0, "{phase}");
                 let syncs = &json[phase]["usage"]["engine_syncs"];
-                assert_eq!(syncs.is_null(), phase == "verify", "{words}: {phase}: {syncs}");
+                assert_eq!(syncs.is_null(), phase == "verify", "{command_line}: {phase}: {syncs}");
                 phases.push(phase.to_owned());
             }
         }
@@ -110,16 +111,22 @@ mod tests {
     }
 
     /// The JSON of a run with this command line, in a directory of its own.
-    fn run(words: &str) -> Value {
-        let cli = Cli::try_parse_from(words.split_whitespace()).unwrap();
-        let Command::Run(args) = cli.command else { panic!("{words}") };
+    fn run_to_json(command_line: &str) -> Value {
+        let cli = Cli::try_parse_from(command_line.split_whitespace()).unwrap();
+        let Command::Run(args) = cli.command else { panic!("{command_line}") };
         let settings = args.settings(2).unwrap();
-        let place = crate::place::tests::test_dir("schema-run");
-        let machine = Machine::look(place.path());
+        let work_dir = crate::place::tests::test_dir("schema-run");
+        let machine = Machine::detect(work_dir.path());
         let interrupt = Interrupt::default();
-        let live = Live::default();
-        let ran =
-            crate::run::run(&Corelog, &settings, &place, &interrupt, &live, &mut |_, _, _| {});
+        let live = LiveCounters::default();
+        let ran = crate::run::run(
+            &CorelogOpener,
+            &settings,
+            &work_dir,
+            &interrupt,
+            &live,
+            &mut |_, _, _| {},
+        );
         let outcome = ran.unwrap();
         let started = SystemTime::now();
         let percentiles = Percentiles::default();
@@ -128,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_so_is_seen() {
+    fn schema_violations_are_reported_with_their_location() {
         let golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
         let schema = schema();
         let broken = |change: fn(&mut Value)| {
@@ -158,21 +165,21 @@ mod tests {
 
     /// Every reference of every schema leads somewhere in it.
     #[test]
-    fn schemas_are_whole() {
-        fn references(value: &Value, found: &mut Vec<String>) {
+    fn every_schema_reference_resolves_within_its_document() {
+        fn collect_references(value: &Value, found: &mut Vec<String>) {
             if let Some(reference) = value["$ref"].as_str() {
                 found.push(reference.to_owned());
             }
             for one in value.as_object().into_iter().flatten().map(|(_, one)| one) {
-                references(one, found);
+                collect_references(one, found);
             }
-            value.as_array().into_iter().flatten().for_each(|one| references(one, found));
+            value.as_array().into_iter().flatten().for_each(|one| collect_references(one, found));
         }
         for document in Document::value_variants() {
             let schema = document.schema();
-            assert_eq!(schema["properties"]["schema"]["const"], crate::report::SCHEMA);
+            assert_eq!(schema["properties"]["schema"]["const"], crate::report::SCHEMA_VERSION);
             let mut found = Vec::new();
-            references(&schema, &mut found);
+            collect_references(&schema, &mut found);
             for reference in found {
                 let path = reference.strip_prefix('#').unwrap();
                 assert!(schema.pointer(path).is_some(), "{document:?}: {reference}");

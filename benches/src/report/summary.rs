@@ -6,23 +6,23 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::json::ratio_key;
-use crate::size::human;
-use crate::stats::{including, share};
+use crate::size::format_bytes;
+use crate::stats::{fraction_of_baseline, widen_to_include};
 
 /// A phase's result, compared with each baseline that was measured.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
     /// In the unit of `figure.unit`. A time is the p50 of all samples.
     pub(super) engine: Option<f64>,
-    pub(super) raw: Option<Share>,
-    pub(super) matched: Option<Share>,
-    pub(super) with_sync: Option<Share>,
-    equal_syncs: Option<Share>,
+    pub(super) raw: Option<BaselineComparison>,
+    pub(super) matched: Option<BaselineComparison>,
+    pub(super) with_sync: Option<BaselineComparison>,
+    equal_syncs: Option<BaselineComparison>,
 }
 
 /// The engine's result compared with one baseline.
 #[derive(Debug, Serialize)]
-pub(super) struct Share {
+pub(super) struct BaselineComparison {
     pub(super) engine: f64,
     pub(super) baseline: f64,
     /// The quotient of the two, so that a reader can check it. Higher is better.
@@ -33,7 +33,7 @@ pub(super) struct Share {
 
 impl Summary {
     /// Summarises the phase `name` in the JSON of a run.
-    pub(super) fn of(run: &Value, name: &str) -> Summary {
+    pub(super) fn from_run_json(run: &Value, name: &str) -> Summary {
         let phase = &run[name];
         let (figure, matched, synced) = (&phase["figure"], &phase["matched"], &phase["with_sync"]);
         let p50_us = phase["latency_us"]["p50"].as_f64();
@@ -44,11 +44,16 @@ impl Summary {
         };
         let compare = |engine: Option<f64>, baseline: &Value, ratios: &Value| {
             let (engine, baseline) = (engine?, baseline.as_f64()?);
-            let fraction = share(engine, baseline, is_time);
-            let bound = |at: usize| Some(share(ratios[at].as_f64()?, 1.0, is_time));
+            let fraction = fraction_of_baseline(engine, baseline, is_time);
+            let bound = |at: usize| Some(fraction_of_baseline(ratios[at].as_f64()?, 1.0, is_time));
             let bounds = bound(0).zip(bound(1));
-            let interval_95 = bounds.map(|(a, b)| including((a.min(b), a.max(b)), fraction));
-            fraction.is_finite().then_some(Share { engine, baseline, fraction, interval_95 })
+            let interval_95 = bounds.map(|(a, b)| widen_to_include((a.min(b), a.max(b)), fraction));
+            fraction.is_finite().then_some(BaselineComparison {
+                engine,
+                baseline,
+                fraction,
+                interval_95,
+            })
         };
         Summary {
             engine,
@@ -68,7 +73,10 @@ impl Summary {
     }
 
     /// The share and the name of the baseline that syncs as it writes, if it ran in `phase`.
-    pub(super) fn of_syncing(&self, phase: &Value) -> Option<(&Share, &'static str)> {
+    pub(super) fn equal_syncs_comparison(
+        &self,
+        phase: &Value,
+    ) -> Option<(&BaselineComparison, &'static str)> {
         let raw = &phase["equal_syncs"];
         let name = match raw["capped"] == true {
             true => "raw that syncs once per --ceiling-block",
@@ -79,9 +87,9 @@ impl Summary {
 }
 
 /// A line on how often each side synced, given the JSON of a phase.
-pub(super) fn syncs_line(phase: &Value) -> Option<String> {
+pub(super) fn sync_counts_line(phase: &Value) -> Option<String> {
     let count = |key: &str| phase["equal_syncs"][key].as_u64();
-    let side = |syncs, bytes| Some(format!("{} in {}", count(syncs)?, human(count(bytes)?)));
+    let side = |syncs, bytes| Some(format!("{} in {}", count(syncs)?, format_bytes(count(bytes)?)));
     let engine = side("engine_syncs", "engine_bytes").unwrap_or("on every write".to_owned());
     let raw = side("ceiling_syncs", "ceiling_bytes")?;
     Some(format!("earlier syncs: engine {engine}, raw {raw}"))
@@ -93,11 +101,11 @@ pub(super) fn burst_prefix(phase: &str) -> &'static str {
 }
 
 /// Sets the `summary` key of every measured phase in the JSON of a run.
-pub(crate) fn summarised(mut run: Value) -> Value {
+pub(crate) fn with_summaries(mut run: Value) -> Value {
     let names = run["phases"].as_array().cloned().unwrap_or_default();
     for name in names.iter().filter_map(Value::as_str) {
         if run[name].is_object() {
-            run[name]["summary"] = serde_json::json!(Summary::of(&run, name));
+            run[name]["summary"] = serde_json::json!(Summary::from_run_json(&run, name));
         }
     }
     run

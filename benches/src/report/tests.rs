@@ -11,67 +11,77 @@ use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::account::Used;
 use crate::ceiling::{Granted, Iops, Pages, Synced};
 use crate::latency::Latency;
-use crate::results::{EqualSyncs, Pacing, PhaseRound, Series};
-use crate::run::Ended;
-use crate::stats::seconds::Seconds;
+use crate::results::{EqualSyncBaseline, Pacing, PhaseRound, ThroughputSeries};
+use crate::run::RunEndReason;
+use crate::stats::seconds::PerSecondLatencies;
+use crate::usage::ResourceUsage;
 
 /// 1 to 1000 milliseconds, one sample each.
-fn latency() -> Latency {
+fn sample_latency() -> Latency {
     let mut latency = Latency::default();
     (1..=1000).for_each(|ms| latency.record(Duration::from_millis(ms)));
     latency
 }
 
 /// Fills a phase: three rounds with these pairs, bytes and messages shared among them.
-fn fill(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64, f64); 3]) {
+fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64, f64); 3]) {
     let start = Instant::now();
-    for (number, (engine, ceiling)) in pairs.into_iter().enumerate() {
-        let mut series = Series::new(start);
+    for (number, (engine_value, ceiling)) in pairs.into_iter().enumerate() {
+        let mut series = ThroughputSeries::new(start);
         // In two intervals of three; the last one ends with the phase.
         for ms in [50, 240] {
             series.record(start + Duration::from_millis(ms), bytes / 6, messages / 6);
         }
-        let mut seconds = Seconds::new(start);
+        let mut latency_by_second = PerSecondLatencies::new(start);
         if number == 0 {
-            (1..=1000).for_each(|ms| seconds.record(start, Duration::from_millis(ms)));
+            (1..=1000).for_each(|ms| latency_by_second.record(start, Duration::from_millis(ms)));
         }
         phase.rounds.push(PhaseRound {
-            begun: Duration::from_secs(number as u64),
+            started_after: Duration::from_secs(number as u64),
             elapsed: Duration::from_millis(250),
             bytes: bytes / 3,
             messages: messages / 3,
             // All samples in the first round: merged, they are those of one histogram.
-            service: if number == 0 { latency() } else { Latency::default() },
-            response: None,
+            service_time: if number == 0 { sample_latency() } else { Latency::default() },
+            response_time: None,
             series,
-            seconds,
-            used: Used::sample(bytes / 2),
-            engine,
-            ceiling: Some(ceiling),
-            matched: (phase.name != "durable").then_some(ceiling * 0.9375),
-            synced: (phase.name == "append").then_some((450.0, 600.0)),
+            latency_by_second,
+            usage: ResourceUsage::sample(bytes / 2),
+            engine_value,
+            baseline_value: Some(ceiling),
+            matched_mb_per_s: (phase.name != "durable").then_some(ceiling * 0.9375),
+            synced_mb_per_s: (phase.name == "append").then_some((450.0, 600.0)),
             equal_syncs: None,
         });
     }
 }
 
-fn outcome() -> Outcome {
+fn sample_results() -> RunResults {
     let mut phases = Settings::sample().phases(None);
     // The medians of the ratios belong to different rounds.
     let ring = |figures: [f64; 3], ceiling| figures.map(|figure| (figure, ceiling));
-    fill(&mut phases[0], 3_000_000_000, 3_000_000, ring([1900.0, 1800.0, 1700.0], 2000.0));
-    fill(&mut phases[1], 3_001_500_000, 3_001_500, ring([800.0, 900.0, 950.0], 1000.0));
-    fill(&mut phases[2], 480_000, 900, ring([150.0, 130.0, 140.0], 100.0));
-    let mut synced = Synced::default();
-    synced.dsync.record(Duration::from_micros(100));
-    synced.linked.record(Duration::from_micros(130));
-    Outcome {
+    add_sample_rounds(
+        &mut phases[0],
+        3_000_000_000,
+        3_000_000,
+        ring([1900.0, 1800.0, 1700.0], 2000.0),
+    );
+    add_sample_rounds(
+        &mut phases[1],
+        3_001_500_000,
+        3_001_500,
+        ring([800.0, 900.0, 950.0], 1000.0),
+    );
+    add_sample_rounds(&mut phases[2], 480_000, 900, ring([150.0, 130.0, 140.0], 100.0));
+    let mut synced_write_latencies = Synced::default();
+    synced_write_latencies.dsync.record(Duration::from_micros(100));
+    synced_write_latencies.linked.record(Duration::from_micros(130));
+    RunResults {
         phases,
-        synced,
-        granted: Some(Granted {
+        synced_write_latencies,
+        granted_features: Some(Granted {
             deferred_taskrun: true,
             registered_buffers: true,
             pages: Pages::Transparent,
@@ -80,30 +90,30 @@ fn outcome() -> Outcome {
         iops: Some(Iops { read: 480.0, write: 360.0 }),
         batch_bytes: 1_048_256,
         rounds: 3,
-        ended: Ended::Complete,
+        end_reason: RunEndReason::Complete,
         notes: Vec::new(),
     }
 }
 
-fn report<T>(outcome: &Outcome, look: impl FnOnce(&Report<'_>) -> T) -> T {
+fn with_report<T>(outcome: &RunResults, inspect: impl FnOnce(&Report<'_>) -> T) -> T {
     let (settings, machine) = (Settings::sample(), Machine::default());
     let started = UNIX_EPOCH + Duration::from_millis(1_796_035_699_500);
     let percentiles = Percentiles::default();
-    look(&Report { settings: &settings, machine: &machine, outcome, started, percentiles })
+    inspect(&Report { settings: &settings, machine: &machine, outcome, started, percentiles })
 }
 
-fn written(
-    outcome: &Outcome,
-    tell: impl FnOnce(&Report<'_>, &mut Vec<u8>) -> io::Result<()>,
+fn render_to_string(
+    outcome: &RunResults,
+    render: impl FnOnce(&Report<'_>, &mut Vec<u8>) -> io::Result<()>,
 ) -> String {
     let mut text = Vec::new();
-    report(outcome, |report| tell(report, &mut text)).unwrap();
+    with_report(outcome, |report| render(report, &mut text)).unwrap();
     String::from_utf8(text).unwrap()
 }
 
 #[test]
-fn the_json_is_the_golden_one() {
-    let mut json = report(&outcome(), |report| report.to_json());
+fn the_json_report_matches_the_golden_file() {
+    let mut json = with_report(&sample_results(), |report| report.to_json());
     // These are the build's, not the report's.
     assert!(json["program"]["version"].take().is_string());
     assert!(json["program"]["optimised"].take().is_boolean());
@@ -123,23 +133,23 @@ fn the_json_is_the_golden_one() {
             round["ceiling_equal_syncs_mb_per_s"] = Value::Null;
         }
     }
-    assert_eq!(json, summarised(golden), "\n{json:#}");
+    assert_eq!(json, with_summaries(golden), "\n{json:#}");
 }
 
 #[test]
-fn the_text_is_the_golden_one() {
-    let text = written(&outcome(), |report, out| report.print(out));
+fn the_text_report_matches_the_golden_file() {
+    let text = render_to_string(&sample_results(), |report, out| report.print(out));
     assert_eq!(text, include_str!("golden.txt"), "\n{text}");
 }
 
 #[test]
-fn the_time_series_is_the_golden_one() {
-    let text = written(&outcome(), |report, out| report.write_csv(out));
+fn the_csv_time_series_matches_the_golden_file() {
+    let text = render_to_string(&sample_results(), |report, out| report.write_csv(out));
     assert_eq!(text, include_str!("golden.csv"), "\n{text}");
 }
 
 /// What HdrHistogram's own reader makes of a log: tag, begin, length and histogram of each line.
-fn read_hdr(text: &str) -> Vec<(String, Duration, Duration, Histogram<u64>)> {
+fn parse_hdr_log(text: &str) -> Vec<(String, Duration, Duration, Histogram<u64>)> {
     let mut intervals = Vec::new();
     for entry in IntervalLogIterator::new(text.as_bytes()) {
         let LogEntry::Interval(interval) = entry.unwrap() else { continue };
@@ -152,17 +162,17 @@ fn read_hdr(text: &str) -> Vec<(String, Duration, Duration, Histogram<u64>)> {
 }
 
 #[test]
-fn the_histograms_are_read_back_by_the_reader_of_their_format() {
-    let mut outcome = outcome();
+fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
+    let mut outcome = sample_results();
     let round = &mut outcome.phases[0].rounds[1];
     // A round of two seconds and a half that was slow in its last half.
     let start = Instant::now();
     let at = |ms| start + Duration::from_millis(ms);
-    (round.begun, round.elapsed) = (Duration::from_secs(10), Duration::from_millis(2500));
-    round.seconds = Seconds::new(start);
-    round.seconds.record(at(100), Duration::from_millis(7));
-    round.seconds.record(at(2400), Duration::from_millis(900));
-    let text = written(&outcome, |report, out| report.write_hdr(out));
+    (round.started_after, round.elapsed) = (Duration::from_secs(10), Duration::from_millis(2500));
+    round.latency_by_second = PerSecondLatencies::new(start);
+    round.latency_by_second.record(at(100), Duration::from_millis(7));
+    round.latency_by_second.record(at(2400), Duration::from_millis(900));
+    let text = render_to_string(&outcome, |report, out| report.write_hdr(out));
     let head: Vec<&str> = text.lines().take_while(|line| line.starts_with('#')).collect();
     assert_eq!(
         head,
@@ -176,13 +186,13 @@ fn the_histograms_are_read_back_by_the_reader_of_their_format() {
     );
     // Version 2, compressed: what the readers of all languages know.
     assert!(text.lines().nth(5).unwrap().contains(",HISTFAAA"), "{text}");
-    let intervals = read_hdr(&text);
-    let places: Vec<_> = intervals
+    let intervals = parse_hdr_log(&text);
+    let time_ranges: Vec<_> = intervals
         .iter()
         .map(|(tag, begun, length, _)| (tag.as_str(), begun.as_secs(), length.as_millis()))
         .collect();
     assert_eq!(
-        places,
+        time_ranges,
         [
             ("append", 0, 250),
             ("poll", 0, 250),
@@ -191,23 +201,23 @@ fn the_histograms_are_read_back_by_the_reader_of_their_format() {
             ("append", 12, 500),
         ]
     );
-    assert_eq!(&intervals[0].3, latency().nanos());
+    assert_eq!(&intervals[0].3, sample_latency().nanos());
     let maxima = intervals[3..].iter().map(|one| one.3.max() / 1_000_000).collect::<Vec<_>>();
     assert_eq!(maxima, [7, 900]);
 }
 
 #[test]
-fn an_open_loop_has_both_times_and_the_report_is_of_the_response() {
-    let mut outcome = outcome();
+fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
+    let mut outcome = sample_results();
     let phase = &mut outcome.phases[0];
-    phase.pacing = crate::results::Pacing::Open { operations_per_s: 1000.0 };
+    phase.pacing = crate::results::Pacing::OpenLoop { operations_per_s: 1000.0 };
     // The generator stood still for a second: each of its operations began late.
     for round in &mut phase.rounds {
         let mut late = Latency::default();
         (1..=1000).for_each(|ms| late.record(Duration::from_millis(1000 + ms)));
-        round.response = Some(late);
+        round.response_time = Some(late);
     }
-    let json = report(&outcome, |report| report.to_json());
+    let json = with_report(&outcome, |report| report.to_json());
     assert_eq!(
         (&json["append"]["loop"], &json["poll"]["loop"]),
         (&json!("open"), &json!("closed"))
@@ -218,33 +228,34 @@ fn an_open_loop_has_both_times_and_the_report_is_of_the_response() {
     assert!(p50("response_latency_us") > 1_400_000.0 && p50("service_latency_us") < 600_000.0);
     assert!(json["poll"]["response_latency_us"].is_null());
 
-    let tags: Vec<String> = read_hdr(&written(&outcome, |report, out| report.write_hdr(out)))
-        .into_iter()
-        .map(|(tag, ..)| tag)
-        .collect();
+    let tags: Vec<String> =
+        parse_hdr_log(&render_to_string(&outcome, |report, out| report.write_hdr(out)))
+            .into_iter()
+            .map(|(tag, ..)| tag)
+            .collect();
     assert_eq!(tags[..4], ["append", "append.service", "poll", "durable"]);
-    let text = written(&outcome, |report, out| report.print(out));
+    let text = render_to_string(&outcome, |report, out| report.print(out));
     assert!(text.contains("from its intended start") && text.contains("real start"), "{text}");
 }
 
 #[test]
-fn phases_that_are_too_short_are_doubted() {
-    let doubt = |ms| {
-        let mut outcome = outcome();
+fn a_round_shorter_than_50_ms_causes_a_warning() {
+    let text_with_round_of_ms = |ms| {
+        let mut outcome = sample_results();
         outcome.phases[1].rounds[2].elapsed = Duration::from_millis(ms);
-        let text = written(&outcome, |report, out| report.print(out));
-        let json = report(&outcome, |report| report.to_json());
+        let text = render_to_string(&outcome, |report, out| report.print(out));
+        let json = with_report(&outcome, |report| report.to_json());
         assert_eq!(json["doubts"].as_array().unwrap().len(), text.matches("too short").count());
         text
     };
     let words = "of poll took 49 ms: too short for reliable MB/s. Raise --total.\n";
-    assert!(doubt(49).ends_with(words));
-    assert!(!doubt(50).contains("too short"));
+    assert!(text_with_round_of_ms(49).ends_with(words));
+    assert!(!text_with_round_of_ms(50).contains("too short"));
 }
 
 #[test]
-fn a_short_round_is_lengthened_by_the_flag_in_use() {
-    let mut outcome = outcome();
+fn the_short_round_warning_names_the_setting_that_limited_the_round() {
+    let mut outcome = sample_results();
     outcome.phases[1].rounds[2].elapsed = Duration::from_millis(49);
     for (duration, advice) in [
         (None, "Raise --total."),
@@ -252,66 +263,68 @@ fn a_short_round_is_lengthened_by_the_flag_in_use() {
         (Some(Duration::from_secs(60)), "Raise the free space."),
     ] {
         let settings = Settings { duration, ..Settings::sample() };
-        let doubts = report(&outcome, |report| {
+        let warnings = with_report(&outcome, |report| {
             let percentiles = Percentiles::default();
-            Report { settings: &settings, percentiles, ..*report }.doubts()
+            Report { settings: &settings, percentiles, ..*report }.validity_warnings()
         });
-        assert!(doubts[0].ends_with(advice), "{doubts:?}");
+        assert!(warnings[0].ends_with(advice), "{warnings:?}");
     }
 }
 
 #[test]
-fn a_ceiling_that_swings_is_doubted() {
-    let doubts = |ceilings: [f64; 5]| {
-        let mut outcome = outcome();
+fn a_baseline_that_varies_between_rounds_causes_a_warning() {
+    let warnings = |ceilings: [f64; 5]| {
+        let mut outcome = sample_results();
         let sample = outcome.phases[1].rounds[0].clone();
-        outcome.phases[1].rounds =
-            ceilings.map(|ceiling| PhaseRound { ceiling: Some(ceiling), ..sample.clone() }).into();
-        report(&outcome, |report| report.doubts())
+        outcome.phases[1].rounds = ceilings
+            .map(|ceiling| PhaseRound { baseline_value: Some(ceiling), ..sample.clone() })
+            .into();
+        with_report(&outcome, |report| report.validity_warnings())
     };
-    let swung = doubts([1000.0, 500.0, 1500.0, 1000.0, 400.0]);
+    let swung = warnings([1000.0, 500.0, 1500.0, 1000.0, 400.0]);
     assert!(swung.len() == 1 && swung[0].contains("baseline of poll varied by 50 %"), "{swung:?}");
     assert!(swung[0].ends_with("raise --rounds together with --total."), "{swung:?}");
-    assert!(doubts([1000.0, 900.0, 1100.0, 1000.0, 100.0]).is_empty());
+    assert!(warnings([1000.0, 900.0, 1100.0, 1000.0, 100.0]).is_empty());
 }
 
 /// BEN-7: durable answers, and the device was never told to flush a cache that loses its bytes.
 #[test]
-fn a_phase_that_changes_on_its_way_is_doubted() {
+fn throughput_that_drifts_during_a_round_causes_a_warning() {
     let paced = |pacing, mb_per_s: [u64; 3], seconds: u64| {
-        let mut outcome = outcome();
+        let mut outcome = sample_results();
         outcome.phases[0].pacing = pacing;
         let round = &mut outcome.phases[0].rounds[1];
         let start = Instant::now();
-        let mut series = Series::new(start);
+        let mut series = ThroughputSeries::new(start);
         for interval in 0..seconds * 10 {
             let rate = mb_per_s[(interval * 3 / (seconds * 10)) as usize];
             series.record(start + Duration::from_millis(interval * 100), rate * 100_000, 1);
         }
         (round.elapsed, round.series) = (Duration::from_secs(seconds), series);
-        report(&outcome, |report| report.doubts())
+        with_report(&outcome, |report| report.validity_warnings())
     };
-    let doubts = |mb_per_s, seconds| paced(Pacing::Closed { outstanding: 1 }, mb_per_s, seconds);
-    let fell = doubts([2000, 1000, 500], 6);
+    let warnings =
+        |mb_per_s, seconds| paced(Pacing::ClosedLoop { outstanding: 1 }, mb_per_s, seconds);
+    let fell = warnings([2000, 1000, 500], 6);
     assert!(fell[0].contains("append was not steady: 2000 MB/s in the first third"), "{fell:?}");
     assert!(fell[0].contains(", 500 in the last"), "{fell:?}");
-    assert!(doubts([500, 1000, 2000], 6)[0].contains("not steady"));
-    assert!(doubts([1000, 300, 900], 6).is_empty());
-    assert!(doubts([2000, 1000, 500], 2).is_empty(), "too short to tell");
-    let open = Pacing::Open { operations_per_s: 1.0 };
+    assert!(warnings([500, 1000, 2000], 6)[0].contains("not steady"));
+    assert!(warnings([1000, 300, 900], 6).is_empty());
+    assert!(warnings([2000, 1000, 500], 2).is_empty(), "too short to tell");
+    let open = Pacing::OpenLoop { operations_per_s: 1.0 };
     assert!(paced(open, [2000, 1000, 500], 6).is_empty(), "the schedule's own");
 }
 
 #[test]
-fn a_schedule_that_is_not_kept_is_doubted() {
+fn falling_behind_the_schedule_causes_a_warning() {
     // 1000 answers in 750 ms: 1333 a second.
-    let doubts = |operations_per_s| {
-        let mut outcome = outcome();
-        outcome.phases[0].pacing = Pacing::Open { operations_per_s };
-        report(&outcome, |report| report.doubts())
+    let warnings = |operations_per_s| {
+        let mut outcome = sample_results();
+        outcome.phases[0].pacing = Pacing::OpenLoop { operations_per_s };
+        with_report(&outcome, |report| report.validity_warnings())
     };
-    assert!(doubts(1400.0).is_empty());
-    let behind = doubts(3000.0);
+    assert!(warnings(1400.0).is_empty());
+    let behind = warnings(3000.0);
     assert!(
         behind[0].contains("3000 operations per second were scheduled and 1333 acknowledged"),
         "{behind:?}"
@@ -319,12 +332,12 @@ fn a_schedule_that_is_not_kept_is_doubted() {
 }
 
 #[test]
-fn durable_without_a_flush_is_doubted() {
-    let doubts = |write_cache: Option<&str>, fua, flushes| {
-        let mut outcome = outcome();
+fn durable_appends_without_a_device_flush_cause_a_warning() {
+    let warnings = |write_cache: Option<&str>, fua, flushes| {
+        let mut outcome = sample_results();
         for round in &mut outcome.phases[2].rounds {
-            round.used = Used::sample(1);
-            round.used.device.as_mut().unwrap().flushes = flushes;
+            round.usage = ResourceUsage::sample(1);
+            round.usage.device.as_mut().unwrap().flushes = flushes;
         }
         let device = crate::machine::Device {
             write_cache: write_cache.map(str::to_owned),
@@ -335,21 +348,21 @@ fn durable_without_a_flush_is_doubted() {
         let (settings, started) = (Settings::sample(), UNIX_EPOCH);
         let percentiles = Percentiles::default();
         Report { settings: &settings, machine: &machine, outcome: &outcome, started, percentiles }
-            .doubts()
+            .validity_warnings()
     };
-    let told = doubts(Some("write back"), Some(0), 0);
-    assert!(told.len() == 1 && told[0].contains("was not durable"), "{told:?}");
+    let reported = warnings(Some("write back"), Some(0), 0);
+    assert!(reported.len() == 1 && reported[0].contains("was not durable"), "{reported:?}");
     // A flush, a cache that needs none, a device that syncs write by write, nothing known.
-    assert!(doubts(Some("write back"), Some(0), 1).is_empty());
-    assert!(doubts(Some("write through"), Some(0), 0).is_empty());
-    assert!(doubts(Some("write back"), Some(1), 0).is_empty());
-    assert!(doubts(None, None, 0).is_empty());
+    assert!(warnings(Some("write back"), Some(0), 1).is_empty());
+    assert!(warnings(Some("write through"), Some(0), 0).is_empty());
+    assert!(warnings(Some("write back"), Some(1), 0).is_empty());
+    assert!(warnings(None, None, 0).is_empty());
 }
 
 /// Scripts rely on these. A key that goes or changes its place breaks them.
 #[test]
-fn the_keys_that_scripts_rely_on() {
-    let json = report(&outcome(), |report| report.to_json());
+fn the_json_has_the_keys_that_scripts_rely_on() {
+    let json = with_report(&sample_results(), |report| report.to_json());
     assert_eq!(json["schema"], 1);
     assert!(json["machine"].is_object());
     for phase in ["append", "poll", "durable"] {
@@ -374,11 +387,11 @@ fn the_keys_that_scripts_rely_on() {
 }
 
 #[test]
-fn what_was_not_run_is_null() {
-    let mut outcome = outcome();
+fn a_phase_that_did_not_run_is_null_in_the_json() {
+    let mut outcome = sample_results();
     outcome.phases.pop();
-    outcome.synced = Synced::default();
-    let json = report(&outcome, |report| report.to_json());
+    outcome.synced_write_latencies = Synced::default();
+    let json = with_report(&outcome, |report| report.to_json());
     for pointer in [
         "/durable",
         "/ratio/durable_p50",
@@ -393,19 +406,19 @@ fn what_was_not_run_is_null() {
 }
 
 #[test]
-fn a_run_without_a_whole_round_has_no_figures_and_no_made_up_ones() {
-    let outcome = Outcome {
+fn a_run_without_a_complete_round_reports_null_results() {
+    let outcome = RunResults {
         phases: Settings::sample().phases(None),
-        synced: Synced::default(),
-        granted: None,
+        synced_write_latencies: Synced::default(),
+        granted_features: None,
         matched_files: None,
         iops: None,
         batch_bytes: 1,
         rounds: 0,
-        ended: Ended::Interrupted,
+        end_reason: RunEndReason::Interrupted,
         notes: Vec::new(),
     };
-    let json = report(&outcome, |report| report.to_json());
+    let json = with_report(&outcome, |report| report.to_json());
     assert_eq!(json["ratio"], json!({ "append": null, "poll": null, "durable_p50": null }));
     for pointer in ["/append", "/poll", "/durable", "/ceiling/write_mb_per_s"] {
         assert_eq!(json.pointer(pointer), Some(&Value::Null), "{pointer}");
@@ -414,13 +427,13 @@ fn a_run_without_a_whole_round_has_no_figures_and_no_made_up_ones() {
 }
 
 #[test]
-fn no_figure_is_negative_and_times_say_their_unit() {
-    fn walk(path: &str, value: &Value) {
+fn json_numbers_are_non_negative_and_time_keys_include_a_unit() {
+    fn check_numbers(path: &str, value: &Value) {
         match value {
             Value::Object(map) => {
-                map.iter().for_each(|(key, value)| walk(&format!("{path}/{key}"), value));
+                map.iter().for_each(|(key, value)| check_numbers(&format!("{path}/{key}"), value));
             }
-            Value::Array(all) => all.iter().for_each(|value| walk(path, value)),
+            Value::Array(all) => all.iter().for_each(|value| check_numbers(path, value)),
             Value::Number(number) => {
                 let may_shrink = path.ends_with("/page_cache_growth_bytes");
                 assert!(number.as_f64().unwrap() >= 0.0 || may_shrink, "{path}: {number}");
@@ -431,11 +444,11 @@ fn no_figure_is_negative_and_times_say_their_unit() {
             _ => {}
         }
     }
-    walk("", &report(&outcome(), |report| report.to_json()));
+    check_numbers("", &with_report(&sample_results(), |report| report.to_json()));
 }
 
 #[test]
-fn the_limit_is_the_saturated_resource() {
+fn the_saturated_resource_is_reported_as_the_limit() {
     // Rounds of 1.5 s on a disk of 360 writes and 2,000 MB per second.
     for (writes, mb, thread_ms, elapsed_ms, expected) in [
         (500, 100, 100, 1500, "iops"),
@@ -444,45 +457,48 @@ fn the_limit_is_the_saturated_resource() {
         (10, 100, 100, 1500, "unknown"),
         (500, 100, 100, 10, "unknown"),
     ] {
-        let mut outcome = outcome();
+        let mut outcome = sample_results();
         for round in &mut outcome.phases[0].rounds {
             round.elapsed = Duration::from_millis(elapsed_ms);
-            round.used = Used::sample(mb * 1_000_000);
-            round.used.device.as_mut().unwrap().writes = writes;
-            round.used.busiest_thread = Some(Duration::from_millis(thread_ms));
+            round.usage = ResourceUsage::sample(mb * 1_000_000);
+            round.usage.device.as_mut().unwrap().writes = writes;
+            round.usage.busiest_thread = Some(Duration::from_millis(thread_ms));
         }
-        let limit = &report(&outcome, |report| report.to_json())["append"]["limit"];
+        let limit = &with_report(&outcome, |report| report.to_json())["append"]["limit"];
         assert_eq!(limit["resource"], expected, "{limit}");
-        outcome.phases[0].pacing = Pacing::Closed { outstanding: 1 };
-        let lone = &report(&outcome, |report| report.to_json())["append"]["limit"];
+        outcome.phases[0].pacing = Pacing::ClosedLoop { outstanding: 1 };
+        let lone = &with_report(&outcome, |report| report.to_json())["append"]["limit"];
         assert_eq!(lone["resource"], expected.replace("cpu", "unknown"), "{lone}");
     }
 }
 
 #[test]
-fn a_busy_machine_is_doubted() {
-    let doubts = |cpu_share| {
+fn a_busy_machine_causes_a_warning() {
+    let warnings = |cpu_share| {
         let load = Some(crate::machine::Load { cpu_share, average: 15.0 });
         let machine = &Machine { load, ..Machine::default() };
         let percentiles = Percentiles::default();
-        report(&outcome(), |report| Report { machine, percentiles, ..*report }.doubts())
+        with_report(&sample_results(), |report| {
+            Report { machine, percentiles, ..*report }.validity_warnings()
+        })
     };
-    assert!(doubts(0.5).concat().contains("CPUs 50 % used"));
-    assert!(doubts(0.0).is_empty());
+    assert!(warnings(0.5).concat().contains("CPUs 50 % used"));
+    assert!(warnings(0.0).is_empty());
 }
 
 #[test]
-fn a_printed_share_is_the_quotient_of_the_printed_figures() {
-    let mut outcome = outcome();
+fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
+    let mut outcome = sample_results();
     // The median of the ratios is 50 %.
     let pairs = [(300.0, 600.0), (713.0, 1470.0), (900.0, 739.0)];
     for (round, (engine, baseline)) in outcome.phases[0].rounds.iter_mut().zip(pairs) {
-        (round.engine, round.ceiling, round.matched) = (engine, Some(baseline), Some(baseline));
+        (round.engine_value, round.baseline_value, round.matched_mb_per_s) =
+            (engine, Some(baseline), Some(baseline));
     }
-    let text = written(&outcome, |report, out| report.print(out));
+    let text = render_to_string(&outcome, |report, out| report.print(out));
     assert!(text.contains("713 MB/s, 96.5 % of raw (sequential write: 739 MB/s)"), "{text}");
     assert!(text.contains("96.5 % of matched (739 MB/s)"), "{text}");
-    assert_eq!(report(&outcome, |report| report.to_json())["ratio"]["append"], 0.5);
+    assert_eq!(with_report(&outcome, |report| report.to_json())["ratio"]["append"], 0.5);
 }
 
 /// The text and the page, with ordinary spaces.
@@ -493,9 +509,9 @@ fn text_and_page(report: &Report<'_>) -> [String; 2] {
 }
 
 #[test]
-fn the_page_leads_with_the_final_sync_and_names_the_burst() {
-    let mut outcome = outcome();
-    let [_, page] = report(&outcome, text_and_page);
+fn the_page_shows_the_synced_rate_first_and_labels_the_burst_rate() {
+    let mut outcome = sample_results();
+    let [_, page] = with_report(&outcome, text_and_page);
     for words in [
         "450 <small>MB/s with the final sync",
         "75 % of raw speed with its sync (600 MB/s)",
@@ -504,20 +520,20 @@ fn the_page_leads_with_the_final_sync_and_names_the_burst() {
     ] {
         assert!(page.contains(words), "{words}");
     }
-    outcome.phases[0].rounds.iter_mut().for_each(|round| round.synced = None);
-    let [text, page] = report(&outcome, text_and_page);
+    outcome.phases[0].rounds.iter_mut().for_each(|round| round.synced_mb_per_s = None);
+    let [text, page] = with_report(&outcome, text_and_page);
     assert!(text.contains("append   burst: 1,800") && page.contains("1,800 <small>MB/s, burst"));
 }
 
 #[test]
-fn reports_state_how_often_each_side_synced() {
+fn reports_state_how_often_the_engine_and_the_baseline_synced() {
     for (syncs, counts) in [
         (0, "engine 0 in 6.00 GB, raw 0 in 3.00 GB"),
         (2, "engine 12 in 6.00 GB, raw 6 in 3.00 GB"),
     ] {
-        let mut outcome = outcome();
+        let mut outcome = sample_results();
         for round in &mut outcome.phases[0].rounds {
-            round.equal_syncs = Some(EqualSyncs {
+            round.equal_syncs = Some(EqualSyncBaseline {
                 ceiling_mb_per_s: 500.0,
                 ceiling_syncs: syncs,
                 ceiling_bytes: 1_000_000_000,
@@ -526,7 +542,7 @@ fn reports_state_how_often_each_side_synced() {
                 capped: false,
             });
         }
-        for shown in report(&outcome, text_and_page) {
+        for shown in with_report(&outcome, text_and_page) {
             assert!(shown.contains(counts), "{shown}");
             assert_eq!(shown.contains("90 % of raw that syncs as often (500 MB/s)"), syncs > 0);
         }
@@ -534,12 +550,13 @@ fn reports_state_how_often_each_side_synced() {
 }
 
 #[test]
-fn only_a_proven_lack_of_an_ext4_journal_is_reported() {
+fn a_missing_ext4_journal_is_reported_only_when_confirmed() {
     for ext4_journal in [Some(false), Some(true), None] {
         let machine = &Machine { ext4_journal, ..Machine::default() };
         let percentiles = Percentiles::default();
-        for shown in report(&outcome(), |it| text_and_page(&Report { machine, percentiles, ..*it }))
-        {
+        for shown in with_report(&sample_results(), |it| {
+            text_and_page(&Report { machine, percentiles, ..*it })
+        }) {
             assert_eq!(shown.contains("ext4 has no journal"), ext4_journal == Some(false));
         }
     }

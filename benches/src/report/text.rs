@@ -5,38 +5,38 @@ use std::io::{self, Write};
 use serde_json::Value;
 
 use super::Report;
-use super::summary::{Share, Summary, burst_prefix, syncs_line};
-use crate::account::Used;
-use crate::ceiling::sweep::{describe, write_fio_hint};
+use super::summary::{BaselineComparison, Summary, burst_prefix, sync_counts_line};
+use crate::ceiling::sweep::{describe_granted, write_fio_hint};
 use crate::latency::Latency;
-use crate::results::{Figure, Phase};
-use crate::run::Ended;
+use crate::results::{Phase, PhaseMetric};
+use crate::run::RunEndReason;
 use crate::size;
-use crate::units::{figure, percent, quantity, time};
+use crate::units::{format_number, percent, quantity, time};
+use crate::usage::ResourceUsage;
 
 impl Report<'_> {
     /// The report for people.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let Report { settings, machine, outcome, .. } = self;
-        writeln!(out, "{}", machine.line())?;
+        writeln!(out, "{}", machine.summary_line())?;
         writeln!(
             out,
             "{}, runtime {}{}, rounds {}{}",
-            settings.line(outcome.batch_bytes),
+            settings.summary_line(outcome.batch_bytes),
             settings.runtime,
-            settings.journal_words(),
+            settings.journal_heading_suffix(),
             outcome.rounds,
-            ended_words(outcome.ended),
+            end_reason_suffix(outcome.end_reason),
         )?;
-        if let Some(granted) = outcome.granted {
+        if let Some(granted) = outcome.granted_features {
             writeln!(
                 out,
                 "raw I/O baseline: rings {}, requests {} x {} each, O_DIRECT, new preallocated \
                  files; {}",
-                settings.shape.rings,
-                settings.shape.depth,
-                size::human_block(settings.shape.block as u64),
-                describe(granted),
+                settings.baseline_shape.rings,
+                settings.baseline_shape.depth,
+                size::format_block_size(settings.baseline_shape.block as u64),
+                describe_granted(granted),
             )?;
             write_fio_hint(out, granted)?;
         }
@@ -49,7 +49,7 @@ impl Report<'_> {
         for phase in &outcome.phases {
             self.print_phase(out, phase, &json)?;
         }
-        for note in outcome.notes.iter().chain(&self.doubts()) {
+        for note in outcome.notes.iter().chain(&self.validity_warnings()) {
             writeln!(out, "\n{note}")?;
         }
         Ok(())
@@ -57,12 +57,12 @@ impl Report<'_> {
 
     fn print_phase(&self, out: &mut dyn Write, phase: &Phase, run: &Value) -> io::Result<()> {
         let name = phase.name;
-        let summary = Summary::of(run, name);
+        let summary = Summary::from_run_json(run, name);
         let Some(engine) = summary.engine else {
             return writeln!(out, "{name:<8} not run");
         };
-        let value = |value| quantity(value, phase.figure.unit());
-        let compared = |share: &Share, baseline: &str, method: &str| {
+        let value = |value| quantity(value, phase.metric.unit());
+        let compared = |share: &BaselineComparison, baseline: &str, method: &str| {
             let interval = share.interval_95.map_or(String::new(), |(low, high)| {
                 format!(", 95 % interval {} to {}", percent(low), percent(high))
             });
@@ -70,7 +70,7 @@ impl Report<'_> {
             format!("{fraction} of {baseline} ({method}{value}){interval}")
         };
         let raw = match &summary.raw {
-            Some(raw) => compared(raw, "raw", &format!("{}: ", self.ceiling_words(phase))),
+            Some(raw) => compared(raw, "raw", &format!("{}: ", self.describe_baseline(phase))),
             None => "raw I/O baseline not measured".to_owned(),
         };
         let synced = summary.with_sync.as_ref().map(|synced| {
@@ -80,8 +80,8 @@ impl Report<'_> {
         let burst = burst_prefix(name);
         let lines = [
             synced,
-            summary.of_syncing(&run[name]).map(|(share, raw)| compared(share, raw, "")),
-            syncs_line(&run[name]),
+            summary.equal_syncs_comparison(&run[name]).map(|(share, raw)| compared(share, raw, "")),
+            sync_counts_line(&run[name]),
             Some(format!("{burst}{}, {raw}", value(engine))),
             summary.matched.as_ref().map(|it| format!("{burst}{}", compared(it, "matched", ""))),
         ];
@@ -95,66 +95,68 @@ impl Report<'_> {
     }
 
     fn print_limit(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-        let used = Used::merged(phase.rounds.iter().map(|round| &round.used));
+        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage));
         let operations = match used.and_then(|used| used.device_operations_per_s()) {
-            Some(rate) => format!("{} device operations/s", figure(rate)),
+            Some(rate) => format!("{} device operations/s", format_number(rate)),
             None => "no device counters".to_owned(),
         };
-        writeln!(out, "{:<8} {operations}; {}", "", self.utilisation(phase).words())
+        writeln!(out, "{:<8} {operations}; {}", "", self.utilisation(phase).describe())
     }
 }
 
 impl Report<'_> {
     /// What a phase is held against; for the synced write, by which method.
-    fn ceiling_words(&self, phase: &Phase) -> String {
-        let (method, synced) = self.outcome.synced.best();
+    fn describe_baseline(&self, phase: &Phase) -> String {
+        let (method, synced) = self.outcome.synced_write_latencies.best();
         if phase.name == "durable" && synced.count() > 0 {
-            return format!("{}, {}", phase.ceiling, method.name());
+            return format!("{}, {}", phase.baseline_name, method.name());
         }
-        phase.ceiling.to_owned()
+        phase.baseline_name.to_owned()
     }
 
     /// How long operations took, and what an answer meant.
     fn print_latency(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
         let line = |out: &mut dyn Write, latency: &Latency, what: &str| {
-            let (line, count) = (self.percentiles.line(latency), latency.count());
+            let (line, count) = (self.percentiles.format_line(latency), latency.count());
             // The count is how much a percentile is worth.
             writeln!(out, "{:<8} {line} per {what} ({count} samples)", "")
         };
-        let Some(response) = phase.response() else {
-            return line(out, &phase.service(), phase.operation);
+        let Some(response) = phase.response_time() else {
+            return line(out, &phase.service_time(), phase.operation);
         };
         line(out, &response, &format!("{}, from its intended start", phase.operation))?;
-        line(out, &phase.service(), "operation, from its real start (service time)")
+        line(out, &phase.service_time(), "operation, from its real start (service time)")
     }
 }
 
 /// What the phase cost, as far as it is known.
 fn print_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
-    let Some(used) = Used::merged(phase.rounds.iter().map(|round| &round.used)) else {
+    let Some(used) = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage)) else {
         return Ok(());
     };
     let mut words = Vec::new();
     if let (Some(percent), Some(cpu)) = (used.cpu_percent(), used.cpu()) {
-        let operations = phase.service().count().max(1);
+        let operations = phase.service_time().count().max(1);
         let cost = match used.cpu_s_per_gb(phase.bytes()) {
-            Some(per_gb) if phase.figure == Figure::MbPerS => format!("{} s/GB", figure(per_gb)),
+            Some(per_gb) if phase.metric == PhaseMetric::MbPerS => {
+                format!("{} s/GB", format_number(per_gb))
+            }
             _ => format!("{} per operation", time(cpu.as_secs_f64() * 1e6 / operations as f64)),
         };
-        words.push(format!("CPU {} % of a core, {cost}", figure(percent)));
+        words.push(format!("CPU {} % of a core, {cost}", format_number(percent)));
     }
-    if !phase.answered_when.is_empty()
+    if !phase.ack_level.is_empty()
         && let Some(times) = used.write_amplification(phase.bytes())
     {
-        words.push(format!("{} device bytes per byte appended", figure(times)));
+        words.push(format!("{} device bytes per byte appended", format_number(times)));
     }
     if matches!(phase.name, "poll" | "catch_up")
         && let Some(times) = used.read_amplification(phase.bytes())
     {
-        words.push(format!("{} bytes read per byte served", figure(times)));
+        words.push(format!("{} bytes read per byte served", format_number(times)));
     }
     if let Some(peak) = used.peak_rss_bytes {
-        words.push(format!("peak memory {}", size::human(peak)));
+        words.push(format!("peak memory {}", size::format_bytes(peak)));
     }
     if words.is_empty() {
         return Ok(());
@@ -172,17 +174,17 @@ fn print_journal(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
              drained at the end",
             "",
             journal.batches,
-            figure(journal.laps),
-            size::human_block(journal.capacity_bytes),
-            size::human(journal.backlog_bytes),
+            format_number(journal.laps),
+            size::format_block_size(journal.capacity_bytes),
+            size::format_bytes(journal.backlog_bytes),
         ),
     }
 }
 
-fn ended_words(ended: Ended) -> &'static str {
+fn end_reason_suffix(ended: RunEndReason) -> &'static str {
     match ended {
-        Ended::Complete => "",
-        Ended::TimeLimit => " (time limit reached; set --rounds or --total to override it)",
-        Ended::Interrupted => " (interrupted)",
+        RunEndReason::Complete => "",
+        RunEndReason::TimeLimit => " (time limit reached; set --rounds or --total to override it)",
+        RunEndReason::Interrupted => " (interrupted)",
     }
 }

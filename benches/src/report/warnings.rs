@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-const TIME_LIMIT: &str = "The run reached its time limit, so it has fewer rounds than planned.";
+const TIME_LIMIT_WARNING: &str =
+    "The run reached its time limit, so it has fewer rounds than planned.";
 
 pub(crate) fn is_interrupted(run: &Value) -> bool {
     run["ended"] == "interrupted"
@@ -15,38 +16,38 @@ pub(super) fn complete_rows(points: &[Value]) -> &[Value] {
     &points[..points.len() - usize::from(points.last().is_some_and(is_interrupted))]
 }
 
-pub(crate) fn of_run(run: &Value) -> impl Iterator<Item = &str> {
+pub(crate) fn run_warnings(run: &Value) -> impl Iterator<Item = &str> {
     ["notes", "doubts"]
         .into_iter()
         .filter_map(|key| run[key].as_array())
         .flatten()
         .filter_map(Value::as_str)
-        .chain((run["ended"] == "time_limit").then_some(TIME_LIMIT))
+        .chain((run["ended"] == "time_limit").then_some(TIME_LIMIT_WARNING))
 }
 
 /// The warnings of `scale` or `sweep`. Those that all runs share come first and appear once; each
 /// of the others names its run.
-pub(crate) fn of_series(all: &[Value]) -> Vec<String> {
+pub(crate) fn series_warnings(all: &[Value]) -> Vec<String> {
     let points = complete_rows(all);
     let mut counts = BTreeMap::new();
-    for warning in points.iter().flat_map(of_run) {
+    for warning in points.iter().flat_map(run_warnings) {
         *counts.entry(warning).or_insert(0) += 1;
     }
     let is_shared = |warning: &&str| counts[warning] == points.len();
-    let shared = points.iter().take(1).flat_map(of_run).filter(is_shared);
+    let shared = points.iter().take(1).flat_map(run_warnings).filter(is_shared);
     let partial = all.get(points.len()).map(|last| {
         let (complete, planned) = (points.len(), &last["series"]["planned_rows"]);
         format!("The series was interrupted after {complete} of {planned} runs, so it is partial.")
     });
     let mut warnings: Vec<_> = partial.into_iter().chain(shared.map(str::to_owned)).collect();
     for point in points {
-        let own = of_run(point).filter(|warning| !is_shared(warning));
-        warnings.extend(own.map(|warning| format!("{}: {warning}", label(point))));
+        let own = run_warnings(point).filter(|warning| !is_shared(warning));
+        warnings.extend(own.map(|warning| format!("{}: {warning}", run_label(point))));
     }
     warnings
 }
 
-fn label(point: &Value) -> String {
+fn run_label(point: &Value) -> String {
     let part =
         |key: &str| Some(format!("{} {}", key.trim_end_matches("_messages"), point[key].as_u64()?));
     let keys = ["shards", "batch_messages", "partitions", "readers"];

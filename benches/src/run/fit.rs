@@ -8,15 +8,15 @@ use crate::ceiling::{Ceiling, CeilingError, Shape};
 use crate::interrupt::Interrupt;
 use crate::place::Place;
 use crate::run_error::RunError;
-use crate::size::human;
+use crate::size::format_bytes;
 
 /// Seconds for all transfers at raw speed. The rest of the minute is for the other work.
-const TRANSFER_S: f64 = 33.0;
+const TRANSFER_BUDGET_S: f64 = 33.0;
 /// The size is only ever halved, so that runs on one disk tend to get the same size.
 const HALVINGS_MAX: u32 = 6;
 /// Rounds on a disk that is too slow for a quarter of the size. A throttled volume allows a burst
 /// after each pause, which would distort many short rounds.
-const SLOW_ROUNDS: u32 = 3;
+const SLOW_DISK_ROUNDS: u32 = 3;
 /// Trial writes grow until one takes this long.
 const TRIAL_TIME: Duration = Duration::from_millis(250);
 const TRIAL_BYTES: [u64; 4] = [4 << 20, 16 << 20, 64 << 20, 256 << 20];
@@ -24,42 +24,43 @@ const TRIAL_BYTES: [u64; 4] = [4 << 20, 16 << 20, 64 << 20, 256 << 20];
 /// Lowers the total unless the user chose the run's length. Returns a note if it did.
 pub(crate) fn fit_to_disk(
     settings: &mut Settings,
-    place: &Place,
+    work_dir: &Place,
     interrupt: &Interrupt,
 ) -> Result<Option<String>, RunError> {
-    if settings.time_limit.is_none() || !settings.has(Step::Append) {
+    if settings.time_limit.is_none() || !settings.has_step(Step::Append) {
         return Ok(None);
     }
-    let kept_rounds = if place.keeps() { u64::from(settings.rounds) } else { 1 };
-    let free = place.available()?.saturating_sub(settings.fixed_space(kept_rounds));
-    let room = settings.capacity(free);
+    let kept_rounds = if work_dir.keeps() { u64::from(settings.rounds) } else { 1 };
+    let free = work_dir.available()?.saturating_sub(settings.fixed_space(kept_rounds));
+    let usable_bytes = settings.data_capacity(free);
     if free < 2 * TRIAL_BYTES[0] {
         // The run reports how much space it needs.
         return Ok(None);
     }
-    let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt.clone());
-    let bytes_per_s = match write_speed(&ceiling, free / 2).map_err(RunError::from) {
+    let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
+    let bytes_per_s = match measure_write_speed(&ceiling, free / 2).map_err(RunError::from) {
         Err(error) if error.is_interrupt() => return Ok(None),
         speed => speed?,
     };
     // The space of the trial file counts as free only once its removal is committed.
-    place.settle()?;
+    work_dir.settle()?;
     let preset = settings.total_bytes;
-    (settings.total_bytes, settings.rounds) = size(settings, bytes_per_s, room, kept_rounds);
+    (settings.total_bytes, settings.rounds) =
+        choose_total_and_rounds(settings, bytes_per_s, usable_bytes, kept_rounds);
     Ok((settings.total_bytes < preset).then(|| {
         format!(
             "The run was reduced from {} to {} to fit this disk (about {:.0} MB/s, {} free). \
              Set --total to choose the size.",
-            human(preset),
-            human(settings.total_bytes),
+            format_bytes(preset),
+            format_bytes(settings.total_bytes),
             bytes_per_s / 1e6,
-            human(free),
+            format_bytes(free),
         )
     }))
 }
 
 /// Bytes per second.
-fn write_speed(ceiling: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
+fn measure_write_speed(ceiling: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
     let mut speed = 0.0;
     for bytes in TRIAL_BYTES.into_iter().filter(|bytes| *bytes <= bytes_max) {
@@ -74,20 +75,26 @@ fn write_speed(ceiling: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
 }
 
 /// Total bytes and rounds.
-fn size(settings: &Settings, bytes_per_s: f64, room: u64, kept_rounds: u64) -> (u64, u32) {
-    let has_backlog = settings.catch_up > 0;
+fn choose_total_and_rounds(
+    settings: &Settings,
+    bytes_per_s: f64,
+    usable_bytes: u64,
+    kept_rounds: u64,
+) -> (u64, u32) {
+    let has_backlog = settings.catch_up_consumers > 0;
     // How often the engine and the baselines transfer each byte.
     let passes = settings.steps.iter().map(|step| match step {
         Step::Append if has_backlog => 8.0,
         Step::Append | Step::Poll => 3.0,
-        Step::Verify | Step::Opening => 2.0,
+        Step::Verify | Step::Startup => 2.0,
         Step::Durable | Step::DurableShared | Step::DurableSpread => 0.0,
     });
-    let by_time = (bytes_per_s * TRANSFER_S / passes.sum::<f64>()) as u64;
-    let rounds = if by_time < settings.total_bytes / 4 { SLOW_ROUNDS } else { settings.rounds };
-    let logs = 1 + u64::from(has_backlog) + u64::from(settings.has(Step::Opening));
+    let by_time = (bytes_per_s * TRANSFER_BUDGET_S / passes.sum::<f64>()) as u64;
+    let rounds =
+        if by_time < settings.total_bytes / 4 { SLOW_DISK_ROUNDS } else { settings.rounds };
+    let logs = 1 + u64::from(has_backlog) + u64::from(settings.has_step(Step::Startup));
     let copies = (kept_rounds.min(rounds.into()) + 1) * logs + 1;
-    let by_space = (room / copies).saturating_mul(rounds.into());
+    let by_space = (usable_bytes / copies).saturating_mul(rounds.into());
     let fits = |halvings: &u32| settings.total_bytes >> halvings <= by_time.min(by_space);
     (settings.total_bytes >> (0..HALVINGS_MAX).find(fits).unwrap_or(HALVINGS_MAX), rounds)
 }
@@ -100,8 +107,8 @@ mod tests {
     #[test]
     fn a_slow_or_small_disk_gets_a_smaller_run() {
         let settings = Settings { total_bytes: 4_500_000_000, rounds: 9, ..Settings::sample() };
-        let mb = |speed, room, kept| {
-            let (bytes, rounds) = size(&settings, speed, room, kept);
+        let mb = |speed, usable_bytes, kept| {
+            let (bytes, rounds) = choose_total_and_rounds(&settings, speed, usable_bytes, kept);
             (bytes / 1_000_000, rounds)
         };
         assert_eq!(mb(3e9, 1 << 40, 1), (4500, 9));
@@ -112,11 +119,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_default_size_is_changed() {
-        let place = test_dir("fit");
+    fn only_the_default_size_is_fitted_to_the_disk() {
+        let work_dir = test_dir("fit");
         for (time_limit, expected) in [(None, 1 << 60), (Some(Duration::MAX), 1 << 54)] {
             let mut settings = Settings { total_bytes: 1 << 60, time_limit, ..Settings::sample() };
-            let note = fit_to_disk(&mut settings, &place, &Interrupt::default()).unwrap();
+            let note = fit_to_disk(&mut settings, &work_dir, &Interrupt::default()).unwrap();
             assert_eq!((settings.total_bytes, note.is_some()), (expected, time_limit.is_some()));
         }
     }

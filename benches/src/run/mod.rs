@@ -5,7 +5,7 @@
 //! does, `round` does it.
 
 mod fit;
-pub(crate) mod kept;
+pub(crate) mod kept_rounds;
 pub(crate) mod preset;
 mod round;
 pub(crate) mod scale;
@@ -19,43 +19,43 @@ use std::time::{Duration, Instant};
 
 pub(crate) use self::fit::fit_to_disk;
 use self::preset::Step;
-use self::round::Runner;
+use self::round::RoundRunner;
 pub(crate) use self::settings::{Rate, Settings};
-use crate::ceiling::{Ceiling, Granted, Iops, Matched, Synced};
+use crate::ceiling::{Ceiling, Granted, Iops, MatchedBaseline, Synced};
 use crate::content::Content;
+use crate::engine_adapter::EngineOpener;
 use crate::interrupt::Interrupt;
-use crate::live::Live;
+use crate::live::LiveCounters;
 use crate::phases::plan::Plan;
 use crate::place::Place;
 use crate::results::Phase;
 use crate::run_error::RunError;
-use crate::subject::Opener;
 
 /// Part of the note on a round that measured no append.
-pub(crate) const NO_APPEND: &str = "no append was acknowledged after the warm-up";
+pub(crate) const NO_APPEND_NOTE: &str = "no append was acknowledged after the warm-up";
 
 /// Payload bytes of the one message in a durable append's batch.
 pub(crate) const DURABLE_PAYLOAD_BYTES: usize = 100;
 
 /// How long the many producers of durable appends go on by default, and the synced writes beside them.
-const MANY_TIME: Duration = Duration::from_secs(1);
+const DEFAULT_DURABLE_TIME: Duration = Duration::from_secs(1);
 
 /// Most bytes that the baseline moves before and after a phase with `--duration`.
-const CEILING_BYTES: u64 = 1_000_000_000;
+const BASELINE_BYTES_MAX: u64 = 1_000_000_000;
 
 /// Fewest such bytes.
-const CEILING_BYTES_MIN: u64 = 64_000_000;
+const BASELINE_BYTES_MIN: u64 = 64_000_000;
 
 /// Such bytes per second of `--duration`, so that a short run does not mostly wait for its baseline.
-const CEILING_BYTES_PER_S: f64 = 250e6;
+const BASELINE_BYTES_PER_S: f64 = 250e6;
 
 /// All that a run measured.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+pub(crate) struct RunResults {
     /// The workload's phases, in their order; one that was never reached has no rounds.
     pub(crate) phases: Vec<Phase>,
-    pub(crate) synced: Synced,
-    pub(crate) granted: Option<Granted>,
+    pub(crate) synced_write_latencies: Synced,
+    pub(crate) granted_features: Option<Granted>,
     /// Files of the matched baseline; None without it.
     pub(crate) matched_files: Option<usize>,
     /// None if the run was interrupted or too short to need it.
@@ -64,14 +64,14 @@ pub(crate) struct Outcome {
     pub(crate) batch_bytes: u64,
     /// Rounds that are whole.
     pub(crate) rounds: u32,
-    pub(crate) ended: Ended,
+    pub(crate) end_reason: RunEndReason,
     /// What a reader of the figures has to know, a sentence each.
     pub(crate) notes: Vec<String>,
 }
 
 /// Why there are no more rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum RunEndReason {
     /// All were done.
     Complete,
     /// The next one would have gone over the time limit.
@@ -80,7 +80,7 @@ pub(crate) enum Ended {
     Interrupted,
 }
 
-impl Outcome {
+impl RunResults {
     /// The phase with this name; None when the workload does not have it.
     pub(crate) fn phase(&self, name: &str) -> Option<&Phase> {
         self.phases.iter().find(|phase| phase.name == name)
@@ -94,16 +94,16 @@ impl Outcome {
 
 /// Runs all rounds. `live` is told of everything that moves; `note` is called as each of the steps
 /// begins: the numbers of the round and of the step from 0, and the step's name.
-pub(crate) fn run<O: Opener>(
+pub(crate) fn run<O: EngineOpener>(
     opener: &O,
     settings: &Settings,
-    place: &Place,
+    work_dir: &Place,
     interrupt: &Interrupt,
-    live: &Live,
+    live: &LiveCounters,
     note: &mut dyn FnMut(u32, usize, &str),
-) -> Result<Outcome, RunError> {
+) -> Result<RunResults, RunError> {
     let content = Content::of(settings.seed, &settings.sizes)?;
-    let small = Content::new(settings.seed, 1, DURABLE_PAYLOAD_BYTES)?;
+    let durable_content = Content::new(settings.seed, 1, DURABLE_PAYLOAD_BYTES)?;
     let batches_per_s = settings.rate.map(|rate| rate.batches_per_s(&content));
     if let Some((per_s, duration)) = batches_per_s.zip(settings.duration) {
         let interval_s = f64::from(settings.burst) / per_s;
@@ -112,69 +112,74 @@ pub(crate) fn run<O: Opener>(
             return Err(RunError::RateTooLow { interval_s, lower });
         }
     }
-    let Extent { plan, ceiling_bytes, has_room_for_matched } = extent(settings, place, &content)?;
+    let RoundSize { plan, baseline_bytes, has_space_for_matched } =
+        choose_round_size(settings, work_dir, &content)?;
     // A series of runs reports neither the matched baseline nor limits.
     let is_detailed = !settings.preset.is_series();
-    let matched = (is_detailed && settings.has(Step::Append) && has_room_for_matched)
-        .then(|| Matched::new(ceiling_bytes, settings.partitions, settings.shape));
-    let mut outcome = Outcome {
+    let matched_baseline =
+        (is_detailed && settings.has_step(Step::Append) && has_space_for_matched).then(|| {
+            MatchedBaseline::new(baseline_bytes, settings.partitions, settings.baseline_shape)
+        });
+    let mut outcome = RunResults {
         phases: settings.phases(batches_per_s),
-        synced: Synced::default(),
-        granted: None,
-        matched_files: matched.map(|matched| matched.files),
+        synced_write_latencies: Synced::default(),
+        granted_features: None,
+        matched_files: matched_baseline.map(|matched_baseline| matched_baseline.files),
         iops: None,
         batch_bytes: content.batch_len_mean(),
         rounds: 0,
-        ended: Ended::Complete,
+        end_reason: RunEndReason::Complete,
         notes: Vec::new(),
     };
-    if !has_room_for_matched {
+    if !has_space_for_matched {
         let note = "The matched baseline was skipped: free some disk space to measure it.";
         outcome.notes.push(note.to_owned());
     }
-    if place.lacks_fallocate() {
+    if work_dir.lacks_fallocate() {
         let note = "The file system lacks fallocate: the engine reserves space by writing zeros, \
                     and the baselines do not preallocate. Point --dir at ext4 or XFS.";
         outcome.notes.push(note.to_owned());
     }
-    let begun = Instant::now();
-    let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt.clone()).telling(live);
-    let runner = Runner {
+    let run_start = Instant::now();
+    let baseline =
+        Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone()).with_live_counters(live);
+    let runner = RoundRunner {
         opener,
         settings,
-        place,
+        work_dir,
         interrupt,
         live,
         content,
-        small,
+        durable_content,
         plan,
         batches_per_s,
-        ceiling,
-        ceiling_bytes,
-        matched,
-        begun,
+        baseline,
+        baseline_bytes,
+        matched_baseline,
+        run_start,
     };
     for number in 0..settings.rounds {
-        let spent = begun.elapsed();
+        let spent = run_start.elapsed();
         let next_end = spent + spent / number.max(1);
         if number > 0 && settings.time_limit.is_some_and(|limit| next_end > limit) {
-            outcome.ended = Ended::TimeLimit;
+            outcome.end_reason = RunEndReason::TimeLimit;
             break;
         }
-        match runner.round(number, &mut outcome, &mut |step, name| note(number, step, name)) {
+        match runner.run_round(number, &mut outcome, &mut |step, name| note(number, step, name)) {
             Ok(()) => outcome.rounds += 1,
             Err(error) if error.is_interrupt() => {
-                outcome.ended = Ended::Interrupted;
+                outcome.end_reason = RunEndReason::Interrupted;
                 break;
             }
             Err(error) => return Err(error),
         }
     }
     if is_detailed && !interrupt.is_raised() && outcome.phases.iter().any(Phase::is_long_enough) {
-        place.settle()?;
-        match Iops::measure(&runner.ceiling, settings.shape.rings).map_err(RunError::from) {
-            Err(error) if error.is_interrupt() => outcome.ended = Ended::Interrupted,
-            Err(RunError::Ceiling(error)) if error.source.kind() == ErrorKind::StorageFull => {
+        work_dir.settle()?;
+        match Iops::measure(&runner.baseline, settings.baseline_shape.rings).map_err(RunError::from)
+        {
+            Err(error) if error.is_interrupt() => outcome.end_reason = RunEndReason::Interrupted,
+            Err(RunError::Baseline(error)) if error.source.kind() == ErrorKind::StorageFull => {
                 let note = "The IOPS probe was skipped: free some disk space to measure it.";
                 outcome.notes.push(note.to_owned());
             }
@@ -185,63 +190,70 @@ pub(crate) fn run<O: Opener>(
 }
 
 /// How much a round moves.
-struct Extent {
+struct RoundSize {
     plan: Plan,
-    ceiling_bytes: u64,
-    has_room_for_matched: bool,
+    baseline_bytes: u64,
+    has_space_for_matched: bool,
 }
 
 /// Decides how much a round moves, and refuses a disk that has no room for it.
-fn extent(settings: &Settings, place: &Place, content: &Content) -> Result<Extent, RunError> {
+fn choose_round_size(
+    settings: &Settings,
+    work_dir: &Place,
+    content: &Content,
+) -> Result<RoundSize, RunError> {
     let batch_bytes = content.batch_len_mean();
-    let kept_rounds = if place.keeps() { u64::from(settings.rounds) } else { 1 };
+    let kept_rounds = if work_dir.keeps() { u64::from(settings.rounds) } else { 1 };
     let fixed = settings.fixed_space(kept_rounds);
     let Settings { producers, partitions, seed, skew, .. } = *settings;
     let plan = |batches| match settings.shuffle {
         false => Plan::new(producers, partitions, batches),
         true => Plan::skewed(producers, partitions, batches, seed, skew),
     };
-    if !settings.has(Step::Append) {
-        place.need_space(fixed, None)?;
-        return Ok(Extent {
+    if !settings.has_step(Step::Append) {
+        work_dir.need_space(fixed, None)?;
+        return Ok(RoundSize {
             plan: plan(1),
-            ceiling_bytes: CEILING_BYTES,
-            has_room_for_matched: true,
+            baseline_bytes: BASELINE_BYTES_MAX,
+            has_space_for_matched: true,
         });
     }
     // What consumers catch up with is appended before, by the engine and by the ceiling.
-    let times = if settings.catch_up > 0 { 2 } else { 1 };
+    let times = if settings.catch_up_consumers > 0 { 2 } else { 1 };
     // The process that `recovery` kills appends up to as much again.
-    let logs = times + u64::from(settings.has(Step::Opening));
-    let free = place.available()?.saturating_sub(fixed);
+    let logs = times + u64::from(settings.has_step(Step::Startup));
+    let free = work_dir.available()?.saturating_sub(fixed);
     if let Some(duration) = settings.duration {
-        let scaled = (duration.as_secs_f64() * CEILING_BYTES_PER_S) as u64;
-        let fitting = (free / (4 * times)).max(settings.shape.block as u64);
-        let ceiling_bytes = scaled.clamp(CEILING_BYTES_MIN, CEILING_BYTES).min(fitting);
+        let scaled = (duration.as_secs_f64() * BASELINE_BYTES_PER_S) as u64;
+        let fitting = (free / (4 * times)).max(settings.baseline_shape.block as u64);
+        let baseline_bytes = scaled.clamp(BASELINE_BYTES_MIN, BASELINE_BYTES_MAX).min(fitting);
         // As much as the disk has room for; old segments that are deleted make room themselves.
-        let room = free.saturating_sub(times * ceiling_bytes);
-        let has_room_for_matched = room >= 2 * ceiling_bytes + settings.headroom(0);
-        let room = if has_room_for_matched { room - ceiling_bytes } else { room };
+        let space = free.saturating_sub(times * baseline_bytes);
+        let has_space_for_matched = space >= 2 * baseline_bytes + settings.headroom(0);
+        let space = if has_space_for_matched { space - baseline_bytes } else { space };
         let batches = match settings.log.max_topic_size {
             Some(_) => u64::from(u32::MAX),
-            None => settings.capacity(room) / (kept_rounds * logs) / batch_bytes,
+            None => settings.data_capacity(space) / (kept_rounds * logs) / batch_bytes,
         };
         let plan = plan(batches);
-        place.need_space(fixed + times * ceiling_bytes + plan.lane_count() * batch_bytes, None)?;
-        return Ok(Extent { plan, ceiling_bytes, has_room_for_matched });
+        work_dir.need_space(
+            fixed + times * baseline_bytes + plan.assignment_count() * batch_bytes,
+            None,
+        )?;
+        return Ok(RoundSize { plan, baseline_bytes, has_space_for_matched });
     }
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
     let plan = plan(round_bytes.div_ceil(batch_bytes));
     let bytes = plan.batches() * batch_bytes;
-    let ceiling_bytes = plan.timed_batches() * batch_bytes;
+    let baseline_bytes = plan.timed_batches() * batch_bytes;
     // The engine's rounds, and the baseline's files beside the last of them.
-    let data = bytes.saturating_mul(kept_rounds).saturating_add(ceiling_bytes);
+    let data = bytes.saturating_mul(kept_rounds).saturating_add(baseline_bytes);
     let lower =
         if settings.log.preallocate_segments { "--segment-size, --total" } else { "--total" };
-    place.need_space(data.saturating_mul(times).saturating_add(fixed), Some(lower))?;
-    let has_room_for_matched = free.saturating_sub(data.saturating_mul(logs))
-        >= settings.headroom(bytes.saturating_mul(logs)).saturating_add(ceiling_bytes);
-    Ok(Extent { plan, ceiling_bytes, has_room_for_matched })
+    work_dir.need_space(data.saturating_mul(times).saturating_add(fixed), Some(lower))?;
+    let has_space_for_matched = free.saturating_sub(data.saturating_mul(logs))
+        >= settings.headroom(bytes.saturating_mul(logs)).saturating_add(baseline_bytes);
+    Ok(RoundSize { plan, baseline_bytes, has_space_for_matched })
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ pub(crate) enum Step {
     /// Many producers of durable appends, each with a partition.
     DurableSpread,
     /// Opening after a clean close and after a kill.
-    Opening,
+    Startup,
     /// The files read back without the engine.
     Verify,
 }
@@ -56,7 +56,7 @@ impl Step {
             Step::Durable => "durable",
             Step::DurableShared => "durable_shared",
             Step::DurableSpread => "durable_spread",
-            Step::Opening => "opening",
+            Step::Startup => "opening",
             Step::Verify => "verify",
         }
     }
@@ -72,8 +72,8 @@ pub(crate) struct Workload {
     pub(crate) batch_messages: Range<u32>,
     pub(crate) message_bytes: Range<u64>,
     pub(crate) in_flight: u16,
-    pub(crate) tail: u32,
-    pub(crate) catch_up: u32,
+    pub(crate) tail_consumers: u32,
+    pub(crate) catch_up_consumers: u32,
     pub(crate) shuffle: bool,
 }
 
@@ -101,7 +101,7 @@ impl Preset {
 
     /// What it is made of.
     pub(crate) fn workload(self) -> Workload {
-        use Step::{Append, Durable, DurableShared, DurableSpread, Opening, Poll, Verify};
+        use Step::{Append, Durable, DurableShared, DurableSpread, Poll, Startup, Verify};
         let standard = Workload {
             steps: &[Append, Poll, Durable],
             partitions: 4,
@@ -110,8 +110,8 @@ impl Preset {
             batch_messages: 1000..1001,
             message_bytes: 1000..1001,
             in_flight: 4,
-            tail: 0,
-            catch_up: 0,
+            tail_consumers: 0,
+            catch_up_consumers: 0,
             shuffle: false,
         };
         match self {
@@ -128,8 +128,8 @@ impl Preset {
             Preset::Mixed => Workload {
                 steps: &[Append, Poll],
                 producers: 2,
-                tail: 2,
-                catch_up: 2,
+                tail_consumers: 2,
+                catch_up_consumers: 2,
                 batch_messages: 100..101,
                 ..standard
             },
@@ -149,7 +149,7 @@ impl Preset {
                 in_flight: 64,
                 ..standard
             },
-            Preset::Recovery => Workload { steps: &[Append, Opening], ..standard },
+            Preset::Recovery => Workload { steps: &[Append, Startup], ..standard },
             Preset::Shuffle => Workload {
                 steps: &[Append, Poll],
                 partitions: 64,

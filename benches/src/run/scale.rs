@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::series::{LEGEND, Row, Speed};
-use super::{Outcome, Settings};
+use super::series::{LEGEND, PhaseThroughput, SeriesRow};
+use super::{RunResults, Settings};
 use crate::args::RunArgs;
-use crate::units::{figure, percent};
+use crate::units::{format_number, percent};
 
 const ROUNDS: u32 = 3;
 /// The most that the engine starts.
@@ -16,20 +16,20 @@ const PRODUCERS_PER_SHARD: u16 = 2;
 
 /// The result for one shard count. What was not measured is NaN.
 #[derive(Serialize)]
-pub(crate) struct Point {
+pub(crate) struct ScalePoint {
     shards: u16,
     partitions: u32,
     producers: u16,
     total_bytes: u64,
-    append: Throughput,
-    poll: Throughput,
+    append: ShardedThroughput,
+    poll: ShardedThroughput,
 }
 
 /// A phase's throughput, and that of the raw I/O baseline with one ring per shard.
 #[derive(Serialize)]
-struct Throughput {
+struct ShardedThroughput {
     #[serde(flatten)]
-    total: Speed,
+    total: PhaseThroughput,
     mb_per_s_per_shard: f64,
 }
 
@@ -38,9 +38,9 @@ fn shard_counts(most: u16) -> impl Iterator<Item = u16> {
     (0..u16::BITS).map(|shift| 1 << shift).take_while(move |count| *count < most).chain([most])
 }
 
-impl Row for Point {
+impl SeriesRow for ScalePoint {
     /// Partitions, clients and bytes grow with the shards, unless a flag fixes them.
-    fn runs(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
+    fn run_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
         let per_shard = args.preset.workload();
         let run = |shards: u16| {
             let scaled = RunArgs {
@@ -66,32 +66,32 @@ impl Row for Point {
         format!(
             "runtime {}{}; {LEGEND}\nshards{append}  burst MB/s  of raw{poll}",
             first.runtime,
-            first.journal_words()
+            first.journal_heading_suffix()
         )
     }
 
-    fn new(settings: &Settings, outcome: &Outcome) -> Point {
+    fn new(settings: &Settings, outcome: &RunResults) -> ScalePoint {
         let Settings { shards, partitions, producers, total_bytes, .. } = *settings;
         let throughput = |name| {
-            let total = Speed::of(outcome, name);
-            Throughput { mb_per_s_per_shard: total.mb_per_s / f64::from(shards), total }
+            let total = PhaseThroughput::from_results(outcome, name);
+            ShardedThroughput { mb_per_s_per_shard: total.mb_per_s / f64::from(shards), total }
         };
         let (append, poll) = (throughput("append"), throughput("poll"));
-        Point { shards, partitions, producers, total_bytes, append, poll }
+        ScalePoint { shards, partitions, producers, total_bytes, append, poll }
     }
 }
 
-impl fmt::Display for Point {
+impl fmt::Display for ScalePoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let columns = |speed: &Speed| {
+        let columns = |speed: &PhaseThroughput| {
             let per_shard = speed.mb_per_s / f64::from(self.shards);
             let [total, each, raw] =
-                [speed.mb_per_s, per_shard, speed.ceiling_mb_per_s].map(figure);
+                [speed.mb_per_s, per_shard, speed.ceiling_mb_per_s].map(format_number);
             format!("{total:>13}{each:>11}{raw:>10} {:>7}", percent(speed.share))
         };
         let append = &self.append.total;
-        write!(f, "{:6}{}", self.shards, columns(&append.synced()))?;
-        write!(f, "{:>12} {:>7}", figure(append.mb_per_s), percent(append.share))?;
+        write!(f, "{:6}{}", self.shards, columns(&append.including_final_sync()))?;
+        write!(f, "{:>12} {:>7}", format_number(append.mb_per_s), percent(append.share))?;
         f.write_str(&columns(&self.poll.total))
     }
 }

@@ -9,13 +9,13 @@ use super::DURABLE_PAYLOAD_BYTES;
 use super::preset::{Preset, Step};
 use crate::ceiling::Shape;
 use crate::content::{Content, Sizes};
+use crate::engine_adapter::{Ack, EngineRequirements, JournalOptions, LogOptions};
 use crate::phases::schedule::Arrivals;
-use crate::results::{Figure, Pacing, Phase};
+use crate::results::{Pacing, Phase, PhaseMetric};
 use crate::size;
-use crate::subject::{Ack, Demand, JournalOptions, LogOptions};
 
 /// The largest size that the engine gives a journal by default.
-const JOURNAL_BYTES: usize = 256 << 20;
+const DEFAULT_JOURNAL_BYTES_MAX: usize = 256 << 20;
 
 /// Everything that decides a run, resolved.
 #[derive(Debug, Clone)]
@@ -31,9 +31,9 @@ pub(crate) struct Settings {
     /// Consumers of the cold poll.
     pub(crate) consumers: u32,
     /// Consumers at the end of the log while producers append.
-    pub(crate) tail: u32,
+    pub(crate) tail_consumers: u32,
     /// Consumers that catch up from the disk while producers append.
-    pub(crate) catch_up: u32,
+    pub(crate) catch_up_consumers: u32,
     /// Every producer appends to every partition, in random order.
     pub(crate) shuffle: bool,
     /// How much hotter the first partitions are than the last ones: see `Plan::skewed`. 0 is even.
@@ -65,7 +65,7 @@ pub(crate) struct Settings {
     pub(crate) durable_producers: u16,
     /// How long those producers append; None for the default.
     pub(crate) durable_time: Option<Duration>,
-    pub(crate) shape: Shape,
+    pub(crate) baseline_shape: Shape,
     pub(crate) seed: u64,
 }
 
@@ -90,52 +90,61 @@ impl Rate {
 
 impl Settings {
     /// Whether a round has this step.
-    pub(crate) fn has(&self, step: Step) -> bool {
+    pub(crate) fn has_step(&self, step: Step) -> bool {
         self.steps.contains(&step)
     }
 
     /// Where the partitions of producers that have their own begin: behind the lone producer's and
     /// the shared one.
     pub(super) fn first_spread_partition(&self) -> u32 {
-        1 + u32::from(self.has(Step::DurableShared))
+        1 + u32::from(self.has_step(Step::DurableShared))
     }
 
     /// Partitions of the topic of durable appends.
     fn durable_partitions(&self) -> u32 {
-        let spread = if self.has(Step::DurableSpread) { self.durable_producers } else { 0 };
+        let spread = if self.has_step(Step::DurableSpread) { self.durable_producers } else { 0 };
         self.first_spread_partition() + u32::from(spread)
     }
 
     /// Partitions of both topics.
-    pub(crate) fn all_partitions(&self) -> u64 {
+    pub(crate) fn total_partitions(&self) -> u64 {
         u64::from(self.partitions) + u64::from(self.durable_partitions())
     }
 
     /// Disk space that the journals of one engine take at most.
     pub(crate) fn journal_space(&self) -> u64 {
-        let each = self.journal.map_or(0, |journal| journal.bytes.unwrap_or(JOURNAL_BYTES));
+        let each =
+            self.journal.map_or(0, |journal| journal.bytes.unwrap_or(DEFAULT_JOURNAL_BYTES_MAX));
         each as u64 * u64::from(self.shards)
     }
 
     /// What follows the runtime in a heading: nothing without a journal.
-    pub(crate) fn journal_words(&self) -> String {
+    pub(crate) fn journal_heading_suffix(&self) -> String {
         match self.journal.map(|journal| journal.bytes) {
             None => String::new(),
             Some(None) => ", journal".to_owned(),
-            Some(Some(bytes)) => format!(", journal of {}", size::human_block(bytes as u64)),
+            Some(Some(bytes)) => format!(", journal of {}", size::format_block_size(bytes as u64)),
         }
     }
 
     /// When appends to the run's topic are answered.
-    pub(crate) fn promise(&self) -> &'static str {
+    pub(crate) fn ack_description(&self) -> &'static str {
         if self.log.enforce_fsync { "durable (enforce_fsync)" } else { self.ack.name() }
     }
 
     /// What the engine has to be ready for, with `in_flight` appends of each producer outstanding.
-    pub(crate) fn demand(&self, content: &Content, in_flight: usize) -> Demand {
+    pub(crate) fn engine_requirements(
+        &self,
+        content: &Content,
+        in_flight: usize,
+    ) -> EngineRequirements {
         let appends = usize::from(self.producers) * in_flight;
-        let followed = if self.tail + self.catch_up > 0 { 2 * self.partitions as usize } else { 0 };
-        Demand {
+        let followed = if self.tail_consumers + self.catch_up_consumers > 0 {
+            2 * self.partitions as usize
+        } else {
+            0
+        };
+        EngineRequirements {
             runtime: self.runtime,
             shards: self.shards,
             partitions: self.partitions,
@@ -153,20 +162,20 @@ impl Settings {
     /// The phases of a round, none of them measured yet. `batches_per_s` is the schedule's rate;
     /// None in a closed loop.
     pub(crate) fn phases(&self, batches_per_s: Option<f64>) -> Vec<Phase> {
-        self.steps.iter().flat_map(|step| self.phases_of(*step, batches_per_s)).collect()
+        self.steps.iter().flat_map(|step| self.phases_of_step(*step, batches_per_s)).collect()
     }
 
-    fn phases_of(&self, step: Step, batches_per_s: Option<f64>) -> Vec<Phase> {
+    fn phases_of_step(&self, step: Step, batches_per_s: Option<f64>) -> Vec<Phase> {
         let consumers = self.consumers.min(self.partitions) as usize;
         let read = |name, operation| Phase {
-            answered_when: "",
-            pacing: Pacing::Closed { outstanding: consumers },
-            ..phase(name, operation, Figure::MbPerS, "sequential read")
+            ack_level: "",
+            pacing: Pacing::ClosedLoop { outstanding: consumers },
+            ..empty_phase(name, operation, PhaseMetric::MbPerS, "sequential read")
         };
         let durable = |name, operation, figure, ceiling, outstanding| Phase {
-            answered_when: "durable (enforce_fsync)",
-            pacing: Pacing::Closed { outstanding },
-            ..phase(name, operation, figure, ceiling)
+            ack_level: "durable (enforce_fsync)",
+            pacing: Pacing::ClosedLoop { outstanding },
+            ..empty_phase(name, operation, figure, ceiling)
         };
         let many = usize::from(self.durable_producers);
         match step {
@@ -180,14 +189,14 @@ impl Settings {
             Step::Durable => vec![durable(
                 "durable",
                 "small append from a single producer, acknowledged when durable (enforce_fsync)",
-                Figure::P50Us,
+                PhaseMetric::P50Us,
                 "synced write, one at a time",
                 1,
             )],
             Step::DurableShared => vec![durable(
                 "durable_shared",
                 "small append to a shared partition, acknowledged when durable (enforce_fsync)",
-                Figure::OperationsPerS,
+                PhaseMetric::OperationsPerS,
                 "synced writes, one at a time; appends that share one go beyond",
                 many,
             )],
@@ -195,21 +204,21 @@ impl Settings {
                 "durable_spread",
                 "small append to the producer's own partition, acknowledged when durable \
                  (enforce_fsync)",
-                Figure::OperationsPerS,
+                PhaseMetric::OperationsPerS,
                 "synced writes, as many at a time",
                 many,
             )],
-            Step::Opening => ["open_clean", "open_killed"].map(opening).into(),
+            Step::Startup => ["open_clean", "open_killed"].map(startup_phase).into(),
         }
     }
 
     fn append_phases(&self, batches_per_s: Option<f64>) -> Vec<Phase> {
         let outstanding = usize::from(self.producers) * usize::from(self.in_flight);
         let pacing = match batches_per_s {
-            None => Pacing::Closed { outstanding },
-            Some(operations_per_s) => Pacing::Open { operations_per_s },
+            None => Pacing::ClosedLoop { outstanding },
+            Some(operations_per_s) => Pacing::OpenLoop { operations_per_s },
         };
-        let (write, read) = match self.catch_up {
+        let (write, read) = match self.catch_up_consumers {
             0 => ("sequential write", "sequential read"),
             _ => ("sequential write beside a read", "sequential read beside a write"),
         };
@@ -220,26 +229,31 @@ impl Settings {
             (_, true) => "batch, acknowledged when durable (enforce_fsync)",
         };
         let append = Phase {
-            answered_when: self.promise(),
+            ack_level: self.ack_description(),
             pacing,
-            ..phase("append", operation, Figure::MbPerS, write)
+            ..empty_phase("append", operation, PhaseMetric::MbPerS, write)
         };
         let tail = Phase {
             pacing,
-            ..phase("tail", "batch, from append to delivery to a consumer", Figure::MbPerS, write)
+            ..empty_phase(
+                "tail",
+                "batch, from append to delivery to a consumer",
+                PhaseMetric::MbPerS,
+                write,
+            )
         };
         let catch_up = Phase {
-            pacing: Pacing::Closed { outstanding: self.partitions as usize },
-            ..phase("catch_up", "poll from disk during appends", Figure::MbPerS, read)
+            pacing: Pacing::ClosedLoop { outstanding: self.partitions as usize },
+            ..empty_phase("catch_up", "poll from disk during appends", PhaseMetric::MbPerS, read)
         };
-        let consumers = [(tail, self.tail), (catch_up, self.catch_up)];
+        let consumers = [(tail, self.tail_consumers), (catch_up, self.catch_up_consumers)];
         let consumers = consumers.into_iter().filter(|(_, count)| *count > 0);
         std::iter::once(append).chain(consumers.map(|(phase, _)| phase)).collect()
     }
 
     /// The settings for people, one line.
-    pub(crate) fn line(&self, batch_bytes: u64) -> String {
-        if !self.has(Step::Append) {
+    pub(crate) fn summary_line(&self, batch_bytes: u64) -> String {
+        if !self.has_step(Step::Append) {
             return format!(
                 "{}: shards {}, producers 1 and {} (closed loop), batches of 1 x {} B",
                 self.preset.name(),
@@ -260,7 +274,7 @@ impl Settings {
         };
         let pacing = match self.rate {
             None => format!("with {} appends in flight each (closed loop)", self.in_flight),
-            Some(Rate::Bytes(bytes)) => format!("at {}/s ({schedule})", size::human(bytes)),
+            Some(Rate::Bytes(bytes)) => format!("at {}/s ({schedule})", size::format_bytes(bytes)),
             Some(Rate::Messages(messages)) => format!("at {messages} messages/s ({schedule})"),
         };
         let preset = match self.preset {
@@ -284,7 +298,7 @@ impl Settings {
             self.producers,
             one(messages.start.into(), messages.end.into()),
             one(payload.start as u64, payload.end as u64),
-            size::human(batch_bytes),
+            size::format_bytes(batch_bytes),
         )
     }
 
@@ -300,8 +314,8 @@ impl Settings {
             "producers": self.producers,
             "in_flight": self.in_flight,
             "consumers": self.consumers,
-            "tail_consumers": self.tail,
-            "catch_up_consumers": self.catch_up,
+            "tail_consumers": self.tail_consumers,
+            "catch_up_consumers": self.catch_up_consumers,
             "shuffle": self.shuffle,
             "skew": self.skew,
             "loop": if self.rate.is_some() { "open" } else { "closed" },
@@ -362,8 +376,8 @@ impl Settings {
             producers: 4,
             in_flight: 4,
             consumers: 4,
-            tail: 0,
-            catch_up: 0,
+            tail_consumers: 0,
+            catch_up_consumers: 0,
             shuffle: false,
             skew: 0.0,
             sizes: Sizes::fixed(1000, 1000),
@@ -382,34 +396,39 @@ impl Settings {
             durable_samples: 300,
             durable_producers: 64,
             durable_time: None,
-            shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
+            baseline_shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
             seed: 1,
         }
     }
 }
 
 /// A phase in a closed loop of one, of which nothing was measured yet.
-fn phase(
+fn empty_phase(
     name: &'static str,
     operation: &'static str,
-    figure: Figure,
-    ceiling: &'static str,
+    metric: PhaseMetric,
+    baseline_name: &'static str,
 ) -> Phase {
     Phase {
         name,
         operation,
-        answered_when: "",
-        pacing: Pacing::Closed { outstanding: 1 },
-        figure,
-        ceiling,
+        ack_level: "",
+        pacing: Pacing::ClosedLoop { outstanding: 1 },
+        metric,
+        baseline_name,
         rounds: Vec::new(),
     }
 }
 
-fn opening(name: &'static str) -> Phase {
+fn startup_phase(name: &'static str) -> Phase {
     let operation = match name {
         "open_clean" => "startup after a clean close",
         _ => "startup after a kill; every acknowledged byte checked",
     };
-    phase(name, operation, Figure::Ms, "a sequential read of as many bytes as opening reads")
+    empty_phase(
+        name,
+        operation,
+        PhaseMetric::Ms,
+        "a sequential read of as many bytes as opening reads",
+    )
 }

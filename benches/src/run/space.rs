@@ -8,9 +8,9 @@ use super::preset::Step;
 
 const MIB: u64 = 1 << 20;
 /// A partition's first allocation.
-const PARTITION_BYTES: u64 = 64 << 10;
+const INITIAL_PARTITION_BYTES: u64 = 64 << 10;
 /// A partition's largest allocation step, plus what is left of the previous one.
-const AHEAD_MAX: u64 = 37 * MIB;
+const PREALLOCATED_BYTES_MAX: u64 = 37 * MIB;
 /// For the catalog, indexes, durable appends and the file system's metadata.
 const MARGIN_BYTES: u64 = 32 * MIB;
 
@@ -24,23 +24,23 @@ impl Settings {
         });
         let segment =
             self.log.segment_bytes.unwrap_or(corelog::TopicConfig::default().segment_bytes);
-        let preallocates = self.log.preallocate_segments && self.has(Step::Append);
+        let preallocates = self.log.preallocate_segments && self.has_step(Step::Append);
         synced_baselines.sum::<u64>()
             + if preallocates { u64::from(self.partitions) * segment } else { 0 }
-            + self.all_partitions() * PARTITION_BYTES
+            + self.total_partitions() * INITIAL_PARTITION_BYTES
             + self.journal_space() * kept_rounds
     }
 
     /// The most that the engine is expected to allocate beyond `data` bytes of appends.
     pub(super) fn headroom(&self, data: u64) -> u64 {
         let partitions = u64::from(self.partitions);
-        let each = (data / partitions).min(AHEAD_MAX);
+        let each = (data / partitions).min(PREALLOCATED_BYTES_MAX);
         // Allocation steps grow fourfold and are taken early.
-        MARGIN_BYTES + partitions * (10 * each).min(5 * each + MIB).min(AHEAD_MAX)
+        MARGIN_BYTES + partitions * (10 * each).min(5 * each + MIB).min(PREALLOCATED_BYTES_MAX)
     }
 
     /// The most data that fits into `space` together with its headroom.
-    pub(super) fn capacity(&self, space: u64) -> u64 {
+    pub(super) fn data_capacity(&self, space: u64) -> u64 {
         (0..u64::BITS).rev().fold(0, |fitting: u64, bit| {
             let data = fitting | 1 << bit;
             if data.saturating_add(self.headroom(data)) <= space { data } else { fitting }
@@ -53,11 +53,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_volume_is_mostly_usable() {
+    fn most_of_a_small_volume_is_usable_with_few_partitions() {
         let settings = Settings::sample();
         assert!(settings.fixed_space(1) < 10 * MIB);
-        assert_eq!(settings.capacity(1024 * MIB), 844 * MIB);
-        assert_eq!(settings.capacity(MIB), 0);
-        assert!(Settings { partitions: 1000, ..settings }.capacity(1024 * MIB) < 100 * MIB);
+        assert_eq!(settings.data_capacity(1024 * MIB), 844 * MIB);
+        assert_eq!(settings.data_capacity(MIB), 0);
+        assert!(Settings { partitions: 1000, ..settings }.data_capacity(1024 * MIB) < 100 * MIB);
     }
 }

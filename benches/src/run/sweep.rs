@@ -5,11 +5,11 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::series::{LEGEND, Row, Speed};
-use super::{Outcome, Settings};
-use crate::account::Used;
-use crate::args::{RunArgs, Span};
-use crate::units::{figure, percent};
+use super::series::{LEGEND, PhaseThroughput, SeriesRow};
+use super::{RunResults, Settings};
+use crate::args::{RangeArg, RunArgs};
+use crate::units::{format_number, percent};
+use crate::usage::ResourceUsage;
 
 const BATCH_MESSAGES: [u32; 3] = [10, 100, 1000];
 const READERS: [u32; 5] = [1, 4, 16, 64, 256];
@@ -19,8 +19,8 @@ const HEADING: &str = "batch partitions readers  append MB/s  of raw  burst MB/s
                        read per byte";
 
 /// The runs of the sweep. A flag fixes its dimension; each reader needs a partition.
-fn grid(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
-    let swept = BATCH_MESSAGES.map(|messages| Span(messages..messages + 1)).to_vec();
+fn grid_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
+    let swept = BATCH_MESSAGES.map(|messages| RangeArg(messages..messages + 1)).to_vec();
     let batches = args.batch_messages.clone().map_or(swept, |given| vec![given]);
     let mut shapes = READERS
         .map(|count| {
@@ -47,56 +47,58 @@ fn grid(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
 
 /// The result of one run of the sweep. What was not measured is NaN.
 #[derive(Serialize)]
-pub(crate) struct Point {
+pub(crate) struct SweepPoint {
     batch_messages: u32,
     partitions: u32,
     readers: u32,
-    append: Speed,
-    poll: Speed,
+    append: PhaseThroughput,
+    poll: PhaseThroughput,
     read_amplification: f64,
     /// Laps of the journal in the append phase; None without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal_laps: Option<f64>,
 }
 
-impl Row for Point {
-    fn runs(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
-        grid(args, cpus)
+impl SeriesRow for SweepPoint {
+    fn run_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
+        grid_settings(args, cpus)
     }
 
     fn heading(first: &Settings) -> String {
         format!(
             "runtime {}{}, shards {}; {LEGEND}\n{HEADING}",
             first.runtime,
-            first.journal_words(),
+            first.journal_heading_suffix(),
             first.shards
         )
     }
 
-    fn new(settings: &Settings, outcome: &Outcome) -> Point {
+    fn new(settings: &Settings, outcome: &RunResults) -> SweepPoint {
         let amplification = outcome.phase("poll").and_then(|phase| {
-            Used::merged(phase.rounds.iter().map(|round| &round.used))?
+            ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage))?
                 .read_amplification(phase.bytes())
         });
-        Point {
+        SweepPoint {
             batch_messages: settings.sizes.messages.start,
             partitions: settings.partitions,
             readers: settings.consumers,
-            append: Speed::of(outcome, "append"),
-            poll: Speed::of(outcome, "poll"),
+            append: PhaseThroughput::from_results(outcome, "append"),
+            poll: PhaseThroughput::from_results(outcome, "poll"),
             read_amplification: amplification.unwrap_or(f64::NAN),
             journal_laps: outcome.phase("append").and_then(|phase| Some(phase.journal()?.laps)),
         }
     }
 }
 
-impl fmt::Display for Point {
+impl fmt::Display for SweepPoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:5} {:10} {:7}", self.batch_messages, self.partitions, self.readers)?;
-        for (speed, width) in [(&self.append.synced(), 13), (&self.append, 12), (&self.poll, 11)] {
-            write!(f, "{:>width$} {:>7}", figure(speed.mb_per_s), percent(speed.share))?;
+        for (speed, width) in
+            [(&self.append.including_final_sync(), 13), (&self.append, 12), (&self.poll, 11)]
+        {
+            write!(f, "{:>width$} {:>7}", format_number(speed.mb_per_s), percent(speed.share))?;
         }
-        write!(f, "{:>15}", figure(self.read_amplification))?;
-        self.journal_laps.map_or(Ok(()), |laps| write!(f, "  {} journal laps", figure(laps)))
+        write!(f, "{:>15}", format_number(self.read_amplification))?;
+        self.journal_laps.map_or(Ok(()), |laps| write!(f, "  {} journal laps", format_number(laps)))
     }
 }

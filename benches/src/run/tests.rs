@@ -12,68 +12,73 @@ use corelog_format::{BATCH_HEADER_LEN, UnverifiedBatch, admit};
 
 use super::*;
 use crate::ceiling::Shape;
-use crate::check::What;
+use crate::check::MismatchKind;
 use crate::content::{BatchId, Sizes};
+use crate::engine_adapter::{Engine, EngineError, EngineRequirements, Records, Topic};
 use crate::place::tests::test_dir;
-use crate::results::Figure;
-use crate::subject::{Demand, Engine, EngineError, Records, Topic};
+use crate::results::PhaseMetric;
 
 /// What goes wrong in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     None,
     /// A byte of partition 1's second batch is flipped.
-    Flip(usize),
+    FlipByte(usize),
     /// Partition 1's second batch is answered and not stored.
-    Lose,
+    LoseBatch,
     /// Appends to partition 1 are refused.
-    Refuse,
+    RefuseAppends,
     /// The user stops the run in its second round.
-    Stop,
+    InterruptRun,
 }
 
 /// By data directory, durable or not, and partition: batches as stored, with their messages.
 type Logs = HashMap<(PathBuf, bool, u32), Vec<(u64, Vec<u8>)>>;
 
 /// Logs that survive a close, as files do.
-struct Memory {
+struct InMemoryOpener {
     logs: Arc<Mutex<Logs>>,
     fault: Fault,
     interrupt: Interrupt,
-    opened: AtomicU32,
+    open_count: AtomicU32,
 }
 
-impl Memory {
-    fn new(fault: Fault, interrupt: &Interrupt) -> Memory {
-        Memory {
+impl InMemoryOpener {
+    fn new(fault: Fault, interrupt: &Interrupt) -> InMemoryOpener {
+        InMemoryOpener {
             logs: Arc::default(),
             fault,
             interrupt: interrupt.clone(),
-            opened: AtomicU32::new(0),
+            open_count: AtomicU32::new(0),
         }
     }
 }
 
-struct Open {
+struct InMemoryEngine {
     logs: Arc<Mutex<Logs>>,
     fault: Fault,
     interrupt: Interrupt,
     dir: PathBuf,
 }
 
-impl Opener for Memory {
-    type Engine = Open;
+impl EngineOpener for InMemoryOpener {
+    type Engine = InMemoryEngine;
 
-    fn open(&self, dir: &Path, demand: Demand, _: &Interrupt) -> Result<Open, EngineError> {
+    fn open(
+        &self,
+        dir: &Path,
+        requirements: EngineRequirements,
+        _: &Interrupt,
+    ) -> Result<InMemoryEngine, EngineError> {
         std::fs::create_dir_all(dir)?;
-        assert!(demand.appends_in_flight >= 4 && demand.bytes_in_flight >= 4 * 942);
-        self.opened.fetch_add(1, Ordering::Relaxed);
+        assert!(requirements.appends_in_flight >= 4 && requirements.bytes_in_flight >= 4 * 942);
+        self.open_count.fetch_add(1, Ordering::Relaxed);
         let (logs, interrupt) = (Arc::clone(&self.logs), self.interrupt.clone());
-        Ok(Open { logs, fault: self.fault, interrupt, dir: dir.to_owned() })
+        Ok(InMemoryEngine { logs, fault: self.fault, interrupt, dir: dir.to_owned() })
     }
 }
 
-impl Open {
+impl InMemoryEngine {
     fn store(&self, topic: Topic, partition: u32, batch: &[u8]) -> Result<(), EngineError> {
         let mut logs = self.logs.lock().unwrap();
         let key = (self.dir.clone(), topic == Topic::Durable, partition);
@@ -87,11 +92,13 @@ impl Open {
         let sequence = BatchId::decode(first.id()).expect("one of the run's ids").sequence;
         let is_victim = topic == Topic::Written && partition == 1 && sequence == 1;
         match self.fault {
-            Fault::Refuse if partition == 1 => return Err("refused".into()),
-            Fault::Lose if is_victim => return Ok(()),
-            Fault::Flip(at) if is_victim => stored[at] ^= 1,
+            Fault::RefuseAppends if partition == 1 => return Err("refused".into()),
+            Fault::LoseBatch if is_victim => return Ok(()),
+            Fault::FlipByte(at) if is_victim => stored[at] ^= 1,
             // Behind the warm-up.
-            Fault::Stop if self.dir.ends_with("round-1") && sequence == 3 => self.interrupt.raise(),
+            Fault::InterruptRun if self.dir.ends_with("round-1") && sequence == 3 => {
+                self.interrupt.raise()
+            }
             _ => {}
         }
         log.push((messages, stored));
@@ -99,8 +106,8 @@ impl Open {
     }
 }
 
-impl Engine for Open {
-    type Records = Views;
+impl Engine for InMemoryEngine {
+    type Records = PolledSlices;
 
     fn append(
         &self,
@@ -127,7 +134,7 @@ impl Engine for Open {
         offset: u64,
         bytes_max: usize,
         _wait: Duration,
-    ) -> Result<Views, EngineError> {
+    ) -> Result<PolledSlices, EngineError> {
         let logs = self.logs.lock().unwrap();
         let log = logs.get(&(self.dir.clone(), topic == Topic::Durable, partition));
         let mut bytes = Vec::new();
@@ -143,14 +150,14 @@ impl Engine for Open {
             next_offset += messages;
         }
         let slices = bytes.chunks(999).map(Bytes::copy_from_slice).collect();
-        Ok(Views { slices, next_offset })
+        Ok(PolledSlices { slices, next_offset })
     }
 
     fn sync(&self, _: u32) -> Result<(), EngineError> {
         Ok(())
     }
 
-    fn syncs(&self) -> Option<u64> {
+    fn sync_count(&self) -> Option<u64> {
         // One for each batch that it has ever stored.
         Some(self.logs.lock().unwrap().values().map(|log| log.len() as u64).sum())
     }
@@ -160,12 +167,12 @@ impl Engine for Open {
     }
 }
 
-struct Views {
+struct PolledSlices {
     slices: Vec<Bytes>,
     next_offset: u64,
 }
 
-impl Records for Views {
+impl Records for PolledSlices {
     fn slices(&self) -> &[Bytes] {
         &self.slices
     }
@@ -175,7 +182,7 @@ impl Records for Views {
     }
 }
 
-fn settings() -> Settings {
+fn small_settings() -> Settings {
     Settings {
         shards: 2,
         runtime: Runtime::default(),
@@ -189,23 +196,24 @@ fn settings() -> Settings {
         poll_bytes: 2000,
         durable_samples: 3,
         durable_producers: 1,
-        shape: Shape { block: 4096, depth: 2, rings: 2 },
+        baseline_shape: Shape { block: 4096, depth: 2, rings: 2 },
         ..Settings::sample()
     }
 }
 
-fn run_in(name: &str, settings: &Settings, fault: Fault) -> Result<Outcome, RunError> {
-    let place = test_dir(name);
+fn run_with_fault(name: &str, settings: &Settings, fault: Fault) -> Result<RunResults, RunError> {
+    let work_dir = test_dir(name);
     let interrupt = Interrupt::default();
-    let memory = Memory::new(fault, &interrupt);
-    let ran = run(&memory, settings, &place, &interrupt, &Live::default(), &mut |_, _, _| {});
-    if let (Ok(outcome), Fault::None) = (&ran, fault) {
+    let opener = InMemoryOpener::new(fault, &interrupt);
+    let result =
+        run(&opener, settings, &work_dir, &interrupt, &LiveCounters::default(), &mut |_, _, _| {});
+    if let (Ok(outcome), Fault::None) = (&result, fault) {
         // What is polled must not come from the memory of the engine that appended; what is caught
         // up with neither.
-        let opened = memory.opened.load(Ordering::Relaxed);
-        let each = if settings.catch_up > 0 { 3 } else { 2 };
+        let opened = opener.open_count.load(Ordering::Relaxed);
+        let each = if settings.catch_up_consumers > 0 { 3 } else { 2 };
         assert_eq!(opened, outcome.rounds * each);
-        let left: Vec<_> = place
+        let left: Vec<_> = work_dir
             .ceiling_dir()
             .unwrap()
             .read_dir()
@@ -213,21 +221,21 @@ fn run_in(name: &str, settings: &Settings, fault: Fault) -> Result<Outcome, RunE
             .map(|e| e.unwrap().file_name())
             .collect();
         assert!(left.iter().all(|name| name.to_string_lossy().starts_with("synced")), "{left:?}");
-        assert!(!place.round_dir(0).exists());
+        assert!(!work_dir.round_dir(0).exists());
     }
-    ran
+    result
 }
 
 #[test]
 fn every_phase_of_every_round_is_measured() {
-    let outcome = run_in("run-all", &settings(), Fault::None).unwrap();
-    assert_eq!(outcome.ended, Ended::Complete);
+    let outcome = run_with_fault("run-all", &small_settings(), Fault::None).unwrap();
+    assert_eq!(outcome.end_reason, RunEndReason::Complete);
     assert_eq!(outcome.rounds, 2);
     for phase in &outcome.phases {
-        let pairs = phase.pairs();
+        let pairs = phase.value_pairs();
         assert_eq!(pairs.len(), 2, "{}", phase.name);
-        let mut figures = pairs.iter().flat_map(|pair| [pair.0, pair.1]);
-        assert!(figures.all(|figure| figure.is_finite() && figure > 0.0), "{pairs:?}");
+        let mut values = pairs.iter().flat_map(|pair| [pair.0, pair.1]);
+        assert!(values.all(|figure| figure.is_finite() && figure > 0.0), "{pairs:?}");
     }
     // 20,000 bytes a round are 22 batches of 942 bytes; each of the 3 lanes warms up with one.
     assert_eq!(outcome.batch_bytes, 942);
@@ -236,84 +244,88 @@ fn every_phase_of_every_round_is_measured() {
     assert_eq!(append.latency().count(), 44);
     assert_eq!((poll.bytes(), poll.messages()), (50 * 942, 50 * 7));
     // Those of the phase alone, its warm-up left out, not of the life of the engine.
-    let syncs = |phase: &Phase| phase.rounds[1].used.engine_syncs;
+    let syncs = |phase: &Phase| phase.rounds[1].usage.engine_syncs;
     assert_eq!((syncs(append), syncs(poll), syncs(durable)), (Some(22), Some(0), Some(3)));
     assert_eq!((durable.messages(), durable.latency().count()), (6, 6));
-    assert_eq!(outcome.synced.linked.count(), 6);
+    assert_eq!(outcome.synced_write_latencies.linked.count(), 6);
 }
 
 #[test]
 fn the_baseline_syncs_as_often_as_the_engine_did() {
     // The log in memory counts one sync per batch, and a batch is longer than two blocks.
-    let large = Settings { sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..settings() };
-    let outcome = run_in("run-equal-syncs", &large, Fault::None).unwrap();
+    let large =
+        Settings { sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..small_settings() };
+    let outcome = run_with_fault("run-equal-syncs", &large, Fault::None).unwrap();
     let equal = outcome.phase("append").unwrap().equal_syncs().unwrap();
     assert_eq!((equal.engine_syncs, equal.ceiling_syncs), (Some(10), 10));
 }
 
 #[test]
-fn shared_partitions_keep_each_producers_order() {
-    let shared = Settings { partitions: 2, producers: 5, ..settings() };
-    run_in("run-shared", &shared, Fault::None).unwrap();
+fn producers_that_share_a_partition_pass_the_order_check() {
+    let shared = Settings { partitions: 2, producers: 5, ..small_settings() };
+    run_with_fault("run-shared", &shared, Fault::None).unwrap();
 }
 
 #[test]
-fn a_flipped_byte_is_found_wherever_it_is() {
+fn a_flipped_byte_is_detected_anywhere_in_a_batch() {
     for at in [0, 40, 255, BATCH_HEADER_LEN, BATCH_HEADER_LEN + 49, 941] {
-        let error = run_in("run-flip", &settings(), Fault::Flip(at)).unwrap_err();
+        let error = run_with_fault("run-flip", &small_settings(), Fault::FlipByte(at)).unwrap_err();
         let RunError::Mismatch(mismatch) = error else { panic!("byte {at}: {error}") };
         assert_eq!((mismatch.partition, mismatch.offset), (1, 7), "byte {at}: {mismatch}");
     }
 }
 
 #[test]
-fn a_lost_batch_is_found() {
-    let error = run_in("run-lose", &settings(), Fault::Lose).unwrap_err();
+fn an_acknowledged_but_lost_batch_is_detected() {
+    let error = run_with_fault("run-lose", &small_settings(), Fault::LoseBatch).unwrap_err();
     let RunError::Mismatch(mismatch) = error else { panic!("{error}") };
     assert_eq!(mismatch.partition, 1);
-    assert_eq!(mismatch.what, What::Order { producer: 1, expected: 1, found: 2 });
+    assert_eq!(mismatch.kind, MismatchKind::OutOfOrder { producer: 1, expected: 1, found: 2 });
 }
 
 #[test]
-fn a_refusal_of_the_engine_is_told_as_such() {
-    let error = run_in("run-refuse", &settings(), Fault::Refuse).unwrap_err();
+fn a_refused_append_is_reported_as_an_engine_error() {
+    let error = run_with_fault("run-refuse", &small_settings(), Fault::RefuseAppends).unwrap_err();
     assert_eq!(error.to_string(), "appending: refused");
 }
 
 #[test]
-fn a_stopped_run_keeps_what_it_measured() {
-    let outcome = run_in("run-stop", &settings(), Fault::Stop).unwrap();
-    assert_eq!((outcome.ended, outcome.rounds), (Ended::Interrupted, 1));
+fn an_interrupted_run_keeps_its_measurements() {
+    let outcome = run_with_fault("run-stop", &small_settings(), Fault::InterruptRun).unwrap();
+    assert_eq!((outcome.end_reason, outcome.rounds), (RunEndReason::Interrupted, 1));
     let [append, poll, durable] = &outcome.phases[..] else { panic!("{:?}", outcome.phases) };
     assert_eq!((append.rounds.len(), poll.rounds.len(), durable.rounds.len()), (2, 1, 1));
     // The last round's appends were cut short, so it has fewer of them, but true ones.
-    let (whole, cut) = (&append.rounds[0], &append.rounds[1]);
-    assert!(cut.service.count() > 0 && cut.service.count() < whole.service.count());
-    assert!(cut.engine > 0.0);
+    let (whole, interrupted) = (&append.rounds[0], &append.rounds[1]);
+    assert!(
+        interrupted.service_time.count() > 0
+            && interrupted.service_time.count() < whole.service_time.count()
+    );
+    assert!(interrupted.engine_value > 0.0);
 }
 
 #[test]
 fn a_time_limit_ends_a_run_between_rounds() {
-    let short = Settings { time_limit: Some(Duration::ZERO), ..settings() };
-    let outcome = run_in("run-time", &short, Fault::None).unwrap();
-    assert_eq!((outcome.ended, outcome.rounds), (Ended::TimeLimit, 1));
+    let short = Settings { time_limit: Some(Duration::ZERO), ..small_settings() };
+    let outcome = run_with_fault("run-time", &short, Fault::None).unwrap();
+    assert_eq!((outcome.end_reason, outcome.rounds), (RunEndReason::TimeLimit, 1));
 }
 
 #[test]
 fn durable_phases_can_be_left_out() {
-    let fewer = Settings { steps: vec![Step::Append, Step::Poll], ..settings() };
-    let outcome = run_in("run-written", &fewer, Fault::None).unwrap();
+    let fewer = Settings { steps: vec![Step::Append, Step::Poll], ..small_settings() };
+    let outcome = run_with_fault("run-written", &fewer, Fault::None).unwrap();
     assert!(outcome.phase("durable").is_none());
-    assert_eq!(outcome.synced.linked.count(), 0);
+    assert_eq!(outcome.synced_write_latencies.linked.count(), 0);
 }
 
 #[test]
-fn consumers_follow_the_appends_and_check_every_byte() {
-    let mixed = Settings { tail: 2, catch_up: 3, ..settings() };
-    let outcome = run_in("run-mixed", &mixed, Fault::None).unwrap();
+fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
+    let mixed = Settings { tail_consumers: 2, catch_up_consumers: 3, ..small_settings() };
+    let outcome = run_with_fault("run-mixed", &mixed, Fault::None).unwrap();
     let phase = |name| outcome.phase(name).unwrap();
     for name in ["append", "tail", "catch_up", "poll"] {
-        assert_eq!(phase(name).pairs().len(), 2, "{name}");
+        assert_eq!(phase(name).value_pairs().len(), 2, "{name}");
     }
     // Every batch that was counted when it was answered was counted when it arrived.
     assert_eq!(phase("tail").bytes(), phase("append").bytes());
@@ -323,28 +335,28 @@ fn consumers_follow_the_appends_and_check_every_byte() {
     let caught_up = phase("catch_up").bytes();
     assert!(caught_up > 0 && caught_up <= (50 + 2 * 3) * 942, "{caught_up}");
     assert_eq!(phase("poll").bytes(), 100 * 942);
-    for fault in [Fault::Flip(300), Fault::Lose] {
-        let error = run_in("run-mixed-bad", &mixed, fault).unwrap_err();
+    for fault in [Fault::FlipByte(300), Fault::LoseBatch] {
+        let error = run_with_fault("run-mixed-bad", &mixed, fault).unwrap_err();
         assert!(matches!(error, RunError::Mismatch(_)), "{error}");
     }
 }
 
 #[test]
-fn drawn_sizes_and_random_order_are_read_back_too() {
+fn a_run_with_random_sizes_and_shuffled_partitions_passes_verification() {
     let drawn = Settings {
         shuffle: true,
         sizes: Sizes { messages: 1..9, payload: 0..90, headers: 2, entropy_percent: 50 },
-        ..settings()
+        ..small_settings()
     };
-    let outcome = run_in("run-drawn", &drawn, Fault::None).unwrap();
+    let outcome = run_with_fault("run-drawn", &drawn, Fault::None).unwrap();
     let (append, poll) = (outcome.phase("append").unwrap(), outcome.phase("poll").unwrap());
     // Each of the six lanes of a round has one batch more, for the warm-up.
-    assert_eq!(append.latency().count() + 12, batches(&drawn, &outcome));
+    assert_eq!(append.latency().count() + 12, expected_batch_count(&drawn, &outcome));
     assert!(poll.messages() > append.messages());
 }
 
 /// Batches that were appended, by what was polled.
-fn batches(settings: &Settings, outcome: &Outcome) -> u64 {
+fn expected_batch_count(settings: &Settings, outcome: &RunResults) -> u64 {
     let content = Content::of(settings.seed, &settings.sizes).unwrap();
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
     let timed = round_bytes.div_ceil(content.batch_len_mean());
@@ -353,22 +365,23 @@ fn batches(settings: &Settings, outcome: &Outcome) -> u64 {
 }
 
 #[test]
-fn durable_appends_of_many_producers_are_counted_by_the_second() {
+fn multi_producer_durable_phases_are_measured_in_operations_per_second() {
     let fsync = Settings {
         steps: vec![Step::DurableShared, Step::DurableSpread],
         durable_producers: 3,
         durable_time: Some(Duration::from_millis(100)),
         rounds: 1,
-        ..settings()
+        ..small_settings()
     };
-    let place = test_dir("run-fsync");
+    let work_dir = test_dir("run-fsync");
     let interrupt = Interrupt::default();
-    let memory = Memory::new(Fault::None, &interrupt);
+    let opener = InMemoryOpener::new(Fault::None, &interrupt);
     let outcome =
-        run(&memory, &fsync, &place, &interrupt, &Live::default(), &mut |_, _, _| {}).unwrap();
+        run(&opener, &fsync, &work_dir, &interrupt, &LiveCounters::default(), &mut |_, _, _| {})
+            .unwrap();
     for phase in &outcome.phases {
-        assert!(phase.engine().unwrap() > 0.0 && phase.ceiling_figure().unwrap() > 0.0);
-        assert_eq!(phase.figure, Figure::OperationsPerS);
+        assert!(phase.engine_median().unwrap() > 0.0 && phase.baseline_median().unwrap() > 0.0);
+        assert_eq!(phase.metric, PhaseMetric::OperationsPerS);
     }
     assert_eq!(outcome.phases.len(), 2);
 }

@@ -34,17 +34,17 @@ pub fn median_interval(values: &[f64]) -> Option<(f64, f64)> {
 
 /// Widens a rank-based interval to include `estimate`, a quotient of two summary values, which can
 /// lie outside it. Widening never lowers the confidence.
-pub(crate) fn including((low, high): (f64, f64), estimate: f64) -> (f64, f64) {
+pub(crate) fn widen_to_include((low, high): (f64, f64), estimate: f64) -> (f64, f64) {
     (low.min(estimate), high.max(estimate))
 }
 
 /// The fraction of the baseline's speed that the engine reached. Higher is better, also for times.
-pub(crate) fn share(engine: f64, baseline: f64, is_time: bool) -> f64 {
+pub(crate) fn fraction_of_baseline(engine: f64, baseline: f64, is_time: bool) -> f64 {
     if is_time { baseline / engine } else { engine / baseline }
 }
 
 /// Formats a value with at least three significant digits, so that readers can check a quotient.
-pub(crate) fn significant(value: f64) -> String {
+pub(crate) fn format_significant(value: f64) -> String {
     let decimals = if value == 0.0 { 0.0 } else { 2.0 - value.abs().log10().floor() };
     format!("{value:.*}", decimals.clamp(0.0, 9.0) as usize)
 }
@@ -73,14 +73,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overall_rate_is_all_work_over_all_time() {
+    fn the_overall_rate_is_total_work_divided_by_total_time() {
         assert_eq!(overall_rate(&[]), None);
         // 300 units at 100 a second and 300 at 300: 600 in 4 s.
         assert!((overall_rate(&[100.0, 300.0]).unwrap() - 150.0).abs() < 1e-9);
     }
 
     #[test]
-    fn medians() {
+    fn median_handles_empty_odd_and_even_length_inputs() {
         assert_eq!(median(&[]), None);
         assert_eq!(median(&[3.0]), Some(3.0));
         assert_eq!(median(&[4.0, 1.0, 3.0]), Some(3.0));
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_are_those_of_the_binomial_tables() {
+    fn median_intervals_match_the_binomial_tables() {
         let upto = |n: i32| (1..=n).map(f64::from).collect::<Vec<_>>();
         assert_eq!(median_interval(&upto(5)), None);
         assert_eq!(median_interval(&upto(6)), Some((1.0, 6.0)));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_work_over_measured_time() {
+    fn throughput_is_bytes_divided_by_the_exact_elapsed_time() {
         // BEN-2: 1.5 s an operation, never rounded to a nominal second.
         assert_eq!(mb_per_s(3_000_000, Duration::from_millis(1500)), 2.0);
     }

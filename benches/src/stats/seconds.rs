@@ -14,53 +14,58 @@ use crate::latency::{self, Latency};
 
 /// Latencies of one phase of a round, by the second since `start` in which the answer came.
 #[derive(Debug, Clone)]
-pub(crate) struct Seconds {
+pub(crate) struct PerSecondLatencies {
     start: Instant,
-    filled: u64,
-    filling: Latency,
-    over: Vec<Second>,
+    current_second: u64,
+    current_histogram: Latency,
+    finished_seconds: Vec<FinishedSecond>,
 }
 
 /// A second that is over; threads that are merged have one each.
 #[derive(Debug, Clone)]
-struct Second {
+struct FinishedSecond {
     number: u64,
     /// Nanoseconds, and how many operations took so long.
     values: Vec<(u64, u64)>,
 }
 
-impl Seconds {
+impl PerSecondLatencies {
     /// None yet; the phase's clock starts at `start`.
-    pub(crate) fn new(start: Instant) -> Seconds {
-        Seconds { start, filled: 0, filling: Latency::default(), over: Vec::new() }
+    pub(crate) fn new(start: Instant) -> PerSecondLatencies {
+        PerSecondLatencies {
+            start,
+            current_second: 0,
+            current_histogram: Latency::default(),
+            finished_seconds: Vec::new(),
+        }
     }
 
     /// Counts an operation that was answered at `at`. One from before the start is the first
     /// second's.
     pub(crate) fn record(&mut self, at: Instant, took: Duration) {
         let number = at.saturating_duration_since(self.start).as_secs();
-        if number != self.filled {
-            let ended = self.end_second();
-            self.over.extend(ended);
-            self.filled = number;
+        if number != self.current_second {
+            let ended = self.take_current_second();
+            self.finished_seconds.extend(ended);
+            self.current_second = number;
         }
-        self.filling.record(took);
+        self.current_histogram.record(took);
     }
 
     /// Adds another thread's, with the same start (asserted).
-    pub(crate) fn merge(&mut self, other: &Seconds) {
+    pub(crate) fn merge(&mut self, other: &PerSecondLatencies) {
         assert_eq!(self.start, other.start, "seconds of one phase have one start");
-        self.over.extend(other.over.iter().cloned());
-        self.over.extend(other.clone().end_second());
+        self.finished_seconds.extend(other.finished_seconds.iter().cloned());
+        self.finished_seconds.extend(other.clone().take_current_second());
     }
 
     /// The second that is being filled, which is empty then.
-    fn end_second(&mut self) -> Option<Second> {
-        let ended = mem::take(&mut self.filling);
+    fn take_current_second(&mut self) -> Option<FinishedSecond> {
+        let ended = mem::take(&mut self.current_histogram);
         let values = ended.nanos().iter_recorded();
         let values: Vec<_> =
             values.map(|value| (value.value_iterated_to(), value.count_at_value())).collect();
-        (!values.is_empty()).then_some(Second { number: self.filled, values })
+        (!values.is_empty()).then_some(FinishedSecond { number: self.current_second, values })
     }
 
     /// Each second in which something was answered: when it begins, its true length, and the
@@ -70,19 +75,19 @@ impl Seconds {
         elapsed: Duration,
     ) -> Vec<(Duration, Duration, Histogram<u64>)> {
         let mut merged: BTreeMap<u64, Histogram<u64>> = BTreeMap::new();
-        let filling = self.clone().end_second();
-        for Second { number, values } in self.over.iter().chain(&filling) {
-            let histogram = merged.entry(*number).or_insert_with(latency::empty_nanos);
+        let filling = self.clone().take_current_second();
+        for FinishedSecond { number, values } in self.finished_seconds.iter().chain(&filling) {
+            let histogram = merged.entry(*number).or_insert_with(latency::empty_histogram);
             for (nanos, count) in values {
                 histogram.record_n(*nanos, *count).expect("a resizing histogram takes every value");
             }
         }
-        let with_place = |(number, histogram)| {
+        let with_time_range = |(number, histogram)| {
             let begin = Duration::from_secs(number);
             let len = elapsed.saturating_sub(begin);
             (begin, len.clamp(Duration::from_nanos(1), Duration::from_secs(1)), histogram)
         };
-        merged.into_iter().map(with_place).collect()
+        merged.into_iter().map(with_time_range).collect()
     }
 }
 
@@ -92,14 +97,14 @@ mod tests {
     use corelog_io::sim::Rng;
 
     #[test]
-    fn seconds_of_all_threads_together_are_the_whole_histogram() {
+    fn merged_per_second_histograms_add_up_to_the_overall_histogram() {
         let start = Instant::now();
         let mut whole = Latency::default();
         let mut by_second = [Latency::default(), Latency::default(), Latency::default()];
-        let mut all = Seconds::new(start);
+        let mut all = PerSecondLatencies::new(start);
         let mut rng = Rng::new(5);
         for thread in 0..3_u64 {
-            let mut one = Seconds::new(start);
+            let mut one = PerSecondLatencies::new(start);
             // Nobody is answered in the second second; the last one is half a second.
             for ms in (0..900).chain(2000..2500) {
                 let took = Duration::from_nanos(rng.next_u64() % (1000 << (10 * thread)));
@@ -111,18 +116,18 @@ mod tests {
         }
         let ms = Duration::from_millis;
         let seconds = all.histograms(ms(2500));
-        let places: Vec<_> = seconds.iter().map(|(begin, len, _)| (*begin, *len)).collect();
-        assert_eq!(places, [(ms(0), ms(1000)), (ms(2000), ms(500))]);
+        let time_ranges: Vec<_> = seconds.iter().map(|(begin, len, _)| (*begin, *len)).collect();
+        assert_eq!(time_ranges, [(ms(0), ms(1000)), (ms(2000), ms(500))]);
         assert_eq!(&seconds[0].2, by_second[0].nanos());
         assert_eq!(&seconds[1].2, by_second[2].nanos());
-        let mut sum = latency::empty_nanos();
+        let mut sum = latency::empty_histogram();
         seconds.iter().for_each(|(_, _, one)| sum.add(one).unwrap());
         assert_eq!((&sum, sum.len()), (whole.nanos(), 3 * 1400));
     }
 
     #[test]
-    fn nothing_answered_is_no_second() {
+    fn a_phase_without_samples_has_no_histograms() {
         let start = Instant::now();
-        assert!(Seconds::new(start).histograms(Duration::from_secs(9)).is_empty());
+        assert!(PerSecondLatencies::new(start).histograms(Duration::from_secs(9)).is_empty());
     }
 }

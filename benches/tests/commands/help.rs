@@ -1,39 +1,40 @@
 //! Short help, its examples, completion scripts and manual pages.
 
-use crate::support::{bench, dir, ran};
+use crate::support::{bench_command, empty_test_dir, run_bench};
 
 #[test]
 fn short_help_fits_two_screens_and_its_examples_can_be_pasted() {
-    let dir = dir("help-short");
+    let dir = empty_test_dir("help-short");
     // With this, a command line that is valid up to here fails on its last word.
     let stop = "--no-such-option";
     for command in " run ceiling crash verify compare moved doctor report schema completions man"
         .split(' ')
         .map(str::split_whitespace)
     {
-        let output = bench(&dir).args(command).arg("-h").env("COLUMNS", "80").output().unwrap();
+        let output =
+            bench_command(&dir).args(command).arg("-h").env("COLUMNS", "80").output().unwrap();
         let help = String::from_utf8(output.stdout).unwrap();
         assert!(help.lines().count() <= 48, "{help}");
         let (_, examples) = help.split_once("Examples:\n").unwrap_or_else(|| panic!("{help}"));
         for line in examples.lines().take_while(|line| !line.is_empty()) {
             let words = line.strip_prefix("  corelog-bench ").expect(line).replace('\'', "");
             let words = words.split(" > ").next().unwrap().split(" | ").next().unwrap();
-            let printed = ran(&dir, &format!("{words} {stop}"), 2);
+            let printed = run_bench(&dir, &format!("{words} {stop}"), 2);
             assert!(printed.contains(&format!("unexpected argument '{stop}'")), "{printed}");
         }
     }
-    assert!(ran(&dir, "run --help", 0).contains("--ceiling-depth"));
+    assert!(run_bench(&dir, "run --help", 0).contains("--ceiling-depth"));
 }
 
 #[test]
 fn completions_and_manual_pages_cover_all_options() {
-    let dir = dir("help-man");
+    let dir = empty_test_dir("help-man");
     for shell in ["bash", "zsh", "fish"] {
-        let script = ran(&dir, &format!("completions {shell}"), 0);
+        let script = run_bench(&dir, &format!("completions {shell}"), 0);
         assert!(script.contains("ceiling-depth") && !script.contains("until-killed"), "{shell}");
     }
-    assert!(ran(&dir, "man", 0).contains(".TH corelog-bench 1"));
-    let page = ran(&dir, "man run", 0);
+    assert!(run_bench(&dir, "man", 0).contains(".TH corelog-bench 1"));
+    let page = run_bench(&dir, "man run", 0);
     assert!(page.contains(".TH corelog-bench-run 1") && page.contains(r"ceiling\-depth"), "{page}");
-    assert!(ran(&dir, "man nonsense", 2).contains("unknown command"));
+    assert!(run_bench(&dir, "man nonsense", 2).contains("unknown command"));
 }

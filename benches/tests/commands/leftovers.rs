@@ -4,77 +4,81 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use crate::support::{Running, dir, names, ran};
+use crate::support::{BenchProcess, empty_test_dir, entry_names, run_bench};
 
-const CEILING: &str = "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 \
+const SMALL_CEILING_COMMAND: &str = "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 \
                        --synced-samples 0 --synced-time 0s";
 
 /// Starts a long run in the empty `dir`, and returns the name of its directory. Dropping it kills it.
-fn start(dir: &Path, flags: &str) -> (Running, String) {
+fn start_long_run(dir: &Path, flags: &str) -> (BenchProcess, String) {
     let words = format!("run --total 1M --rounds 1 --rate 1K --batch-messages 1 {flags}");
-    let mut run = Running::start(dir, &words);
-    let place = || names(dir).into_iter().find(|name| dir.join(name).join("round-0").exists());
-    run.until("it starts a round", place, Option::is_some);
-    (run, place().unwrap())
+    let mut run = BenchProcess::start(dir, &words);
+    let work_dir =
+        || entry_names(dir).into_iter().find(|name| dir.join(name).join("round-0").exists());
+    run.wait_until("it starts a round", work_dir, Option::is_some);
+    (run, work_dir().unwrap())
 }
 
 #[test]
-fn every_command_removes_what_a_killed_run_left() {
-    let dir = dir("leftovers-killed");
+fn every_command_removes_the_files_of_a_killed_run() {
+    let dir = empty_test_dir("leftovers-killed");
     let small = "--total 20K --rounds 1 --shards 1 --batch-messages 1 --durable-samples 0";
     for command in [
         &format!("run {small}"),
         &format!("run scale {small} --dir ."),
-        CEILING,
+        SMALL_CEILING_COMMAND,
         "crash --lives 1 --batches 5",
         "doctor",
     ] {
-        let (_, name) = start(&dir, "--json out.json");
-        let printed = ran(&dir, command, 0);
+        let (_, name) = start_long_run(&dir, "--json out.json");
+        let printed = run_bench(&dir, command, 0);
         assert!(printed.contains(&format!("removed ./{name}")), "{command}: {printed}");
-        assert_eq!(names(&dir), [""; 0]);
+        assert_eq!(entry_names(&dir), [""; 0]);
     }
-    drop(start(&dir, "--dir here"));
-    let printed = ran(&dir, &format!("{CEILING} --dir here"), 0);
+    drop(start_long_run(&dir, "--dir here"));
+    let printed = run_bench(&dir, &format!("{SMALL_CEILING_COMMAND} --dir here"), 0);
     assert!(printed.contains("removed the files of an earlier run from here"), "{printed}");
-    assert_eq!(names(&dir.join("here")), [""; 0]);
+    assert_eq!(entry_names(&dir.join("here")), [""; 0]);
 }
 
 #[test]
-fn kept_files_are_named_and_stay() {
-    let dir = dir("leftovers-kept");
-    let (_, name) = start(&dir, "--keep");
-    assert!(ran(&dir, CEILING, 0).contains(&format!("{name} is from an earlier run")));
+fn kept_files_of_a_killed_run_are_reported_but_not_removed() {
+    let dir = empty_test_dir("leftovers-kept");
+    let (_, name) = start_long_run(&dir, "--keep");
+    assert!(
+        run_bench(&dir, SMALL_CEILING_COMMAND, 0)
+            .contains(&format!("{name} is from an earlier run"))
+    );
     assert!(dir.join(name).join("round-0").exists());
 }
 
 #[test]
-fn live_runs_links_and_other_files_stay() {
-    let dir = dir("leftovers-others");
-    let (run, name) = start(&dir, "");
-    let (place, moved) = (dir.join(&name), dir.join("moved"));
-    assert!(!ran(&dir, CEILING, 0).contains(&name));
+fn cleanup_spares_active_runs_symlinks_and_unrelated_files() {
+    let dir = empty_test_dir("leftovers-others");
+    let (run, name) = start_long_run(&dir, "");
+    let (work_dir, moved) = (dir.join(&name), dir.join("moved"));
+    assert!(!run_bench(&dir, SMALL_CEILING_COMMAND, 0).contains(&name));
     drop(run);
 
     let unmarked = dir.join("corelog-bench-1-1.tmp/round-0");
     fs::create_dir_all(&unmarked).unwrap();
-    fs::rename(&place, &moved).unwrap();
+    fs::rename(&work_dir, &moved).unwrap();
     symlink(&moved, dir.join("corelog-bench-2-2.tmp")).unwrap();
-    ran(&dir, CEILING, 0);
+    run_bench(&dir, SMALL_CEILING_COMMAND, 0);
     assert!(unmarked.exists() && moved.join("round-0").exists());
 
-    fs::rename(&moved, &place).unwrap();
-    fs::write(place.join("notes"), "x").unwrap();
-    assert!(ran(&dir, CEILING, 0).contains(&name));
-    assert_eq!(names(&place), ["notes"]);
+    fs::rename(&moved, &work_dir).unwrap();
+    fs::write(work_dir.join("notes"), "x").unwrap();
+    assert!(run_bench(&dir, SMALL_CEILING_COMMAND, 0).contains(&name));
+    assert_eq!(entry_names(&work_dir), ["notes"]);
 }
 
 #[test]
 fn a_refused_run_still_reports_what_it_removed() {
-    let dir = dir("leftovers-refused");
-    let (_, name) = start(&dir, "");
+    let dir = empty_test_dir("leftovers-refused");
+    let (_, name) = start_long_run(&dir, "");
     fs::write(dir.join("notes"), "x").unwrap();
-    let printed = ran(&dir, &format!("{CEILING} --dir ."), 2);
-    assert_eq!(names(&dir), ["notes"]);
+    let printed = run_bench(&dir, &format!("{SMALL_CEILING_COMMAND} --dir ."), 2);
+    assert_eq!(entry_names(&dir), ["notes"]);
     assert!(printed.contains(&format!("removed ./{name}")), "{printed}");
 }

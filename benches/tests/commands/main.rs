@@ -1,9 +1,8 @@
 //! The binary as people and scripts meet it; one program of tests, as linking it takes longest.
 
 mod cli;
+mod consistency;
 mod fallback;
-mod figures;
-mod gates;
 mod help;
 mod input;
 mod journal;
@@ -19,4 +18,5 @@ mod series;
 mod signals;
 mod support;
 mod synced;
+mod thresholds;
 mod width;

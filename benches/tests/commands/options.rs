@@ -5,12 +5,12 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::support::{bench, dir, text};
+use crate::support::{bench_command, describe_output, empty_test_dir};
 
 /// The options that the command warns about, in alphabetical order.
-fn warned(dir: &Path, words: &str, code: i32) -> String {
-    let output = bench(dir).args(words.split_whitespace()).output().unwrap();
-    assert_eq!(output.status.code(), Some(code), "`{words}`: {}", text(&output));
+fn options_warned_about(dir: &Path, words: &str, code: i32) -> String {
+    let output = bench_command(dir).args(words.split_whitespace()).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "`{words}`: {}", describe_output(&output));
     let stderr = String::from_utf8(output.stderr).unwrap();
     let warnings = stderr.lines().filter_map(|line| line.strip_prefix("corelog-bench: warning: "));
     let subjects = warnings.filter_map(|line| Some(line.split_once(": ")?.0));
@@ -20,8 +20,8 @@ fn warned(dir: &Path, words: &str, code: i32) -> String {
 }
 
 #[test]
-fn options_without_effect_are_named() {
-    let dir = dir("options");
+fn options_without_effect_are_named_in_a_warning() {
+    let dir = empty_test_dir("options");
     // The warnings precede the refusal of this directory, so nothing is measured.
     fs::write(dir.join("foreign"), "").unwrap();
     for (words, options) in [
@@ -50,22 +50,22 @@ fn options_without_effect_are_named() {
         ("ceiling --synced-time 0s --synced-depths 1", "--synced-depths"),
         ("ceiling --blocks 4k --total 1G", "--total"),
     ] {
-        assert_eq!(warned(&dir, &format!("{words} --dir ."), 2), options, "{words}");
+        assert_eq!(options_warned_about(&dir, &format!("{words} --dir ."), 2), options, "{words}");
     }
 }
 
 #[test]
-fn a_command_succeeds_despite_such_a_warning() {
-    let dir = dir("options-succeed");
+fn a_command_succeeds_despite_an_option_without_effect() {
+    let dir = empty_test_dir("options-succeed");
     let run = "run --total 20K --rounds 1 --shards 1 --partitions 1 --batch-messages 1 \
                --durable-samples 0 --durable-time 1s --keep --dir kept";
-    assert_eq!(warned(&dir, run, 0), "--durable-time");
-    assert_eq!(warned(&dir, "verify kept", 0), "");
-    assert_eq!(warned(&dir, "verify kept --readers 2", 0), "--readers");
+    assert_eq!(options_warned_about(&dir, run, 0), "--durable-time");
+    assert_eq!(options_warned_about(&dir, "verify kept", 0), "");
+    assert_eq!(options_warned_about(&dir, "verify kept --readers 2", 0), "--readers");
 
     let row = json!({"what": "1 KB", "rounds": {"engine": [1]}});
     let micro = json!({"schema": 1, "bench": "append", "tables": [{"rows": [row]}]});
     fs::write(dir.join("a"), micro.to_string()).unwrap();
-    assert_eq!(warned(&dir, "moved a a --least=-5", 0), "--least");
-    assert_eq!(warned(&dir, "moved a,a a", 0), "A");
+    assert_eq!(options_warned_about(&dir, "moved a a --least=-5", 0), "--least");
+    assert_eq!(options_warned_about(&dir, "moved a,a a", 0), "A");
 }

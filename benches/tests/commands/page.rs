@@ -4,21 +4,21 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{dir, ran};
+use crate::support::{empty_test_dir, run_bench};
 
 /// The page of the sample result after `change`, with ordinary spaces.
-fn page(name: &str, change: impl FnOnce(&mut Value)) -> String {
-    let dir = dir(name);
+fn render_page(name: &str, change: impl FnOnce(&mut Value)) -> String {
+    let dir = empty_test_dir(name);
     let mut run = serde_json::from_str(include_str!("../../src/report/golden.json")).unwrap();
     change(&mut run);
     fs::write(dir.join("run.json"), run.to_string()).unwrap();
-    ran(&dir, "report run.json --html run.html", 0);
+    run_bench(&dir, "report run.json --html run.html", 0);
     fs::read_to_string(dir.join("run.html")).unwrap().replace('\u{a0}', " ")
 }
 
 #[test]
-fn a_higher_share_is_better_also_for_a_latency() {
-    let page = page("page-share", |run| {
+fn a_higher_percentage_of_raw_is_better_even_for_latency() {
+    let page = render_page("page-share", |run| {
         run["ratio_interval_95"] = json!({"append": [0.85, 0.95], "durable_p50": [1.25, 2.0]});
         run["durable"]["latency_us"]["p50"] = json!(140);
         run["append"]["loop"] = json!("open");
@@ -36,8 +36,8 @@ fn a_higher_share_is_better_also_for_a_latency() {
 }
 
 #[test]
-fn a_time_has_one_median() {
-    let page = page("page-median", |run| {
+fn the_page_shows_only_one_median_per_latency() {
+    let page = render_page("page-median", |run| {
         run["durable"]["latency_us"]["p50"] = json!(4563);
         run["durable"]["figure"]["engine"] = json!(7777);
         run["durable"]["service_latency_us"]["p50"] = json!(7777);
@@ -48,14 +48,14 @@ fn a_time_has_one_median() {
 }
 
 #[test]
-fn a_doubt_reaches_the_page_with_its_advice() {
+fn the_page_shows_a_warning_with_its_advice() {
     let doubt = "A round of append took 1.0 ms: too short for reliable MB/s. Raise --total.";
-    assert!(page("page-advice", |run| run["doubts"] = json!([doubt])).contains(doubt));
+    assert!(render_page("page-advice", |run| run["doubts"] = json!([doubt])).contains(doubt));
 }
 
 #[test]
-fn results_come_first_agree_and_have_readable_units() {
-    let page = page("page-readable", |run| {
+fn results_precede_warnings_are_consistent_and_use_readable_units() {
+    let page = render_page("page-readable", |run| {
         run["doubts"] = json!(["A warning."]);
         run["append"]["matched"]["ratio"] = json!(0.485);
         run["append"]["figure"]["of_ceiling"] = json!(0.485);

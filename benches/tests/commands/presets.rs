@@ -2,40 +2,43 @@
 
 use std::fs;
 
-use crate::support::{Running, as_its_schema_says, dir, json, logs_below, names, ran};
+use crate::support::{
+    BenchProcess, assert_matches_schema, empty_test_dir, entry_names, read_json, run_bench,
+    segment_files_below,
+};
 use corelog_testkit::wait::until;
 use serde_json::Value;
 
 /// What makes every preset small.
-const SMALL: &str = "--total 3MiB --rounds 1 --shards 2 --durable-samples 5 --durable-producers 3 \
+const SMALL_RUN_FLAGS: &str = "--total 3MiB --rounds 1 --shards 2 --durable-samples 5 --durable-producers 3 \
                      --durable-time 100ms";
 
 /// And its batches.
-const SMALL_BATCHES: &str = "--batch-messages 10 --message-size 400";
+const SMALL_BATCH_FLAGS: &str = "--batch-messages 10 --message-size 400";
 
 /// A figure of the JSON that must be there and more than 0.
-fn positive(json: &Value, pointer: &str) {
+fn assert_positive(json: &Value, pointer: &str) {
     let figure = json.pointer(pointer).and_then(Value::as_f64);
     assert!(figure.is_some_and(|figure| figure > 0.0), "{pointer}: {figure:?} in {json:#}");
 }
 
 fn run_preset(preset: &str, flags: &str) -> (Value, String) {
-    let dir = dir(&format!("preset-{preset}"));
-    let flags = format!("run {preset} {SMALL} {flags} --dir here --json out.json");
-    let printed = ran(&dir, &flags, 0);
+    let dir = empty_test_dir(&format!("preset-{preset}"));
+    let flags = format!("run {preset} {SMALL_RUN_FLAGS} {flags} --dir here --json out.json");
+    let printed = run_bench(&dir, &flags, 0);
     assert!(printed.contains("% of raw") || printed.contains("x raw"), "{printed}");
-    assert_eq!(names(&dir), ["out.json"]);
-    let json = json(&dir.join("out.json"));
+    assert_eq!(entry_names(&dir), ["out.json"]);
+    let json = read_json(&dir.join("out.json"));
     assert_eq!((&json["schema"], &json["ended"]), (&1.into(), &"complete".into()));
     assert_eq!(json["settings"]["preset"], preset);
     (json, printed)
 }
 
 #[test]
-fn fsync() {
-    let (json, printed) = run_preset("fsync", SMALL_BATCHES);
-    positive(&json, "/durable/latency_us/p50");
-    positive(&json, "/ratio/durable_p50");
+fn the_fsync_preset_reports_only_the_durable_phases() {
+    let (json, printed) = run_preset("fsync", SMALL_BATCH_FLAGS);
+    assert_positive(&json, "/durable/latency_us/p50");
+    assert_positive(&json, "/ratio/durable_p50");
     // What it does, and not what the preset it is made from would append.
     assert!(
         printed.contains("fsync: shards 2, producers 1 and 3 (closed loop), batches of 1 x 100 B")
@@ -48,86 +51,88 @@ fn fsync() {
 }
 
 #[test]
-fn either_runtime_runs_and_is_named() {
-    let flags = format!("{SMALL_BATCHES} --runtime ring --verify");
+fn a_run_on_the_ring_runtime_records_it_in_the_settings() {
+    let flags = format!("{SMALL_BATCH_FLAGS} --runtime ring --verify");
     let (json, _) = run_preset("standard", &flags);
     assert_eq!(json["settings"]["runtime"], "ring");
-    positive(&json, "/append/mb_per_s");
-    positive(&json, "/poll/mb_per_s");
-    positive(&json, "/durable/latency_us/p50");
+    assert_positive(&json, "/append/mb_per_s");
+    assert_positive(&json, "/poll/mb_per_s");
+    assert_positive(&json, "/durable/latency_us/p50");
 }
 
 #[test]
-fn mixed() {
-    let (json, printed) = run_preset("mixed", SMALL_BATCHES);
+fn the_mixed_preset_reports_tail_and_catch_up_phases() {
+    let (json, printed) = run_preset("mixed", SMALL_BATCH_FLAGS);
     assert_eq!(json["settings"]["runtime"], "ring");
-    positive(&json, "/append/mb_per_s");
-    positive(&json, "/poll/mb_per_s");
+    assert_positive(&json, "/append/mb_per_s");
+    assert_positive(&json, "/poll/mb_per_s");
     for phase in ["tail", "catch_up"] {
         assert!(printed.contains(phase), "{printed}");
     }
 }
 
 #[test]
-fn a_short_duration_bounds_the_backlog_and_the_baseline() {
-    let dir = dir("mixed-duration");
-    let flags = format!("run mixed --duration 100ms {SMALL_BATCHES} --dir here --json out.json");
-    let mut run = Running::start(&dir, &flags);
+fn a_short_duration_limits_the_size_of_backlog_and_baseline_files() {
+    let dir = empty_test_dir("mixed-duration");
+    let flags =
+        format!("run mixed --duration 100ms {SMALL_BATCH_FLAGS} --dir here --json out.json");
+    let mut run = BenchProcess::start(&dir, &flags);
     let size = |path| fs::metadata(path).map_or(0, |file| file.len());
     let result = || {
-        let logs: u64 = logs_below(&dir).into_iter().map(size).sum();
+        let logs: u64 = segment_files_below(&dir).into_iter().map(size).sum();
         let baseline = size(dir.join("here/ceiling/sequential-0"));
         assert!(logs < 2 << 30 && baseline < 100 << 20, "logs {logs}, baseline {baseline}");
         fs::read_to_string(dir.join("out.json")).unwrap_or_default()
     };
-    run.until("the result is written", result, |it| serde_json::from_str::<Value>(it).is_ok());
-    positive(&json(&dir.join("out.json")), "/ratio/catch_up");
+    run.wait_until("the result is written", result, |it| serde_json::from_str::<Value>(it).is_ok());
+    assert_positive(&read_json(&dir.join("out.json")), "/ratio/catch_up");
 }
 
 #[test]
-fn many_partitions() {
+fn the_many_partitions_preset_reports_append_and_poll_ratios() {
     let (json, _) = run_preset("many-partitions", "--partitions 60 --message-size 400");
-    positive(&json, "/ratio/append");
-    positive(&json, "/ratio/poll");
+    assert_positive(&json, "/ratio/append");
+    assert_positive(&json, "/ratio/poll");
 }
 
 #[test]
-fn small_batches() {
+fn the_small_batches_preset_accepts_size_ranges() {
     let (json, _) = run_preset("small-batches", "--batch-messages 1..5 --message-size 0..300");
-    positive(&json, "/ratio/append");
+    assert_positive(&json, "/ratio/append");
     assert_eq!(json["settings"]["batch_messages"], serde_json::json!([1, 5]));
 }
 
 #[test]
-fn recovery() {
-    let (_, printed) = run_preset("recovery", SMALL_BATCHES);
+fn the_recovery_preset_reports_startup_after_a_close_and_a_kill() {
+    let (_, printed) = run_preset("recovery", SMALL_BATCH_FLAGS);
     for phase in ["open_clean", "open_killed"] {
         assert!(printed.contains(phase), "{printed}");
     }
 }
 
 #[test]
-fn shuffle() {
-    let (json, _) = run_preset("shuffle", &format!("{SMALL_BATCHES} --headers 2 --partitions 7"));
-    positive(&json, "/ratio/append");
+fn the_shuffle_preset_runs_with_shuffling_enabled() {
+    let (json, _) =
+        run_preset("shuffle", &format!("{SMALL_BATCH_FLAGS} --headers 2 --partitions 7"));
+    assert_positive(&json, "/ratio/append");
     assert_eq!(json["settings"]["shuffle"], true);
 }
 
 #[test]
-fn verify() {
-    let (json, printed) = run_preset("verify", SMALL_BATCHES);
-    positive(&json, "/ratio/poll");
+fn the_verify_preset_reports_a_verify_phase() {
+    let (json, printed) = run_preset("verify", SMALL_BATCH_FLAGS);
+    assert_positive(&json, "/ratio/poll");
     assert!(printed.contains("verify"), "{printed}");
 }
 
 #[test]
-fn an_open_loop_is_said_so_and_keeps_its_rate() {
-    let dir = dir("open-loop");
+fn an_open_loop_is_labelled_and_sends_the_scheduled_number_of_appends() {
+    let dir = empty_test_dir("open-loop");
     let flags = "run --duration 600ms --warm-up 100ms --rate 500msg --batch-messages 1 \
                  --message-size 100 --durable-samples 0 --json out.json";
-    let printed = ran(&dir, flags, 0);
+    let printed = run_bench(&dir, flags, 0);
     assert!(printed.contains("500 messages/s (open loop)"), "{printed}");
-    let json = json(&dir.join("out.json"));
+    let json = read_json(&dir.join("out.json"));
     assert_eq!(json["settings"]["loop"], "open");
     // As many as the schedule has starts behind the warm-up, however slow the disk is; a late answer
     // of the warm-up may be among them.
@@ -136,36 +141,36 @@ fn an_open_loop_is_said_so_and_keeps_its_rate() {
 }
 
 #[test]
-fn an_open_loop_can_be_random_in_bursts_and_uneven() {
-    let dir = dir("open-loop-random");
+fn an_open_loop_supports_poisson_arrivals_bursts_and_skew() {
+    let dir = empty_test_dir("open-loop-random");
     let flags = "run --duration 500ms --rate 2000msg --arrivals poisson --burst 5 --skew 0.99 \
                  --entropy 20 --partitions 8 --batch-messages 1 --message-size 200 --verify \
                  --durable-samples 0 --json out.json";
-    let printed = ran(&dir, flags, 0);
+    let printed = run_bench(&dir, flags, 0);
     assert!(printed.contains("(open loop, poisson arrivals of 5)"), "{printed}");
     assert!(printed.contains("partitions 8 (skew 0.99)"), "{printed}");
     assert!(printed.contains("20 % random"), "{printed}");
-    let json = json(&dir.join("out.json"));
+    let json = read_json(&dir.join("out.json"));
     let settings = &json["settings"];
     assert_eq!((&settings["arrivals"], &settings["burst"]), (&"poisson".into(), &5.into()));
     assert_eq!((&settings["skew"], &settings["entropy_percent"]), (&0.99.into(), &20.into()));
-    positive(&json, "/append/response_latency_us/p50");
-    as_its_schema_says("run", &json);
+    assert_positive(&json, "/append/response_latency_us/p50");
+    assert_matches_schema("run", &json);
 }
 
 #[test]
-fn topic_options_and_retention_reach_the_topic() {
-    let dir = dir("retention");
+fn segment_size_and_retention_flags_are_applied_to_the_topic() {
+    let dir = empty_test_dir("retention");
     // Partitions keep at least a segment and the longest batch: 65 MiB.
     let flags = "run --total 80MiB --rounds 1 --partitions 1 --producers 1 --segment-size 1MiB \
                  --retention-size 2MiB --messages-required-to-save 10 --flush-after 1ms \
                  --ack appended --durable-samples 0 --verify --keep --dir here --json out.json";
-    ran(&dir, flags, 0);
-    let json = json(&dir.join("out.json"));
+    run_bench(&dir, flags, 0);
+    let json = read_json(&dir.join("out.json"));
     assert_eq!(json["append"]["answered_when"], "appended");
     let appended = json["append"]["bytes"].as_u64().unwrap();
     let kept = || -> Vec<u64> {
-        let logs = logs_below(&dir.join("here")).into_iter();
+        let logs = segment_files_below(&dir.join("here")).into_iter();
         // One that is deleted meanwhile has none.
         logs.filter_map(|log| Some(fs::metadata(log).ok()?.len())).collect()
     };
@@ -176,17 +181,17 @@ fn topic_options_and_retention_reach_the_topic() {
     let engine = corelog::Engine::builder(dir.join("here/round-0")).open().unwrap();
     until("a deletion", kept, |kept| kept.iter().sum::<u64>() < appended);
     engine.close_blocking().unwrap();
-    ran(&dir, "verify here", 0);
+    run_bench(&dir, "verify here", 0);
     fs::remove_dir_all(dir).unwrap();
 }
 
 #[test]
-fn damage_in_kept_files_is_found_and_named() {
-    let dir = dir("damage");
-    ran(&dir, &format!("run {SMALL} {SMALL_BATCHES} --dir here --keep"), 0);
-    let printed = ran(&dir, "verify here", 0);
+fn verify_detects_damage_in_kept_files_and_names_the_file() {
+    let dir = empty_test_dir("damage");
+    run_bench(&dir, &format!("run {SMALL_RUN_FLAGS} {SMALL_BATCH_FLAGS} --dir here --keep"), 0);
+    let printed = run_bench(&dir, "verify here", 0);
     assert!(printed.contains("batch and message checksums are valid"), "{printed}");
-    let log = logs_below(&dir.join("here"))
+    let log = segment_files_below(&dir.join("here"))
         .into_iter()
         .find(|log| log.to_string_lossy().contains("topics/0/"))
         .unwrap();
@@ -195,101 +200,101 @@ fn damage_in_kept_files_is_found_and_named() {
         let mut bytes = good.clone();
         bytes[at] ^= 1;
         fs::write(&log, &bytes).unwrap();
-        let printed = ran(&dir, "verify here", 1);
+        let printed = run_bench(&dir, "verify here", 1);
         assert!(printed.contains("data mismatch: partition"), "{printed}");
         assert!(printed.contains(log.file_name().unwrap().to_str().unwrap()), "{printed}");
     }
     fs::write(&log, &good).unwrap();
-    ran(&dir, "verify here", 0);
+    run_bench(&dir, "verify here", 0);
     // Nothing to verify is an error, and so is a directory of somebody else.
-    ran(&dir, "verify .", 2);
-    ran(&dir, "verify missing", 2);
+    run_bench(&dir, "verify .", 2);
+    run_bench(&dir, "verify missing", 2);
     fs::remove_dir_all(dir).unwrap();
 }
 
 #[test]
-fn killed_processes_lose_nothing_that_was_answered() {
+fn killed_processes_lose_no_acknowledged_batches() {
     let cases = [
         ("crash-written", ""),
         ("crash-durable", "--ack durable"),
         ("crash-ring", "--runtime ring"),
     ];
     for (name, other) in cases {
-        let dir = dir(name);
+        let dir = empty_test_dir(name);
         let flags = format!("crash --lives 3 --batches 150 {other} --json out.json --dir here");
-        let printed = ran(&dir, &flags, 0);
+        let printed = run_bench(&dir, &flags, 0);
         assert!(printed.starts_with("3 processes killed"), "{printed}");
-        assert_eq!(names(&dir), ["out.json"]);
-        let json = json(&dir.join("out.json"));
+        assert_eq!(entry_names(&dir), ["out.json"]);
+        let json = read_json(&dir.join("out.json"));
         assert_eq!((&json["killed"], &json["ended"]), (&3.into(), &"complete".into()));
-        positive(&json, "/answered_batches");
-        positive(&json, "/checked_messages");
-        as_its_schema_says("crash", &json);
+        assert_positive(&json, "/answered_batches");
+        assert_positive(&json, "/checked_messages");
+        assert_matches_schema("crash", &json);
     }
-    ran(&dir("crash-usage"), "crash --ack appended", 2);
+    run_bench(&empty_test_dir("crash-usage"), "crash --ack appended", 2);
 }
 
 #[test]
-fn a_disk_without_room_is_said_before_anything_is_written() {
-    let dir = dir("no-room");
-    let printed = ran(&dir, "run --total 9000T", 2);
+fn insufficient_disk_space_is_reported_before_anything_is_written() {
+    let dir = empty_test_dir("no-room");
+    let printed = run_bench(&dir, "run --total 9000T", 2);
     assert!(printed.contains("needed in") && printed.contains("lower --total"), "{printed}");
-    ran(&dir, "crash --lives 100000 --batches 1000000 --message-size 1MiB", 2);
-    assert!(names(&dir).is_empty());
+    run_bench(&dir, "crash --lives 100000 --batches 1000000 --message-size 1MiB", 2);
+    assert!(entry_names(&dir).is_empty());
 }
 
 #[test]
-fn a_run_is_stopped_while_its_partitions_are_made() {
-    let dir = dir("stopped-early");
+fn a_run_can_be_interrupted_while_it_creates_partitions() {
+    let dir = empty_test_dir("stopped-early");
     // The run cannot end before the signal, however late that comes.
     let flags = "run --partitions 1000 --duration 10min --rate 1000msg --batch-messages 1 \
                  --dir here --json out.json";
-    let mut run = Running::start(&dir, flags);
+    let mut run = BenchProcess::start(&dir, flags);
     let partitions = dir.join("here/round-0/streams/0/topics/0/partitions");
     let made = || fs::read_dir(&partitions).map_or(0, Iterator::count);
-    run.until("a partition is made", made, |made| *made > 0);
-    assert_eq!(run.stop(), Some(130));
-    assert_eq!(json(&dir.join("out.json"))["ended"], "interrupted");
+    run.wait_until("a partition is made", made, |made| *made > 0);
+    assert_eq!(run.interrupt_and_wait(), Some(130));
+    assert_eq!(read_json(&dir.join("out.json"))["ended"], "interrupted");
     fs::remove_dir_all(dir).unwrap();
 }
 
 #[test]
-fn a_stopped_run_tells_what_it_measured_and_leaves_nothing() {
-    let dir = dir("stopped-run");
+fn an_interrupted_run_reports_its_measurements_and_cleans_up() {
+    let dir = empty_test_dir("stopped-run");
     let flags = "run --duration 10min --rate 1000msg --batch-messages 1 --dir here --json out.json";
-    let mut run = Running::start(&dir, flags);
+    let mut run = BenchProcess::start(&dir, flags);
     // The warm-up is one batch per producer and partition. Reserved space reads as zeros.
     let written = |log| fs::read(log).ok()?.iter().rposition(|byte| *byte != 0);
-    let longest = || logs_below(&dir).into_iter().filter_map(written).max();
-    run.until("it appends", longest, |bytes| *bytes > Some(128 << 10));
-    assert_eq!(run.stop(), Some(130));
-    assert_eq!(names(&dir), ["out.json"]);
-    let json = json(&dir.join("out.json"));
+    let longest = || segment_files_below(&dir).into_iter().filter_map(written).max();
+    run.wait_until("it appends", longest, |bytes| *bytes > Some(128 << 10));
+    assert_eq!(run.interrupt_and_wait(), Some(130));
+    assert_eq!(entry_names(&dir), ["out.json"]);
+    let json = read_json(&dir.join("out.json"));
     assert_eq!(json["ended"], "interrupted");
-    positive(&json, "/append/mb_per_s");
-    positive(&json, "/append/latency_us/count");
+    assert_positive(&json, "/append/mb_per_s");
+    assert_positive(&json, "/append/latency_us/count");
 }
 
 #[test]
-fn a_sparse_schedule_never_reports_more_than_its_rate() {
-    let dir = dir("sparse-schedule");
+fn a_low_rate_run_never_reports_more_than_the_scheduled_rate() {
+    let dir = empty_test_dir("sparse-schedule");
     let run = "run --rate 50msg --batch-messages 10 --producers 1 --partitions 1 --tail 1 \
                --durable-samples 0 --rounds 1 --json out.json";
     for length in ["--duration 200ms", "--duration 300ms", "--total 1K"] {
-        let printed = ran(&dir, &format!("{run} {length}"), 0);
+        let printed = run_bench(&dir, &format!("{run} {length}"), 0);
         assert!(!printed.contains("is full") && !printed.contains("stopped early"), "{printed}");
         assert!(printed.matches("was busy").count() <= 1, "{printed}");
-        let json = json(&dir.join("out.json"));
+        let json = read_json(&dir.join("out.json"));
         for phase in ["append", "tail"] {
             assert!(json[phase]["messages_per_s"].as_f64().unwrap() < 50.01, "{printed}");
         }
     }
-    assert!(ran(&dir, &format!("{run} --duration 100ms"), 2).contains("0.200 s apart"));
+    assert!(run_bench(&dir, &format!("{run} --duration 100ms"), 2).contains("0.200 s apart"));
 }
 
 #[test]
-fn a_quiet_run_that_measures_no_append_says_so() {
+fn a_quiet_run_still_warns_if_no_append_was_measured() {
     let flags = "run -q --rounds 1 --total 1M --warm-up 600s --durable-samples 0";
-    let printed = ran(&dir("no-append"), flags, 0);
+    let printed = run_bench(&empty_test_dir("no-append"), flags, 0);
     assert!(printed.contains("no append was acknowledged"), "{printed}");
 }

@@ -4,20 +4,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use crate::support::{self, as_its_schema_says, json as read};
+use crate::support::{self, assert_matches_schema, read_json as read};
 use serde_json::{Value, json};
 
-fn dir(name: &str) -> PathBuf {
-    support::dir(&format!("reports-{name}"))
+fn report_test_dir(name: &str) -> PathBuf {
+    support::empty_test_dir(&format!("reports-{name}"))
 }
 
-fn bench(working_dir: &Path, words: &[&str]) -> Output {
-    support::bench(working_dir).args(words).output().unwrap()
+fn run_with_args(working_dir: &Path, words: &[&str]) -> Output {
+    support::bench_command(working_dir).args(words).output().unwrap()
 }
 
 /// Runs it and asserts on its exit status; what it printed.
-fn prints(working_dir: &Path, status: i32, words: &str) -> String {
-    let output = bench(working_dir, &words.split_whitespace().collect::<Vec<_>>());
+fn run_and_capture(working_dir: &Path, status: i32, words: &str) -> String {
+    let output = run_with_args(working_dir, &words.split_whitespace().collect::<Vec<_>>());
     let stdout = String::from_utf8(output.stdout).unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(status), "`{words}`:\n{stdout}{stderr}");
@@ -25,22 +25,22 @@ fn prints(working_dir: &Path, status: i32, words: &str) -> String {
 }
 
 /// The same in their order.
-fn names(dir: &Path) -> Vec<String> {
-    let mut names = support::names(dir);
+fn sorted_entry_names(dir: &Path) -> Vec<String> {
+    let mut names = support::entry_names(dir);
     names.sort();
     names
 }
 
-const RUN: &str = "run --total 1MiB --producers 2 --partitions 2 --shards 1 --batch-messages 20 \
+const SMALL_RUN_COMMAND: &str = "run --total 1MiB --producers 2 --partitions 2 --shards 1 --batch-messages 20 \
                    --message-size 500 --rounds 2 --durable-samples 5";
 
 #[test]
-fn a_run_leaves_what_it_was_asked_for_and_nothing_else() {
-    let dir = dir("run");
-    let flags = format!("{RUN} --json a.json --hdr a.hlog --csv a.csv --html a.html");
-    let text = prints(&dir, 0, &flags);
+fn a_run_writes_the_requested_output_files_and_nothing_else() {
+    let dir = report_test_dir("run");
+    let flags = format!("{SMALL_RUN_COMMAND} --json a.json --hdr a.hlog --csv a.csv --html a.html");
+    let text = run_and_capture(&dir, 0, &flags);
     assert!(text.contains("% of raw"), "{text}");
-    assert_eq!(names(&dir), ["a.csv", "a.hlog", "a.html", "a.json"]);
+    assert_eq!(sorted_entry_names(&dir), ["a.csv", "a.hlog", "a.html", "a.json"]);
 
     let run = read(&dir.join("a.json"));
     assert_eq!((&run["schema"], &run["ended"]), (&json!(1), &json!("complete")));
@@ -50,7 +50,7 @@ fn a_run_leaves_what_it_was_asked_for_and_nothing_else() {
     }
     assert!(run["append"]["usage"]["io_uring_enters"].is_null());
     assert_eq!(run["append"]["rounds"].as_array().unwrap().len(), 2);
-    as_its_schema_says("run", &run);
+    assert_matches_schema("run", &run);
 
     let csv = fs::read_to_string(dir.join("a.csv")).unwrap();
     let appended: u64 = csv
@@ -65,31 +65,34 @@ fn a_run_leaves_what_it_was_asked_for_and_nothing_else() {
     assert_eq!(lines.len(), 2, "{log}");
 
     // The page of the run and the one made from its result are the same.
-    prints(&dir, 0, "report a.json --html b.html");
+    run_and_capture(&dir, 0, "report a.json --html b.html");
     let pages = ["a.html", "b.html"].map(|name| fs::read_to_string(dir.join(name)).unwrap());
     assert_eq!(pages[0], pages[1]);
     assert!(pages[0].starts_with("<!DOCTYPE html>"));
 }
 
 #[test]
-fn json_on_stdout_is_alone_there() {
-    let dir = dir("stdout");
-    let output = bench(&dir, &format!("{RUN} --json -").split_whitespace().collect::<Vec<_>>());
+fn json_to_stdout_suppresses_all_other_output() {
+    let dir = report_test_dir("stdout");
+    let output = run_with_args(
+        &dir,
+        &format!("{SMALL_RUN_COMMAND} --json -").split_whitespace().collect::<Vec<_>>(),
+    );
     assert_eq!(output.status.code(), Some(0));
     let run: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(run["schema"], 1);
     assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(names(&dir).is_empty());
+    assert!(sorted_entry_names(&dir).is_empty());
 }
 
 #[test]
 fn a_quiet_run_prints_nothing_and_writes_its_results() {
-    let dir = dir("quiet");
+    let dir = report_test_dir("quiet");
     let ceiling = "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 --synced-samples 1 \
                    --synced-time 0s";
-    for command in [RUN, ceiling] {
+    for command in [SMALL_RUN_COMMAND, ceiling] {
         let words = format!("{command} --quiet --json a.json");
-        let output = bench(&dir, &words.split_whitespace().collect::<Vec<_>>());
+        let output = run_with_args(&dir, &words.split_whitespace().collect::<Vec<_>>());
         assert_eq!(output.status.code(), Some(0));
         let printed = [output.stdout, output.stderr].concat();
         assert!(printed.is_empty(), "{}", String::from_utf8_lossy(&printed));
@@ -98,21 +101,21 @@ fn a_quiet_run_prints_nothing_and_writes_its_results() {
 }
 
 #[test]
-fn what_cannot_be_written_is_said_before_the_run() {
-    let dir = dir("outputs");
+fn an_unusable_output_path_is_refused_before_the_run() {
+    let dir = report_test_dir("outputs");
     for (flags, words) in [
         ("--csv none/a", "cannot write none/a"),
         ("--html none/a", "cannot write none/a"),
         ("--hdr -", "only --json"),
         ("--hdr a --csv a", "both go to a"),
     ] {
-        let error = prints(&dir, 2, &format!("{RUN} {flags}"));
+        let error = run_and_capture(&dir, 2, &format!("{SMALL_RUN_COMMAND} {flags}"));
         assert!(error.contains(words), "{flags}: {error}");
     }
 }
 
 /// A result with nine rounds of appends around this many MB/s.
-fn result(path: &Path, middle: f64) {
+fn write_result(path: &Path, middle: f64) {
     let value = |n: i32| middle * (1.0 + f64::from(n - 4) / 1000.0);
     let rounds: Vec<Value> = (0..9).map(|n| json!({"mb_per_s": value(n)})).collect();
     let run = json!({"schema": 1, "phases": ["append"], "machine": {"kernel": "6.18"},
@@ -121,40 +124,46 @@ fn result(path: &Path, middle: f64) {
 }
 
 #[test]
-fn a_comparison_says_what_changed_and_fails_when_it_was_asked_to() {
-    let dir = dir("compare");
-    result(&dir.join("a"), 1000.0);
-    result(&dir.join("b"), 900.0);
-    let text = prints(&dir, 0, "compare a b");
+fn compare_reports_changes_and_fails_when_a_condition_holds() {
+    let dir = report_test_dir("compare");
+    write_result(&dir.join("a"), 1000.0);
+    write_result(&dir.join("b"), 900.0);
+    let text = run_and_capture(&dir, 0, "compare a b");
     assert!(text.contains("append.mb_per_s") && text.contains("worse"), "{text}");
-    assert!(prints(&dir, 0, "compare a a").contains("no difference"));
-    assert!(prints(&dir, 0, "compare b a").contains("better"));
-    let text = prints(&dir, 1, "compare a b --fail-if append.mb_per_s<-5%");
+    assert!(run_and_capture(&dir, 0, "compare a a").contains("no difference"));
+    assert!(run_and_capture(&dir, 0, "compare b a").contains("better"));
+    let text = run_and_capture(&dir, 1, "compare a b --fail-if append.mb_per_s<-5%");
     assert!(text.contains("FAIL  append.mb_per_s<-5%"), "{text}");
-    prints(&dir, 0, "compare a b --fail-if append.mb_per_s<-20%");
-    prints(&dir, 1, "compare a b --fail-if append.mb_per_s<-20% --fail-if append.mb_per_s<-1");
-    let json: Value = serde_json::from_str(&prints(&dir, 0, "compare a b --json")).unwrap();
+    run_and_capture(&dir, 0, "compare a b --fail-if append.mb_per_s<-20%");
+    run_and_capture(
+        &dir,
+        1,
+        "compare a b --fail-if append.mb_per_s<-20% --fail-if append.mb_per_s<-1",
+    );
+    let json: Value =
+        serde_json::from_str(&run_and_capture(&dir, 0, "compare a b --json")).unwrap();
     assert_eq!(json["rows"][0]["verdict"], "worse");
-    as_its_schema_says("compare", &json);
+    assert_matches_schema("compare", &json);
     let words = "compare a b --json --fail-if append.mb_per_s<-5%";
-    let json: Value = serde_json::from_str(&prints(&dir, 1, words)).unwrap();
+    let json: Value = serde_json::from_str(&run_and_capture(&dir, 1, words)).unwrap();
     assert_eq!(json["fail_if"][0]["holds"], true);
-    as_its_schema_says("compare", &json);
+    assert_matches_schema("compare", &json);
 
     let mut other = read(&dir.join("b"));
     other["machine"]["kernel"] = json!("6.1");
     fs::write(dir.join("c"), other.to_string()).unwrap();
-    let found: Value = serde_json::from_str(&prints(&dir, 0, "compare b c --json")).unwrap();
+    let found: Value =
+        serde_json::from_str(&run_and_capture(&dir, 0, "compare b c --json")).unwrap();
     assert_eq!(found["differences"][0]["b"], "6.1");
-    as_its_schema_says("compare", &found);
-    let text = prints(&dir, 0, "compare b c");
+    assert_matches_schema("compare", &found);
+    let text = run_and_capture(&dir, 0, "compare b c");
     assert!(text.contains("environments differ") && text.contains("machine.kernel"), "{text}");
 }
 
 #[test]
-fn a_comparison_that_cannot_be_made_is_no_pass() {
-    let dir = dir("compare-wrong");
-    result(&dir.join("a"), 1000.0);
+fn compare_fails_on_invalid_inputs_or_conditions() {
+    let dir = report_test_dir("compare-wrong");
+    write_result(&dir.join("a"), 1000.0);
     fs::write(dir.join("text"), "not a result").unwrap();
     fs::write(dir.join("newer"), "{\"schema\": 2}").unwrap();
     fs::write(dir.join("empty"), "{\"schema\": 1, \"phases\": []}").unwrap();
@@ -171,14 +180,14 @@ fn a_comparison_that_cannot_be_made_is_no_pass() {
         ("compare a a --fail-if append.mb<5%", "neither result has append.mb"),
         ("compare a a --confidence 2", "a percentage"),
     ] {
-        let error = prints(&dir, 2, words);
+        let error = run_and_capture(&dir, 2, words);
         assert!(error.contains(what), "`{words}`: {error}");
     }
 }
 
 #[test]
-fn rows_of_benchmarks_that_moved_end_with_1() {
-    let dir = dir("moved");
+fn the_moved_command_exits_with_1_if_a_benchmark_regressed() {
+    let dir = report_test_dir("moved");
     let result = |folder: &str, middle: f64| {
         let rounds: Vec<f64> = (0..15).map(|n| middle + f64::from(n % 3)).collect();
         let row = json!({"what": "1 KB", "unit": "MB/s", "ratio": null,
@@ -192,55 +201,63 @@ fn rows_of_benchmarks_that_moved_end_with_1() {
     result("new", 1001.0);
     result("slow", 800.0);
     result("fast", 1200.0);
-    assert!(prints(&dir, 0, "moved old new").contains("1 unchanged"));
-    assert!(prints(&dir, 1, "moved old slow").starts_with("worse   append: t: 1 KB"));
-    assert!(prints(&dir, 0, "moved old/append.json fast").starts_with("better"));
-    prints(&dir, 0, "moved old slow --least 30");
-    let json: Value = serde_json::from_str(&prints(&dir, 1, "moved old slow --json")).unwrap();
+    assert!(run_and_capture(&dir, 0, "moved old new").contains("1 unchanged"));
+    assert!(run_and_capture(&dir, 1, "moved old slow").starts_with("worse   append: t: 1 KB"));
+    assert!(run_and_capture(&dir, 0, "moved old/append.json fast").starts_with("better"));
+    run_and_capture(&dir, 0, "moved old slow --least 30");
+    let json: Value =
+        serde_json::from_str(&run_and_capture(&dir, 1, "moved old slow --json")).unwrap();
     assert_eq!((&json["worse"], &json["rows"][0]["verdict"]), (&json!(true), &json!("worse")));
-    as_its_schema_says("moved", &json);
+    assert_matches_schema("moved", &json);
 
     fs::create_dir(dir.join("empty")).unwrap();
-    assert!(prints(&dir, 2, "moved old empty").contains("contains no results"));
-    assert!(prints(&dir, 2, "moved none new").contains("cannot read none"));
+    assert!(run_and_capture(&dir, 2, "moved old empty").contains("contains no results"));
+    assert!(run_and_capture(&dir, 2, "moved none new").contains("cannot read none"));
     fs::write(dir.join("run.json"), "{\"schema\": 1}").unwrap();
-    assert!(prints(&dir, 2, "moved run.json new").contains("not a micro-benchmark result"));
+    assert!(
+        run_and_capture(&dir, 2, "moved run.json new").contains("not a micro-benchmark result")
+    );
 }
 
 #[test]
-fn the_doctor_tells_what_is_here_and_leaves_nothing() {
-    let dir = dir("doctor");
+fn doctor_reports_its_checks_and_leaves_no_files() {
+    let dir = report_test_dir("doctor");
     fs::write(dir.join("somebodys"), "x").unwrap();
-    let text = prints(&dir, 0, "doctor");
+    let text = run_and_capture(&dir, 0, "doctor");
     for thing in ["io_uring", "O_DIRECT", "locked memory", "file system", "engine", "is suitable"] {
         assert!(text.contains(thing), "no {thing}:\n{text}");
     }
-    let json: Value = serde_json::from_str(&prints(&dir, 0, "doctor --dir . --json")).unwrap();
+    let json: Value =
+        serde_json::from_str(&run_and_capture(&dir, 0, "doctor --dir . --json")).unwrap();
     assert_eq!((&json["schema"], &json["fit"]), (&json!(1), &json!(true)));
     assert!(json["checks"].as_array().unwrap().len() > 10);
-    as_its_schema_says("doctor", &json);
-    assert_eq!(names(&dir), ["somebodys"]);
-    assert!(prints(&dir, 2, "doctor --dir none").contains("none is not a directory"));
+    assert_matches_schema("doctor", &json);
+    assert_eq!(sorted_entry_names(&dir), ["somebodys"]);
+    assert!(run_and_capture(&dir, 2, "doctor --dir none").contains("none is not a directory"));
 }
 
 #[test]
-fn the_schema_is_printed() {
-    let dir = dir("schema");
-    let schema = |words: &str| serde_json::from_str::<Value>(&prints(&dir, 0, words)).unwrap();
+fn the_schema_command_prints_the_schema_of_each_document() {
+    let dir = report_test_dir("schema");
+    let schema =
+        |words: &str| serde_json::from_str::<Value>(&run_and_capture(&dir, 0, words)).unwrap();
     assert_eq!(schema("schema"), schema("schema run"));
     for of in ["run", "ceiling", "compare", "crash", "doctor", "moved", "verify"] {
         let schema = schema(&format!("schema {of}"));
         assert_eq!(schema["properties"]["schema"]["const"], 1);
         assert!(schema["title"].as_str().unwrap().contains(&format!("corelog-bench {of}")), "{of}");
     }
-    assert!(prints(&dir, 2, "schema report").contains("possible values"));
+    assert!(run_and_capture(&dir, 2, "schema report").contains("possible values"));
 }
 
 #[test]
 fn scale_reports_and_draws_throughput_per_shard() {
-    let dir = dir("scale");
-    let text =
-        prints(&dir, 0, "run scale --shards 3 --total 24M --rounds 1 --json out --html page");
+    let dir = report_test_dir("scale");
+    let text = run_and_capture(
+        &dir,
+        0,
+        "run scale --shards 3 --total 24M --rounds 1 --json out --html page",
+    );
     let table =
         text.lines().skip_while(|it| !it.starts_with("runtime")).take_while(|it| !it.is_empty());
     assert_eq!((text.matches("per shard").count(), table.count()), (2, 5), "{text}");
@@ -259,9 +276,9 @@ fn scale_reports_and_draws_throughput_per_shard() {
 
 #[test]
 fn a_sweep_reports_and_draws_every_point() {
-    let dir = dir("sweep");
+    let dir = report_test_dir("sweep");
     let line = "run sweep --total 8M --partitions 4 --json - --html sweep.html";
-    let output = bench(&dir, &line.split_whitespace().collect::<Vec<_>>());
+    let output = run_with_args(&dir, &line.split_whitespace().collect::<Vec<_>>());
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let points: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
     let readers: Vec<_> = points.iter().map(|point| point["readers"].clone()).collect();
@@ -273,18 +290,22 @@ fn a_sweep_reports_and_draws_every_point() {
 
 #[test]
 fn the_matched_baseline_and_the_limit_are_reported_and_optional() {
-    fn remove(value: &mut Value, keys: &[&str]) {
+    fn remove_keys(value: &mut Value, keys: &[&str]) {
         match value {
             Value::Object(map) => {
                 map.retain(|key, _| !keys.contains(&key.as_str()));
-                map.values_mut().for_each(|value| remove(value, keys));
+                map.values_mut().for_each(|value| remove_keys(value, keys));
             }
-            Value::Array(all) => all.iter_mut().for_each(|value| remove(value, keys)),
+            Value::Array(all) => all.iter_mut().for_each(|value| remove_keys(value, keys)),
             _ => {}
         }
     }
-    let dir = dir("matched");
-    let text = prints(&dir, 0, &format!("{RUN} --ceiling-block 64KiB --json new --html page"));
+    let dir = report_test_dir("matched");
+    let text = run_and_capture(
+        &dir,
+        0,
+        &format!("{SMALL_RUN_COMMAND} --ceiling-block 64KiB --json new --html page"),
+    );
     let page = || fs::read_to_string(dir.join("page")).unwrap();
     for (shown, limit) in [(text, "; limit: "), (page(), "Limit: ")] {
         assert_eq!(shown.matches("% of matched (").count(), 2, "{shown}");
@@ -297,11 +318,11 @@ fn the_matched_baseline_and_the_limit_are_reported_and_optional() {
         assert!(rounds.iter().all(|round| round["matched"].as_f64() > Some(0.0)), "{phase}");
     }
 
-    remove(&mut run, &["matched", "matched_files", "limit", "read_iops", "write_iops"]);
-    remove(&mut run, &["device_reads", "device_operations_per_s", "summary"]);
-    as_its_schema_says("run", &run);
+    remove_keys(&mut run, &["matched", "matched_files", "limit", "read_iops", "write_iops"]);
+    remove_keys(&mut run, &["device_reads", "device_operations_per_s", "summary"]);
+    assert_matches_schema("run", &run);
     fs::write(dir.join("old"), run.to_string()).unwrap();
-    assert!(prints(&dir, 0, "compare old new").contains("append.summary.raw.share"));
-    prints(&dir, 0, "report old --html page");
+    assert!(run_and_capture(&dir, 0, "compare old new").contains("append.summary.raw.share"));
+    run_and_capture(&dir, 0, "report old --html page");
     assert!(!page().contains("% of matched") && !page().contains("Limit: "));
 }

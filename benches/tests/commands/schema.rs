@@ -9,12 +9,12 @@ pub(crate) fn violations(schema: &Value, value: &Value, context: &str) -> Vec<St
     let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
     compiler.add_resource(URL, schema.clone()).unwrap();
     let index = compiler.compile(URL, &mut schemas).unwrap();
-    schemas.validate(value, index).err().map_or_else(Vec::new, |error| leaves(&error, context))
+    schemas.validate(value, index).err().map_or_else(Vec::new, |error| leaf_errors(&error, context))
 }
 
-fn leaves(error: &ValidationError<'_, '_>, context: &str) -> Vec<String> {
+fn leaf_errors(error: &ValidationError<'_, '_>, context: &str) -> Vec<String> {
     if error.causes.is_empty() {
         return vec![format!("{context}{}: {}", error.instance_location, error.kind)];
     }
-    error.causes.iter().flat_map(|cause| leaves(cause, context)).collect()
+    error.causes.iter().flat_map(|cause| leaf_errors(cause, context)).collect()
 }

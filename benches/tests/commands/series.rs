@@ -4,32 +4,32 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::support::{dir, json, ran};
+use crate::support::{empty_test_dir, read_json, run_bench};
 
 #[test]
 fn a_series_names_the_machine_and_keeps_its_warnings() {
-    let dir = dir("series");
+    let dir = empty_test_dir("series");
     for preset in ["scale --shards 2", "sweep --shards 1"] {
         // Two partitions never use the journal, which causes a warning.
         let flags = "--total 100K --rounds 1 --partitions 2 --batch-messages 10 --journal \
                      --journal-bytes 256KiB --json a --html page";
-        let text = ran(&dir, &format!("run {preset} {flags}"), 0);
-        let (point, warning) = (&json(&dir.join("a"))[1], "No batch went through the journal");
+        let text = run_bench(&dir, &format!("run {preset} {flags}"), 0);
+        let (point, warning) = (&read_json(&dir.join("a"))[1], "No batch went through the journal");
         assert!(point["doubts"].to_string().contains(warning), "{point}");
-        ran(&dir, "report a --html again", 0);
+        run_bench(&dir, "report a --html again", 0);
         let [page, again] = ["page", "again"].map(|it| fs::read_to_string(dir.join(it)).unwrap());
         assert_eq!(page, again);
         for shown in [text, page] {
             assert!(shown.contains(point["machine"]["kernel"].as_str().unwrap()), "{shown}");
             assert_eq!(shown.matches(warning).count(), 1, "{shown}");
         }
-        assert!(ran(&dir, "compare a a", 2).contains("only `report` reads"));
+        assert!(run_bench(&dir, "compare a a", 2).contains("only `report` reads"));
     }
 }
 
 #[test]
 fn report_reads_older_series_and_refuses_other_arrays() {
-    let dir = dir("series-older");
+    let dir = empty_test_dir("series-older");
     let (speed, none) = (json!({"mb_per_s": 244.2}), json!({"mb_per_s": null}));
     let scale = json!({"shards": 1, "partitions": 4, "append": speed, "poll": none});
     let sweep = json!({"batch_messages": 10, "partitions": 2, "readers": 1, "append": speed});
@@ -40,12 +40,12 @@ fn report_reads_older_series_and_refuses_other_arrays() {
         (json!([scale, warned]), "shards 2: a &lt; b"),
     ] {
         fs::write(dir.join("a"), points.to_string()).unwrap();
-        ran(&dir, "report a --html page", 0);
+        run_bench(&dir, "report a --html page", 0);
         let page = fs::read_to_string(dir.join("page")).unwrap();
         assert!(page.contains(words) && page.contains(">244<") && !page.contains("NaN"), "{page}");
     }
     for points in [json!([]), json!([1]), json!([scale, sweep])] {
         fs::write(dir.join("a"), points.to_string()).unwrap();
-        assert!(ran(&dir, "report a --html page", 2).contains("contains no results"));
+        assert!(run_bench(&dir, "report a --html page", 2).contains("contains no results"));
     }
 }

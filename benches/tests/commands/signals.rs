@@ -4,21 +4,21 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::support::{Running, dir, names};
+use crate::support::{BenchProcess, empty_test_dir, entry_names};
 
 #[test]
-fn a_hangup_leaves_no_files_and_respects_nohup() {
+fn sighup_stops_a_run_cleanly_unless_it_is_ignored() {
     for (action, stop) in [("default", Signal::HUP), ("ignore", Signal::INT)] {
-        let dir = dir(&format!("hangup-{action}"));
+        let dir = empty_test_dir(&format!("hangup-{action}"));
         let mut command = Command::new("env");
         command.arg(format!("--{action}-signal=HUP")).arg(env!("CARGO_BIN_EXE_corelog-bench"));
         command.current_dir(&dir);
         let words = "run --total 10M --rounds 1 --rate 100K --batch-messages 1 --durable-samples 0 \
                      --dir here --json out.json";
-        let mut run = Running::spawn(command, &dir, words);
-        run.until("it starts a round", || dir.join("here/round-0").exists(), |exists| *exists);
+        let mut run = BenchProcess::spawn(command, &dir, words);
+        run.wait_until("it starts a round", || dir.join("here/round-0").exists(), |exists| *exists);
         assert_eq!(run.ignores(Signal::HUP), action == "ignore");
-        assert_eq!(run.signal(stop), Some(130));
-        assert_eq!(names(&dir), ["out.json"]);
+        assert_eq!(run.signal_and_wait(stop), Some(130));
+        assert_eq!(entry_names(&dir), ["out.json"]);
     }
 }

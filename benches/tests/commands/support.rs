@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::schema;
 
 /// An empty directory on the build's disk.
-pub(crate) fn dir(name: &str) -> PathBuf {
+pub(crate) fn empty_test_dir(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("cli").join(name);
     let _ = fs::remove_dir_all(&path);
     fs::create_dir_all(&path).unwrap();
@@ -21,21 +21,21 @@ pub(crate) fn dir(name: &str) -> PathBuf {
 }
 
 /// How many sync methods the baseline measures in `dir`, which depends on its file system.
-pub(crate) fn sync_methods(dir: &Path) -> usize {
+pub(crate) fn sync_method_count(dir: &Path) -> usize {
     1 + usize::from(SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync))
 }
 
 /// The binary, started in `working_dir`.
-pub(crate) fn bench(working_dir: &Path) -> Command {
+pub(crate) fn bench_command(working_dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-bench"));
     command.current_dir(working_dir);
     command
 }
 
 /// Runs it with these words; the exit status is `code`. What it printed.
-pub(crate) fn ran(working_dir: &Path, words: &str, code: i32) -> String {
-    let output = bench(working_dir).args(words.split_whitespace()).output().unwrap();
-    assert_eq!(output.status.code(), Some(code), "`{words}`: {}", text(&output));
+pub(crate) fn run_bench(working_dir: &Path, words: &str, code: i32) -> String {
+    let output = bench_command(working_dir).args(words.split_whitespace()).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "`{words}`: {}", describe_output(&output));
     format!(
         "{}{}",
         String::from_utf8(output.stdout).unwrap(),
@@ -44,28 +44,28 @@ pub(crate) fn ran(working_dir: &Path, words: &str, code: i32) -> String {
 }
 
 /// The binary at work; it ends with this value at the latest, also where a test fails.
-pub(crate) struct Running {
+pub(crate) struct BenchProcess {
     child: Child,
-    stderr: PathBuf,
+    stderr_path: PathBuf,
 }
 
-impl Running {
+impl BenchProcess {
     /// Starts it with these words.
-    pub(crate) fn start(working_dir: &Path, words: &str) -> Running {
-        Running::spawn(bench(working_dir), working_dir, words)
+    pub(crate) fn start(working_dir: &Path, words: &str) -> BenchProcess {
+        BenchProcess::spawn(bench_command(working_dir), working_dir, words)
     }
 
     /// Like `start`, with a command that executes the binary.
-    pub(crate) fn spawn(mut command: Command, working_dir: &Path, words: &str) -> Running {
+    pub(crate) fn spawn(mut command: Command, working_dir: &Path, words: &str) -> BenchProcess {
         let path = working_dir.with_extension("stderr");
         command.args(words.split_whitespace()).stdout(Stdio::null());
         let child = command.stderr(fs::File::create(&path).unwrap()).spawn().unwrap();
-        Running { child, stderr: path }
+        BenchProcess { child, stderr_path: path }
     }
 
     /// Like [`wait::until`], but fails with the binary's errors as soon as it has ended instead.
     #[track_caller]
-    pub(crate) fn until<T: Debug>(
+    pub(crate) fn wait_until<T: Debug>(
         &mut self,
         what: &str,
         observe: impl Fn() -> T,
@@ -74,10 +74,10 @@ impl Running {
         let state = || (self.child.try_wait().unwrap(), observe());
         let (ended, seen) =
             wait::until(what, state, |(ended, seen)| ended.is_some() || accept(seen));
-        let said = fs::read_to_string(&self.stderr).unwrap();
+        let stderr = fs::read_to_string(&self.stderr_path).unwrap();
         assert!(
             accept(&seen),
-            "it ended with {ended:?} before {what}; last seen: {seen:?}\n{said}"
+            "it ended with {ended:?} before {what}; last seen: {seen:?}\n{stderr}"
         );
     }
 
@@ -89,18 +89,18 @@ impl Running {
     }
 
     /// Sends SIGINT and waits for the end: the exit status.
-    pub(crate) fn stop(&mut self) -> Option<i32> {
-        self.signal(Signal::INT)
+    pub(crate) fn interrupt_and_wait(&mut self) -> Option<i32> {
+        self.signal_and_wait(Signal::INT)
     }
 
     /// Sends a signal and waits for the exit status.
-    pub(crate) fn signal(&mut self, signal: Signal) -> Option<i32> {
+    pub(crate) fn signal_and_wait(&mut self, signal: Signal) -> Option<i32> {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
         self.child.wait().unwrap().code()
     }
 }
 
-impl Drop for Running {
+impl Drop for BenchProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -108,15 +108,15 @@ impl Drop for Running {
 }
 
 /// Asserts that a document is as the schema says that the program prints for `command`.
-pub(crate) fn as_its_schema_says(command: &str, document: &Value) {
-    let printed = bench(Path::new(".")).args(["schema", command]).output().unwrap().stdout;
+pub(crate) fn assert_matches_schema(command: &str, document: &Value) {
+    let printed = bench_command(Path::new(".")).args(["schema", command]).output().unwrap().stdout;
     let schema: Value = serde_json::from_slice(&printed).unwrap();
     let found = schema::violations(&schema, document, command);
     assert_eq!(found, [""; 0]);
 }
 
 /// Status and everything that was printed.
-pub(crate) fn text(output: &Output) -> String {
+pub(crate) fn describe_output(output: &Output) -> String {
     format!(
         "{:?}\n{}{}",
         output.status.code(),
@@ -126,18 +126,18 @@ pub(crate) fn text(output: &Output) -> String {
 }
 
 /// The names in a directory.
-pub(crate) fn names(dir: &Path) -> Vec<String> {
+pub(crate) fn entry_names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
 /// All segment files below a directory; one that goes meanwhile is left out.
-pub(crate) fn logs_below(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn segment_files_below(dir: &Path) -> Vec<PathBuf> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
-            logs.extend(logs_below(&path));
+            logs.extend(segment_files_below(&path));
         } else if path.extension().is_some_and(|extension| extension == "log") {
             logs.push(path);
         }
@@ -146,6 +146,6 @@ pub(crate) fn logs_below(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The JSON in a file.
-pub(crate) fn json(path: &Path) -> Value {
+pub(crate) fn read_json(path: &Path) -> Value {
     serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
 }

@@ -4,11 +4,11 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{as_its_schema_says, dir, json, ran};
+use crate::support::{assert_matches_schema, empty_test_dir, read_json, run_bench};
 
 #[test]
-fn compare_leads_with_the_final_sync_and_keeps_the_meaning_of_conditions() {
-    let dir = dir("synced-compare");
+fn compare_lists_synced_rates_first_without_changing_existing_conditions() {
+    let dir = empty_test_dir("synced-compare");
     let old: Value = serde_json::from_str(include_str!("../../src/report/golden.json")).unwrap();
     fs::write(dir.join("old"), old.to_string()).unwrap();
     for (name, rate) in [("a", 450), ("b", 300)] {
@@ -25,7 +25,7 @@ fn compare_leads_with_the_final_sync_and_keeps_the_meaning_of_conditions() {
         run["append"]["rounds"] = json!(vec![round; 9]);
         fs::write(dir.join(name), run.to_string()).unwrap();
     }
-    let text = ran(&dir, "compare a b", 0);
+    let text = run_bench(&dir, "compare a b", 0);
     let mut rows = text.lines().filter(|line| line.starts_with("append."));
     for key in [
         "append.with_sync.mb_per_s",
@@ -35,39 +35,40 @@ fn compare_leads_with_the_final_sync_and_keeps_the_meaning_of_conditions() {
         let row = rows.next().unwrap();
         assert!(row.starts_with(key) && row.ends_with("worse"), "{text}");
     }
-    let text = ran(&dir, "compare old b --fail-if mb_per_s<-5% --fail-if share<-5%", 0);
+    let text = run_bench(&dir, "compare old b --fail-if mb_per_s<-5% --fail-if share<-5%", 0);
     assert!(!text.contains("environments differ"), "{text}");
-    ran(&dir, "compare old b --fail-if append.with_sync.mb_per_s<-5%", 1);
-    ran(&dir, "compare a b --fail-if value:append.summary.equal_syncs.share<0.8", 1);
+    run_bench(&dir, "compare old b --fail-if append.with_sync.mb_per_s<-5%", 1);
+    run_bench(&dir, "compare a b --fail-if value:append.summary.equal_syncs.share<0.8", 1);
 }
 
 #[test]
 fn with_enforce_fsync_the_baseline_syncs_every_write() {
-    let dir = dir("synced-enforced");
+    let dir = empty_test_dir("synced-enforced");
     let flags = "run --total 120K --rounds 6 --shards 1 --partitions 1 --batch-messages 4 \
                  --ceiling-block 8KiB --enforce-fsync --durable-samples 0 --json a --html page";
-    let text = ran(&dir, flags, 0);
+    let text = run_bench(&dir, flags, 0);
     for shown in [text, fs::read_to_string(dir.join("page")).unwrap()] {
         for words in ["of raw that syncs once per --ceiling-block", "engine on every write"] {
             assert!(shown.contains(words), "{shown}");
         }
     }
-    let run = json(&dir.join("a"));
-    as_its_schema_says("run", &run);
+    let run = read_json(&dir.join("a"));
+    assert_matches_schema("run", &run);
     let count = |key: &str| run["append"]["equal_syncs"][key].as_u64().unwrap();
     assert_eq!(count("ceiling_syncs") * 8192, count("ceiling_bytes"));
     assert!(run["append"]["summary"]["equal_syncs"]["interval_95"].is_array());
 }
 
 #[test]
-fn a_series_shows_the_final_sync_before_the_burst() {
-    let dir = dir("synced-series");
+fn a_series_shows_the_synced_rate_before_the_burst_rate() {
+    let dir = empty_test_dir("synced-series");
     for (preset, columns) in [("scale", [1, 5]), ("sweep", [3, 5])] {
         let flags = "--total 100K --rounds 1 --shards 1 --partitions 1 --batch-messages 10";
-        let text = ran(&dir, &format!("run {preset} {flags} --json a"), 0).replace([',', '%'], "");
+        let text =
+            run_bench(&dir, &format!("run {preset} {flags} --json a"), 0).replace([',', '%'], "");
         let row = text.lines().skip_while(|line| !line.contains("burst MB/s")).nth(1).unwrap();
         let cells: Vec<f64> = row.split_whitespace().map_while(|it| it.parse().ok()).collect();
-        let append = &json(&dir.join("a"))[0]["append"];
+        let append = &read_json(&dir.join("a"))[0]["append"];
         for (column, rate) in columns.into_iter().zip([&append["with_sync"], append]) {
             let rate = rate["mb_per_s"].as_f64().unwrap();
             assert!((cells[column] / rate - 1.0).abs() < 0.0051, "{rate} in {text}");

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{bench, dir, ran, text};
+use crate::support::{bench_command, describe_output, empty_test_dir, run_bench};
 
 fn assert_fits(text: &str, columns: usize) {
     assert_eq!(text.lines().find(|line| line.chars().count() > columns), None);
@@ -11,7 +11,7 @@ fn assert_fits(text: &str, columns: usize) {
 
 #[test]
 fn reports_fit_120_columns() {
-    let dir = dir("width");
+    let dir = empty_test_dir("width");
     let small = "--total 100K --rounds 1 --shards 1 --batch-messages 10 --durable-samples 5";
     for command in [
         &format!("run {small} --journal --journal-bytes 256KiB --json a"),
@@ -23,31 +23,31 @@ fn reports_fit_120_columns() {
         "crash --lives 1 --batches 5",
         "doctor",
     ] {
-        assert_fits(&ran(&dir, command, 0), 120);
+        assert_fits(&run_bench(&dir, command, 0), 120);
     }
 }
 
 #[test]
 fn help_fits_the_terminal() {
-    let dir = dir("width-help");
+    let dir = empty_test_dir("width-help");
     for command in
         ["", "run", "ceiling", "crash", "verify", "compare", "moved", "doctor", "report", "schema"]
     {
         for (flag, columns) in [("-h", 70), ("--help", 70), ("-h", 300)] {
-            let mut help = bench(&dir);
+            let mut help = bench_command(&dir);
             help.args(command.split_whitespace()).arg(flag).env("COLUMNS", columns.to_string());
             let output = help.output().unwrap();
             assert!(output.status.success());
-            assert_fits(&text(&output), columns.min(120));
+            assert_fits(&describe_output(&output), columns.min(120));
         }
     }
 }
 
 #[test]
-fn the_path_of_kept_files_stays_on_its_line() {
-    let dir = dir("width-kept").join("a long name with spaces".repeat(5));
+fn a_long_path_of_kept_files_is_not_wrapped() {
+    let dir = empty_test_dir("width-kept").join("a long name with spaces".repeat(5));
     fs::create_dir(&dir).unwrap();
-    let printed = ran(&dir, "crash --lives 1 --batches 5 --keep", 0);
+    let printed = run_bench(&dir, "crash --lives 1 --batches 5 --keep", 0);
     let path = printed.lines().find_map(|line| line.strip_prefix("corelog-bench: files kept in "));
     assert!(path.is_some_and(|path| Path::new(path).is_dir()), "{printed}");
 }

@@ -8,24 +8,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// What the payloads of messages consist of. A program moves more than messages, futures above all:
 /// they are told apart by what they hold.
-pub(crate) const PAYLOAD: u8 = 0xa7;
+pub(crate) const PAYLOAD_BYTE: u8 = 0xa7;
 
 /// Shorter copies are headers and keys, not messages.
-const COUNTED_MIN: usize = 512;
+const COUNTED_LEN_MIN: usize = 512;
 
 /// Where a copy is looked at.
-const PLACES: usize = 31;
+const SAMPLE_COUNT: usize = 31;
 
-static COUNTS: AtomicBool = AtomicBool::new(false);
-static BYTES: AtomicU64 = AtomicU64::new(0);
+static IS_COUNTING: AtomicBool = AtomicBool::new(false);
+static COPIED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Bytes of messages that all threads copied, in pieces of at least [`COUNTED_MIN`], while `work` ran.
-pub(crate) fn copied<T>(work: impl FnOnce() -> T) -> (T, u64) {
-    BYTES.store(0, Ordering::SeqCst);
-    COUNTS.store(true, Ordering::SeqCst);
+pub(crate) fn count_copied_bytes<T>(work: impl FnOnce() -> T) -> (T, u64) {
+    COPIED_BYTES.store(0, Ordering::SeqCst);
+    IS_COUNTING.store(true, Ordering::SeqCst);
     let done = work();
-    COUNTS.store(false, Ordering::SeqCst);
-    (done, BYTES.load(Ordering::SeqCst))
+    IS_COUNTING.store(false, Ordering::SeqCst);
+    (done, COPIED_BYTES.load(Ordering::SeqCst))
 }
 
 /// Counts a copy of messages.
@@ -33,18 +33,19 @@ pub(crate) fn copied<T>(work: impl FnOnce() -> T) -> (T, u64) {
 /// # Safety
 ///
 /// `from` is readable for `len` bytes.
-unsafe fn count(from: *const c_void, len: usize) {
-    if len < COUNTED_MIN || !COUNTS.load(Ordering::Relaxed) {
+unsafe fn count_if_payload(from: *const c_void, len: usize) {
+    if len < COUNTED_LEN_MIN || !IS_COUNTING.load(Ordering::Relaxed) {
         return;
     }
-    let holds = |at: &usize| {
+    let is_payload = |at: &usize| {
         // SAFETY: `at` is below `len`.
-        unsafe { from.cast::<u8>().add(*at).read() == PAYLOAD }
+        unsafe { from.cast::<u8>().add(*at).read() == PAYLOAD_BYTE }
     };
     // In several places, as some lie in the headers of messages; in no order, as headers have one.
-    let places = (1..=PLACES).map(|place| place.wrapping_mul(0x9e37_79b9_7f4a_7c15) % len);
-    if places.filter(holds).count() > PLACES / 2 {
-        BYTES.fetch_add(len as u64, Ordering::Relaxed);
+    let positions =
+        (1..=SAMPLE_COUNT).map(|sample| sample.wrapping_mul(0x9e37_79b9_7f4a_7c15) % len);
+    if positions.filter(is_payload).count() > SAMPLE_COUNT / 2 {
+        COPIED_BYTES.fetch_add(len as u64, Ordering::Relaxed);
     }
 }
 
@@ -56,7 +57,7 @@ unsafe fn count(from: *const c_void, len: usize) {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, len: usize) -> *mut c_void {
     // SAFETY: the caller's promise.
-    unsafe { count(from, len) };
+    unsafe { count_if_payload(from, len) };
     // SAFETY: the caller's promise; the direction flag is clear by the calling convention. In
     // assembly, as a loop of Rust may be compiled to a call of this very function.
     unsafe {
@@ -78,7 +79,7 @@ unsafe extern "C" fn memmove(to: *mut c_void, from: *const c_void, len: usize) -
         return unsafe { memcpy(to, from, len) };
     }
     // SAFETY: the caller's promise.
-    unsafe { count(from, len) };
+    unsafe { count_if_payload(from, len) };
     // SAFETY: the caller's promise; `to` lies above `from`, so going backward from the last byte
     // (`len` is not 0 here) reads before it writes. The direction flag is set back.
     unsafe {
@@ -92,7 +93,7 @@ unsafe extern "C" fn memmove(to: *mut c_void, from: *const c_void, len: usize) -
 }
 
 /// Asserts that the two do what C's do.
-pub(crate) fn check() {
+pub(crate) fn self_test() {
     let bytes: Vec<u8> = (0..=255).cycle().take(4000).collect();
     for (from, to, len) in [(0, 1000, 900), (0, 1, 3000), (1, 0, 3000), (7, 7, 10), (5, 9, 0)] {
         let mut moved = bytes.clone();
@@ -103,7 +104,7 @@ pub(crate) fn check() {
         // Not by `memcmp` alone: a wrong copy of both would compare equal.
         assert!(moved.iter().zip(&expected).all(|(a, b)| a == b), "{from} to {to}, {len}");
     }
-    let (others, messages) = (vec![1; 4000], vec![PAYLOAD; 4000]);
-    let seen = |bytes: &Vec<u8>| copied(|| drop(std::hint::black_box(bytes.clone()))).1;
+    let (others, messages) = (vec![1; 4000], vec![PAYLOAD_BYTE; 4000]);
+    let seen = |bytes: &Vec<u8>| count_copied_bytes(|| drop(std::hint::black_box(bytes.clone()))).1;
     assert_eq!((seen(&others), seen(&messages)), (0, 4000));
 }

@@ -17,11 +17,11 @@ const PARTITION: PartitionId = PartitionId { stream: 0, topic: 0, partition: 0 }
 
 /// How far a path may be off what is due: blocks that are written again are copied again. A copy more
 /// is far beyond it.
-const SLACK: f64 = 0.05;
+const COPIES_TOLERANCE: f64 = 0.05;
 
 #[test]
 fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
-    interpose::check();
+    interpose::self_test();
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("copies");
     let _ = fs::remove_dir_all(&dir);
     let engine = Engine::builder(&dir).shards(1).open().unwrap();
@@ -39,28 +39,29 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
         (Ack::Written, "append, acknowledged when written"),
         (Ack::Durable, "append, acknowledged when durable"),
     ] {
-        let (sent, carried_before) = (batch(1000, 1000), carried());
-        let (bytes, copied) = interpose::copied(|| {
-            let bytes = append(&client, &sent, ack);
+        let (sent, carried_before) = (marked_batch(1000, 1000), carried());
+        let (bytes, copied) = interpose::count_copied_bytes(|| {
+            let bytes = append_repeatedly(&client, &sent, ack);
             // What was answered early is copied later, if at all.
             client.flush_blocking(PARTITION, Ack::Written).unwrap();
             bytes
         });
         rows.push((what, 1.0, bytes, copied - (carried() - carried_before)));
     }
-    let small = batch(10, 100);
-    let (bytes, copied) = interpose::copied(|| append(&client, &small, Ack::Written));
+    let small = marked_batch(10, 100);
+    let (bytes, copied) =
+        interpose::count_copied_bytes(|| append_repeatedly(&client, &small, Ack::Written));
     rows.push(("append of 10 x 100 B, acknowledged when written", f64::NAN, bytes, copied));
 
     let appended: u64 = rows.iter().map(|row| row.2).sum();
-    let (bytes, copied) = interpose::copied(|| poll_newest(&client));
+    let (bytes, copied) = interpose::count_copied_bytes(|| poll_newest(&client));
     rows.push(("poll of what is in memory", 0.0, bytes, copied));
     drop(client);
     engine.close_blocking().unwrap();
 
     let engine = Engine::builder(&dir).shards(1).open().unwrap();
     let client = engine.client();
-    let (bytes, copied) = interpose::copied(|| poll_all(&client));
+    let (bytes, copied) = interpose::count_copied_bytes(|| poll_all(&client));
     assert_eq!(bytes, appended);
     rows.push(("poll from the disk", 0.0, bytes, copied));
     drop(client);
@@ -71,19 +72,22 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
     for (what, _, bytes, copied) in &rows {
         println!("| {what} | {bytes} | {copied} | {:.3} |", *copied as f64 / *bytes as f64);
     }
-    for (what, due, bytes, copied) in rows {
+    for (what, expected, bytes, copied) in rows {
         let copies = copied as f64 / bytes as f64;
         // How often a small batch's block is written again depends on the disk.
-        if !due.is_nan() {
-            let is_due = (copies - due).abs() < SLACK;
-            assert!(is_due, "{what}: {copies:.3} copies per byte, expected {due}");
+        if !expected.is_nan() {
+            let is_within_tolerance = (copies - expected).abs() < COPIES_TOLERANCE;
+            assert!(
+                is_within_tolerance,
+                "{what}: {copies:.3} copies per byte, expected {expected}"
+            );
         }
     }
 }
 
 /// A batch of messages that the counter knows.
-fn batch(messages: usize, payload: usize) -> Bytes {
-    let payload = vec![interpose::PAYLOAD; payload];
+fn marked_batch(messages: usize, payload: usize) -> Bytes {
+    let payload = vec![interpose::PAYLOAD_BYTE; payload];
     let mut batch = BatchBuilder::new();
     for _ in 0..messages {
         batch.push(Message::new(&payload)).unwrap();
@@ -92,7 +96,7 @@ fn batch(messages: usize, payload: usize) -> Bytes {
 }
 
 /// Appends the batch again and again: the bytes of all.
-fn append(client: &Client, batch: &Bytes, ack: Ack) -> u64 {
+fn append_repeatedly(client: &Client, batch: &Bytes, ack: Ack) -> u64 {
     for _ in 0..BATCHES {
         client.append_blocking(PARTITION, batch.clone(), ack).unwrap();
     }

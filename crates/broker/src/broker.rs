@@ -16,31 +16,31 @@ use futures_lite::future::block_on;
 
 use crate::auto_journal;
 use crate::backup;
-use crate::cluster::{self, Bound, ClusterError, ClusterOptions};
-use crate::credentials::{self, Gate, Hasher, PasswordFileError};
+use crate::cluster::{self, ClusterError, ClusterOptions, PendingNode};
+use crate::credentials::{self, Authenticator, Hasher, PasswordFileError};
 use crate::data_location;
 use crate::health::Supervisor;
-use crate::limits::{ClientsMay, MemoryPlan, Trimmer};
+use crate::limits::{ClientsMay, HeapTrimmer, MemoryPlan};
 use crate::log::Events;
 use crate::net::listener;
-use crate::net::port::Port;
-use crate::net::sockets::Sockets;
-use crate::net::tls::{Certificate, TlsError, Watcher};
+use crate::net::poller::SocketPoller;
+use crate::net::port::BoundPort;
+use crate::net::tls::{Certificate, CertificateWatcher, TlsError};
 use crate::private_dir;
 use crate::root::{ROOT_ID, RootPassword};
-use crate::scrape::Exporter;
-use crate::serve::Here;
-use crate::shared::{Security, Shared};
+use crate::scrape::MetricsServer;
+use crate::serve::ShardServer;
+use crate::shared::{Security, SharedState};
 use crate::tier::{self, TierOptions};
-use crate::users::{self, Users, UsersFileError};
+use crate::users::{self, UserStore, UsersFileError};
 use corelog::repair::{ScrubOptions, Scrubber};
 use corelog::{Engine, EngineBuilder, Limits, Pinning, ShardContext};
 
 /// Between two looks whether all connections are over.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long a leader that stops waits for its successor.
-const RESIGN_TIME: Duration = Duration::from_secs(3);
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Each connection has one login waiting at most, and no more than this in all.
 const LOGINS_WAITING_MAX: usize = 1 << 16;
@@ -121,7 +121,7 @@ pub struct Config {
     /// Replication. Off by default.
     pub cluster: ClusterOptions,
     /// The options that were set. They are not scaled even if they equal their defaults.
-    pub(crate) explicit: Vec<&'static str>,
+    pub(crate) explicit_options: Vec<&'static str>,
 }
 
 impl Config {
@@ -159,7 +159,7 @@ impl Config {
             scrub_every: ScrubOptions::default().every,
             scrub_bytes_per_second: ScrubOptions::default().bytes_per_second as usize,
             cluster: ClusterOptions::default(),
-            explicit: Vec::new(),
+            explicit_options: Vec::new(),
         }
     }
 
@@ -173,10 +173,10 @@ impl Config {
         self.journal_on_demand.unwrap_or_else(by_default)
     }
 
-    pub(crate) fn builder(&self, mut resources: Resources) -> EngineBuilder {
+    pub(crate) fn engine_builder(&self, mut resources: Resources) -> EngineBuilder {
         resources.memory_bytes =
             resources.memory_bytes.min(self.memory_limit.unwrap_or(usize::MAX));
-        let explicit = self.explicit.iter().filter_map(|key| key.strip_prefix("engine_"));
+        let explicit = self.explicit_options.iter().filter_map(|key| key.strip_prefix("engine_"));
         let builder = Engine::builder(&self.data)
             .runtime(self.runtime.unwrap_or_else(Runtime::best_available))
             .resources(explicit.fold(resources, Resources::keeping))
@@ -203,21 +203,21 @@ impl Config {
 #[must_use = "dropping the broker stops it"]
 pub struct Broker {
     supervisor: Supervisor,
-    _tls_watcher: Option<Watcher>,
-    _trimmer: Option<Trimmer>,
+    _tls_watcher: Option<CertificateWatcher>,
+    _trimmer: Option<HeapTrimmer>,
     scrubber: Arc<Scrubber>,
     /// Declared, and so dropped, before the engine.
-    control: Option<backup::Server>,
+    control_server: Option<backup::ControlServer>,
     /// Likewise.
     node: Option<Node>,
     /// Likewise.
-    writer: users::Writer,
+    users_writer: users::WriteGuard,
     engine: Engine,
-    shared: Arc<Shared>,
-    exporter: Option<Exporter>,
-    made: Option<RootPassword>,
+    shared: Arc<SharedState>,
+    exporter: Option<MetricsServer>,
+    generated_password: Option<RootPassword>,
     /// One for each shard, which stops to accept connections when it is sent.
-    stops: Vec<oneshot::Sender<()>>,
+    stop_senders: Vec<oneshot::Sender<()>>,
 }
 
 /// Why a broker failed to start. Nothing is left running.
@@ -275,8 +275,8 @@ impl Broker {
     /// # Errors
     /// See [`StartError`].
     pub fn start(config: Config) -> Result<Broker, StartError> {
-        let mut may = config.clients.clone();
-        may.check().map_err(|(name, why)| StartError::Limit { name, why })?;
+        let mut client_limits = config.clients.clone();
+        client_limits.check().map_err(|(name, why)| StartError::Limit { name, why })?;
         let tls = config.certificate().map_err(StartError::Tls)?.map(Arc::new);
         let credentials = cluster::check(&config).map_err(StartError::Cluster)?;
         let tier = config.tier.open().map_err(StartError::Tier)?;
@@ -284,46 +284,53 @@ impl Broker {
         let mut resources = Resources::detect();
         let plan = MemoryPlan::new(&config, &resources, tier.as_ref());
         resources.memory_bytes = plan.engine_bytes;
-        let trimmer = config.trim_heap.then(|| Trimmer::start(plan.trim_above));
+        let trimmer = config.trim_heap.then(|| HeapTrimmer::start(plan.trim_above));
         let trimmer = trimmer.transpose().map_err(StartError::Thread)?;
         if tier.is_some() {
-            resources.open_files -= tier::DESCRIPTORS.min(resources.open_files / 4);
+            resources.open_files -= tier::RESERVED_DESCRIPTORS.min(resources.open_files / 4);
         }
         if credentials.is_some() {
-            resources.open_files -= cluster::DESCRIPTORS.min(resources.open_files / 4);
+            resources.open_files -= cluster::RESERVED_DESCRIPTORS.min(resources.open_files / 4);
         }
-        changes.extend(may.fit(&mut resources));
+        changes.extend(client_limits.reserve_descriptors(&mut resources));
         changes.iter().for_each(|change| Events::default().limit_adjusted(change));
         let refused = |address, option| move |error| StartError::Listen { address, option, error };
-        let port = Port::bind(config.listen).map_err(refused(config.listen, "listen"))?;
+        let port = BoundPort::bind(config.listen).map_err(refused(config.listen, "listen"))?;
         let bind = |address| TcpListener::bind(address).map_err(refused(address, "metrics"));
         let metrics = config.metrics.map(bind).transpose()?;
-        let exporter = metrics.map(Exporter::start).transpose().map_err(StartError::Thread)?;
+        let exporter = metrics.map(MetricsServer::start).transpose().map_err(StartError::Thread)?;
         // This may wait for a leader, so `/health` must already respond.
         cluster::restore(&config, credentials.clone()).map_err(StartError::Cluster)?;
         let bind = |(address, credentials)| {
             let listener =
                 TcpListener::bind(address).map_err(refused(address, "cluster-listen"))?;
-            Ok(Bound { listener, credentials })
+            Ok(PendingNode { listener, credentials })
         };
         let bound = config.cluster.listen.zip(credentials).map(bind).transpose()?;
-        let builder = tier.iter().cloned().fold(config.builder(resources), EngineBuilder::tier);
         let builder =
-            exporter.iter().map(Exporter::on_progress).fold(builder, EngineBuilder::on_progress);
+            tier.iter().cloned().fold(config.engine_builder(resources), EngineBuilder::tier);
+        let builder = exporter
+            .iter()
+            .map(MetricsServer::on_progress)
+            .fold(builder, EngineBuilder::on_progress);
         let is_new = auto_journal::is_new(&config.data);
         let on_demand = config.journals_on_demand();
         let open = || builder.journal_on_demand(on_demand).open();
-        let engine =
-            private_dir::create_for(&config.data, private_dir::MODE, OpenError::Directory, open)
-                .map_err(StartError::Engine)?;
-        exporter.iter().for_each(|exporter| exporter.recovered(engine.opened().partitions));
+        let engine = private_dir::create_and_fill(
+            &config.data,
+            private_dir::MODE,
+            OpenError::Directory,
+            open,
+        )
+        .map_err(StartError::Engine)?;
+        exporter.iter().for_each(|exporter| exporter.set_recovered(engine.opened().partitions));
         data_location::check(&config.data, is_new);
         if is_new && config.journal_on_demand.is_none() {
             auto_journal::mark(&config.data);
         }
         let is_member = engine.client().catalog().applied().is_some();
         if is_member && bound.is_none() {
-            return Err(StartError::Cluster(ClusterError::member(&config)));
+            return Err(StartError::Cluster(ClusterError::member_not_configured(&config)));
         }
         if is_member {
             cluster::set_aside_damaged_credentials(&config.data);
@@ -335,61 +342,79 @@ impl Broker {
         // has recovered the cluster's.
         let is_lost = !config.data.join(credentials::FILE_NAME).exists();
         let given = config.password.as_ref().filter(|_| !is_member || is_lost);
-        let settled =
-            credentials::settle(&config.data, given, &mut hasher).map_err(StartError::Password)?;
+        let settled = credentials::resolve_root_password(&config.data, given, &mut hasher)
+            .map_err(StartError::Password)?;
         let ignored = config.password.as_ref().filter(|_| is_member);
         if ignored.is_some_and(|ignored| !hasher.verify(Some(&settled.hash), ignored.bytes())) {
             Events::default().password_ignored();
         }
-        let (made, is_changed) = (settled.made.filter(|_| !is_member), settled.is_changed);
+        let (generated_password, is_changed) =
+            (settled.generated.filter(|_| !is_member), settled.is_changed);
         let table = table.with_root_password(settled.hash);
-        let (users, writer) = Users::start(&config.data, table).map_err(StartError::Thread)?;
-        let start = |bound: Bound| {
+        let (users, users_writer) =
+            UserStore::start(&config.data, table).map_err(StartError::Thread)?;
+        let start = |bound: PendingNode| {
             bound.start(&config, port.address, engine.client(), tls.clone(), users.record())
         };
         let node = bound.map(start).transpose().map_err(StartError::Cluster)?;
         node.iter().for_each(|node| users.replicate(node.cluster()));
-        let gate = Gate::start(hasher, may.failed_logins, may.connections.min(LOGINS_WAITING_MAX));
-        let security = Security { gate: gate.map_err(StartError::Thread)?, users, tls };
+        let authenticator = Authenticator::start(
+            hasher,
+            client_limits.failed_logins,
+            client_limits.connections.min(LOGINS_WAITING_MAX),
+        );
+        let security =
+            Security { authenticator: authenticator.map_err(StartError::Thread)?, users, tls };
         let shards = engine.shards();
-        let budgets =
-            plan.divide(&config, &mut may, &engine.opened().limits, shards, tier.as_ref());
+        let budgets = plan.divide(
+            &config,
+            &mut client_limits,
+            &engine.opened().limits,
+            shards,
+            tier.as_ref(),
+        );
         budgets.changes.iter().for_each(|change| Events::default().limit_adjusted(change));
         budgets
             .shortage
             .iter()
             .for_each(|shortage| Events::default().memory_insufficient(shortage));
-        let mut shared = Shared::new(port.address, config.data, security, may, budgets, shards);
+        let mut shared =
+            SharedState::new(port.address, config.data, security, client_limits, budgets, shards);
         shared.is_tiered = config.tier.location.is_some();
         shared.metrics_topics = exporter.as_ref().map(|_| config.metrics_topics);
         shared.tier = tier;
         shared.tier_poll_timeout = config.tier_poll_timeout;
-        shared.advertised = config.cluster.client_address;
+        shared.advertised_address = config.cluster.client_address;
         shared.cluster = node.as_ref().map(Node::cluster);
         let shared = Arc::new(shared);
         let supervisor =
             Supervisor::start(engine.client(), Arc::clone(&shared)).map_err(StartError::Thread)?;
-        let watcher =
-            shared.tls.clone().map(Watcher::start).transpose().map_err(StartError::Thread)?;
+        let watcher = shared
+            .tls
+            .clone()
+            .map(CertificateWatcher::start)
+            .transpose()
+            .map_err(StartError::Thread)?;
         let mut scrub = ScrubOptions::default();
         (scrub.every, scrub.bytes_per_second) =
             (config.scrub_every, config.scrub_bytes_per_second as u64);
         let scrubber =
             Arc::new(Scrubber::start(&engine.client(), scrub).map_err(StartError::Thread)?);
-        let control = backup::Server::start(engine.client(), Arc::clone(&scrubber), &shared);
+        let control_server =
+            backup::ControlServer::start(engine.client(), Arc::clone(&scrubber), &shared);
         let mut broker = Broker {
             supervisor,
             _tls_watcher: watcher,
             _trimmer: trimmer,
             scrubber,
-            control,
+            control_server,
             node,
-            writer,
+            users_writer,
             engine,
             shared,
             exporter,
-            made,
-            stops: Vec::new(),
+            generated_password,
+            stop_senders: Vec::new(),
         };
         if let Some(root) = broker.shared.users.table().get(ROOT_ID).filter(|_| is_changed) {
             broker.shared.events.password_changed(&root.name, root.tokens.len());
@@ -399,10 +424,10 @@ impl Broker {
             broker.listen_on(shard, socket)?;
         }
         if let Some(exporter) = &broker.exporter {
-            exporter.started(broker.engine.client(), Arc::clone(&broker.shared));
+            exporter.set_started(broker.engine.client(), Arc::clone(&broker.shared));
         }
         match &broker.shared.tls {
-            Some(certificate) => certificate.announce(&broker.shared.events),
+            Some(certificate) => certificate.log_loaded(&broker.shared.events),
             None if broker.listen().ip().to_canonical().is_loopback() => {}
             None => broker.shared.events.traffic_unencrypted(broker.listen()),
         }
@@ -428,30 +453,30 @@ impl Broker {
 
     /// Where metrics are served.
     pub fn metrics(&self) -> Option<SocketAddr> {
-        self.exporter.as_ref().map(Exporter::address)
+        self.exporter.as_ref().map(MetricsServer::address)
     }
 
     /// The password that was made up, as none was given and none was stored. Only its hash is kept:
     /// whoever does not show it now has to give another one.
     pub fn made_password(&self) -> Option<&RootPassword> {
-        self.made.as_ref()
+        self.generated_password.as_ref()
     }
 
     /// Stops to accept connections, lets each one that is there finish what it is doing, and waits
     /// until all are over, `grace` at most, or until `is_urgent` says that somebody cannot wait.
     /// The leader of a cluster hands over first. Answers how many are left; [`Broker::stop`] ends those.
     pub fn drain(&mut self, grace: Duration, mut is_urgent: impl FnMut() -> bool) -> usize {
-        self.node.iter().for_each(|node| node.resign(grace.min(RESIGN_TIME)));
-        self.shared.stops();
+        self.node.iter().for_each(|node| node.resign(grace.min(RESIGN_TIMEOUT)));
+        self.shared.mark_stopping();
         let connections = || self.shared.clients.count();
         self.shared.events.broker_draining(connections());
-        for stop in self.stops.drain(..) {
+        for stop in self.stop_senders.drain(..) {
             // A shard that is gone accepts nothing.
             let _ = stop.send(());
         }
         let began = Instant::now();
         while connections() > 0 && began.elapsed() < grace && !is_urgent() {
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(DRAIN_CHECK_INTERVAL);
         }
         let left = connections();
         self.shared.events.broker_stopped(left);
@@ -464,10 +489,10 @@ impl Broker {
     /// See [`CloseError`].
     pub fn stop(self) -> Result<(), CloseError> {
         self.scrubber.stop();
-        let Broker { engine, exporter, supervisor, control, node, writer, .. } = self;
-        drop((exporter, supervisor, node, writer));
-        match control {
-            Some(control) => control.stop_then(|| engine.close_blocking()),
+        let Broker { engine, exporter, supervisor, control_server, node, users_writer, .. } = self;
+        drop((exporter, supervisor, node, users_writer));
+        match control_server {
+            Some(control_server) => control_server.stop_then(|| engine.close_blocking()),
             None => engine.close_blocking(),
         }
     }
@@ -475,18 +500,18 @@ impl Broker {
     fn listen_on(&mut self, shard: usize, socket: OwnedFd) -> Result<(), StartError> {
         let (client, shared) = (self.engine.client(), Arc::clone(&self.shared));
         let (stop, stopped) = oneshot::channel();
-        self.stops.push(stop);
+        self.stop_senders.push(stop);
         let address = shared.listen;
         let started = self.engine.run_on_shard(shard, move |shard: ShardContext| async move {
-            let sockets = Sockets::start(&shard)?;
-            let here = Here::new(shard, client, sockets, shared);
-            if here.shard.index() == 0 {
-                listener::look_after_members(&here);
+            let sockets = SocketPoller::start(&shard)?;
+            let server = ShardServer::new(shard, client, sockets, shared);
+            if server.shard.index() == 0 {
+                listener::spawn_member_expiry_task(&server);
             }
-            listener::look_after_connections(&here);
-            listener::stop_when(&here, stopped);
-            listener::take_arrivals(&here)?;
-            listener::start(&here, socket)
+            listener::spawn_timeout_task(&server);
+            listener::spawn_shutdown_task(&server, stopped);
+            listener::spawn_migration_receiver(&server)?;
+            listener::start(&server, socket)
         });
         let started = block_on(started).map_err(StartError::Shard)?;
         started.map_err(|error| StartError::Listen { address, option: "listen", error })
@@ -502,7 +527,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stuck_shard_costs_a_scrape_only_the_engines_series() {
+    fn a_scrape_omits_only_the_engine_metrics_while_a_shard_is_stuck() {
         let directory = tempfile::tempdir().unwrap();
         let listen = "127.0.0.1:0".parse().unwrap();
         let broker = Broker::start(Config {
@@ -538,16 +563,16 @@ mod tests {
             direct_io: DirectIo::Preferred,
             ..Config::new(directory.path())
         };
-        for (asked, got) in [
+        for (requested, got) in [
             (None, Runtime::Ring),
             (Some(Runtime::Glommio), Runtime::Glommio),
             (Some(Runtime::Ring), Runtime::Ring),
         ] {
-            let engine = Config { runtime: asked, ..config.clone() }
-                .builder(Resources::detect())
+            let engine = Config { runtime: requested, ..config.clone() }
+                .engine_builder(Resources::detect())
                 .open()
                 .unwrap();
-            assert_eq!(engine.opened().runtime, got, "{asked:?}");
+            assert_eq!(engine.opened().runtime, got, "{requested:?}");
             engine.close_blocking().unwrap();
         }
     }

@@ -17,7 +17,7 @@ use crate::net::tls::Certificate;
 use crate::{Config, credentials, users};
 
 /// Descriptors that are set aside for peers and for the entry log.
-pub(crate) const DESCRIPTORS: usize = 80;
+pub(crate) const RESERVED_DESCRIPTORS: usize = 80;
 
 /// Replication: see `docs/cluster.md`.
 #[derive(Debug, Clone)]
@@ -60,10 +60,10 @@ impl Default for ClusterOptions {
 /// A node cannot start, or a command has failed.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct ClusterError(#[from] Cause);
+pub struct ClusterError(#[from] ClusterErrorKind);
 
 #[derive(Debug, thiserror::Error)]
-enum Cause {
+enum ClusterErrorKind {
     #[error("{0}")]
     Options(&'static str),
     #[error(transparent)]
@@ -81,19 +81,19 @@ enum Cause {
 }
 
 impl ClusterError {
-    pub(crate) fn member(config: &Config) -> ClusterError {
-        Cause::Member(config.data.clone()).into()
+    pub(crate) fn member_not_configured(config: &Config) -> ClusterError {
+        ClusterErrorKind::Member(config.data.clone()).into()
     }
 }
 
 impl ClusterOptions {
-    fn credentials(&self) -> Result<Credentials, Cause> {
+    fn credentials(&self) -> Result<Credentials, ClusterErrorKind> {
         let missing = "a cluster needs cluster_secret_file; create one with `head -c 32 /dev/urandom | base64`";
-        let secret = self.secret_file.as_ref().ok_or(Cause::Options(missing))?;
-        let credentials =
-            Credentials::load(secret, self.tls_ca.as_deref()).map_err(Cause::Credentials)?;
+        let secret = self.secret_file.as_ref().ok_or(ClusterErrorKind::Options(missing))?;
+        let credentials = Credentials::load(secret, self.tls_ca.as_deref())
+            .map_err(ClusterErrorKind::Credentials)?;
         match &self.second_secret_file {
-            Some(second) => credentials.accepting(second).map_err(Cause::Credentials),
+            Some(second) => credentials.accepting(second).map_err(ClusterErrorKind::Credentials),
             None => Ok(credentials),
         }
     }
@@ -102,10 +102,10 @@ impl ClusterOptions {
 /// Checks the cluster options of `config`. Returns the credentials, or `None` for a single node.
 pub(crate) fn check(config: &Config) -> Result<Option<Credentials>, ClusterError> {
     let options = &config.cluster;
-    let is_open = |address: SocketAddr| address.ip().is_unspecified();
+    let is_wildcard = |address: SocketAddr| address.ip().is_unspecified();
     let problem = match options.listen {
         None if corelog_cluster::is_member(&config.data) => {
-            return Err(ClusterError::member(config));
+            return Err(ClusterError::member_not_configured(config));
         }
         None if options.secret_file.is_some() || options.tls_ca.is_some() => {
             "a cluster node needs cluster_listen"
@@ -115,10 +115,10 @@ pub(crate) fn check(config: &Config) -> Result<Option<Credentials>, ClusterError
         Some(listen) if listen == config.listen && listen.port() != 0 => {
             "listen and cluster_listen need different ports"
         }
-        Some(listen) if is_open(listen) && options.peer_address.is_none() => {
+        Some(listen) if is_wildcard(listen) && options.peer_address.is_none() => {
             "cluster_listen names every interface, so set cluster_advertise to the HOST:PORT that other nodes dial"
         }
-        Some(_) if is_open(config.listen) && options.client_address.is_none() => {
+        Some(_) if is_wildcard(config.listen) && options.client_address.is_none() => {
             "listen names every interface, so set advertise to the HOST:PORT that clients dial"
         }
         Some(_) if options.tls_ca.is_some() && config.tls_cert.is_none() => {
@@ -132,7 +132,7 @@ pub(crate) fn check(config: &Config) -> Result<Option<Credentials>, ClusterError
         }
         Some(_) => return Ok(Some(options.credentials()?)),
     };
-    Err(Cause::Options(problem).into())
+    Err(ClusterErrorKind::Options(problem).into())
 }
 
 fn node_options(config: &Config, addresses: Addresses, credentials: Credentials) -> Options {
@@ -151,7 +151,7 @@ pub(crate) fn restore(
 ) -> Result<(), ClusterError> {
     let Some(credentials) = credentials else { return Ok(()) };
     let options = node_options(config, Addresses::default(), credentials);
-    Ok(corelog_cluster::restore(&options).map_err(Cause::Start)?)
+    Ok(corelog_cluster::restore(&options).map_err(ClusterErrorKind::Start)?)
 }
 
 /// Renames a member's damaged credential files to `{name}.damaged`. The node writes the cluster's
@@ -174,12 +174,12 @@ pub(crate) fn set_aside_damaged_credentials(data: &Path) {
 }
 
 /// A node that has its port, and waits for the engine.
-pub(crate) struct Bound {
+pub(crate) struct PendingNode {
     pub(crate) listener: TcpListener,
     pub(crate) credentials: Credentials,
 }
 
-impl Bound {
+impl PendingNode {
     pub(crate) fn start(
         self,
         config: &Config,
@@ -188,17 +188,17 @@ impl Bound {
         tls: Option<Arc<Certificate>>,
         users: Arc<dyn Record>,
     ) -> Result<Node, ClusterError> {
-        let (Bound { listener, mut credentials }, cluster) = (self, &config.cluster);
+        let (PendingNode { listener, mut credentials }, cluster) = (self, &config.cluster);
         if let Some(certificate) = tls {
             credentials = credentials.with_certificate(move || certificate.config());
         }
-        let bound = listener.local_addr().map_err(Cause::Start)?;
+        let bound = listener.local_addr().map_err(ClusterErrorKind::Start)?;
         let addresses = Addresses {
             peer: cluster.peer_address.clone().unwrap_or_else(|| bound.to_string()),
             client: cluster.client_address.clone().unwrap_or_else(|| listen.to_string()),
         };
         let options = node_options(config, addresses, credentials);
-        Ok(Node::start(client, options, listener, users).map_err(Cause::Start)?)
+        Ok(Node::start(client, options, listener, users).map_err(ClusterErrorKind::Start)?)
     }
 }
 
@@ -212,8 +212,9 @@ pub fn administer(
     progress: impl FnMut(&str),
 ) -> Result<Status, ClusterError> {
     let address = options.peer_address.clone().or_else(|| Some(options.listen?.to_string()));
-    let address = address
-        .ok_or(Cause::Options("name a running node with --cluster-listen or its --config"))?;
+    let address = address.ok_or(ClusterErrorKind::Options(
+        "name a running node with --cluster-listen or its --config",
+    ))?;
     let status = corelog_cluster::administer(&address, &options.credentials()?, action, progress);
-    Ok(status.map_err(Cause::Command)?)
+    Ok(status.map_err(ClusterErrorKind::Command)?)
 }

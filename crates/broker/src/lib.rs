@@ -29,6 +29,7 @@ mod cluster;
 pub mod config;
 mod credentials;
 mod data_location;
+mod deduplication;
 mod file_owner;
 mod health;
 mod limits;
@@ -37,9 +38,7 @@ mod losses;
 mod net;
 mod private_dir;
 mod private_file;
-mod procedures;
 mod process;
-mod repeats;
 mod root;
 mod scrape;
 mod serve;
@@ -47,6 +46,7 @@ mod session;
 mod shared;
 mod sync;
 mod tier;
+mod tier_commands;
 mod tier_decision;
 mod users;
 mod wire;
@@ -62,10 +62,10 @@ pub use limits::ClientsMay;
 pub use log::{Log, LogFormat, LogLevel, UnknownWord, log_to_stderr};
 pub use losses::{LossError, LossOptions, resolve_losses};
 pub use net::tls::TlsError;
-pub use procedures::{
-    ProcedureError, RestoreError, hand_over, restore, restore_read_only, take_over,
-};
 pub use root::{PASSWORD_VARIABLE, PasswordLength, RootPassword};
 pub use tier::TierOptions;
+pub use tier_commands::{
+    ProcedureError, RestoreError, hand_over, restore, restore_read_only, take_over,
+};
 pub use tier_decision::TierDecision;
 pub use users::UsersFileError;

@@ -22,7 +22,7 @@ use signal_hook::iterator::Signals;
 static ALLOCATOR: corelog::machine::HugePageAlloc = corelog::machine::HugePageAlloc;
 
 /// What it was told cannot be.
-const USAGE: u8 = 2;
+const USAGE_EXIT_CODE: u8 = 2;
 
 fn main() -> ExitCode {
     let mut unknown = UnknownVariable::among(std::env::vars_os().map(|(name, _)| name));
@@ -40,7 +40,7 @@ fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
         // This also prints the help and the version, to standard output and with status 0.
         Err(ConfigError::Flags(error)) => error.exit(),
         Err(ConfigError::Document(text)) => return print(&text),
-        Err(error) => return told(&error, USAGE),
+        Err(error) => return exit_with_error(&error, USAGE_EXIT_CODE),
     };
     // The server logs its warnings, so that they have the format of its log.
     if !settings.serves() {
@@ -55,14 +55,14 @@ fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
     if (settings.print || !checks_itself)
         && let Err(error) = settings.check()
     {
-        return told(&error, 1);
+        return exit_with_error(&error, 1);
     }
     if settings.print {
         return print(&settings.printed());
     }
     match run(settings, unknown) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => told(&*error, 1),
+        Err(error) => exit_with_error(&*error, 1),
     }
 }
 
@@ -73,21 +73,21 @@ fn warn(why: &dyn std::fmt::Display) {
 /// Prints a command's whole output. A reader that stops early, such as `head`, is no failure.
 fn print(text: &str) -> ExitCode {
     match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => told(&error, 1),
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => exit_with_error(&error, 1),
         _ => ExitCode::SUCCESS,
     }
 }
 
-fn told(error: &dyn std::error::Error, code: u8) -> ExitCode {
+fn exit_with_error(error: &dyn std::error::Error, code: u8) -> ExitCode {
     // The engine words this remedy for embedders.
     let text =
         error.to_string().replace("choose DirectIo::Preferred", "pass --direct-io preferred");
-    eprintln!("corelog-broker: {}", printable(&text));
+    eprintln!("corelog-broker: {}", escape_control_chars(&text));
     ExitCode::from(code)
 }
 
 /// Escapes the control characters that a path may contain.
-fn printable(text: &dyn std::fmt::Display) -> String {
+fn escape_control_chars(text: &dyn std::fmt::Display) -> String {
     let mut out = String::new();
     for char in text.to_string().chars() {
         match char.is_control() && char != '\n' {
@@ -261,7 +261,7 @@ fn hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
 
 /// Prints a line about a command that is complete whether or not anybody reads it.
 fn report(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{}", printable(&line));
+    let _ = writeln!(std::io::stdout(), "{}", escape_control_chars(&line));
 }
 
 fn report_placeholders(streams: &[u32]) {
@@ -314,10 +314,10 @@ fn run(
         return rebuild(&settings.broker.data, config);
     }
     if let Some(action) = &settings.cluster {
-        let progress = |what: &str| eprintln!("corelog-broker: {}", printable(&what));
+        let progress = |what: &str| eprintln!("corelog-broker: {}", escape_control_chars(&what));
         let status = administer(&settings.broker.cluster, action, progress)?;
         // The command is done whether or not anybody reads this.
-        let _ = writeln!(std::io::stdout(), "{}", printable(&status));
+        let _ = writeln!(std::io::stdout(), "{}", escape_control_chars(&status));
         return Ok(());
     }
     if settings.scrub {
@@ -344,7 +344,7 @@ fn run(
     let back_up = if settings.self_contained { back_up_self_contained } else { back_up };
     let ended = match &settings.backup {
         Some(to) => back_up(&settings.broker, to)
-            .map(|report| println!("{}", printable(&report)))
+            .map(|report| println!("{}", escape_control_chars(&report)))
             .map_err(Into::into),
         None if settings.hand_over => hand_over(&settings.broker),
         None => serve(settings),

@@ -17,7 +17,7 @@ pub(crate) fn mode_of_copy(data: &Path) -> u32 {
 
 /// Durably creates `dir` with `mode` unless it exists, then runs `fill`. After an error, the directories that
 /// were created are removed if they are empty.
-pub(crate) fn create_for<T, E>(
+pub(crate) fn create_and_fill<T, E>(
     dir: &Path,
     mode: u32,
     failed: impl FnOnce(IoError) -> E,

@@ -2,13 +2,13 @@
 //! does the same with a seed. Not part of what the crate offers.
 
 use crate::users::Permissions;
-use crate::wire::answer;
 use crate::wire::command::{
     self, ChangePassword, CreateGroup, CreateStream, CreateToken, CreateTopic, CreateUser,
     DeleteSegments, Flush, GroupPath, Login, OffsetPath, Partitions, PollMessages, SendMessages,
     StoreOffset, TopicPath, UpdatePermissions, UpdateStream, UpdateTopic, UpdateUser,
 };
 use crate::wire::frame::{FRAME_MAX, HEADER_LEN, Request, frame_len};
+use crate::wire::response;
 
 /// Takes `bytes` as frames behind each other, as far as there are any, and every body as the body of
 /// every command. Answers how many bodies were some command's.
@@ -23,29 +23,30 @@ pub fn take_apart(mut bytes: &[u8]) -> usize {
             assert_ne!(request.client, 0);
         }
         let body_len = (len - HEADER_LEN).min(rest.len());
-        let (body, behind) = rest.split_at(body_len);
-        found += every_command(body);
-        bytes = behind;
+        let (body, remainder) = rest.split_at(body_len);
+        found += count_accepting_decoders(body);
+        bytes = remainder;
     }
     // What is too short for a frame may be a body.
-    found + every_command(bytes)
+    found + count_accepting_decoders(bytes)
 }
 
-fn every_command(body: &[u8]) -> usize {
+fn count_accepting_decoders(body: &[u8]) -> usize {
     let catalog = [
-        CreateStream::decode(body).is_ok_and(|it| named(it.name)),
-        UpdateStream::decode(body).is_ok_and(|it| named(it.name)),
-        CreateTopic::decode(body).is_ok_and(|it| named(it.name)),
-        UpdateTopic::decode(body).is_ok_and(|it| named(it.name)),
-        CreateGroup::decode(body).is_ok_and(|it| named(it.name)),
+        CreateStream::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
+        UpdateStream::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
+        CreateTopic::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
+        UpdateTopic::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
+        CreateGroup::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
         TopicPath::decode(body).is_ok(),
         Partitions::decode(body).is_ok(),
         DeleteSegments::decode(body).is_ok(),
         GroupPath::decode(body).is_ok(),
-        command::stream(body).is_ok(),
+        command::decode_stream_id(body).is_ok(),
     ];
     let others = [
-        Login::decode(body).is_ok_and(|it| named(it.sdk) && named(it.sdk_version)),
+        Login::decode(body)
+            .is_ok_and(|it| assert_valid_name(it.sdk) && assert_valid_name(it.sdk_version)),
         OffsetPath::decode(body).is_ok(),
         OffsetPath::decode_delete(body).is_ok(),
         StoreOffset::decode(body).is_ok(),
@@ -58,24 +59,25 @@ fn every_command(body: &[u8]) -> usize {
         }),
     ];
     let users = [
-        CreateUser::decode(body).is_ok_and(|it| named(it.name) && round_trips(it.permissions)),
-        UpdateUser::decode(body).is_ok_and(|it| it.name.is_none_or(named)),
-        UpdatePermissions::decode(body).is_ok_and(|it| round_trips(it.permissions)),
+        CreateUser::decode(body)
+            .is_ok_and(|it| assert_valid_name(it.name) && assert_round_trip(it.read_permissions)),
+        UpdateUser::decode(body).is_ok_and(|it| it.name.is_none_or(assert_valid_name)),
+        UpdatePermissions::decode(body).is_ok_and(|it| assert_round_trip(it.read_permissions)),
         ChangePassword::decode(body).is_ok(),
-        CreateToken::decode(body).is_ok_and(|it| named(it.name)),
+        CreateToken::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
         crate::users::file::decode(body).is_ok(),
     ];
     catalog.into_iter().chain(others).chain(users).filter(|is_one| *is_one).count()
 }
 
-fn round_trips(permissions: Option<Permissions>) -> bool {
+fn assert_round_trip(permissions: Option<Permissions>) -> bool {
     let mut body = vec![2, 1, b'u'];
-    answer::permissions(&mut body, permissions.as_ref());
-    assert_eq!(UpdatePermissions::decode(&body).map(|it| it.permissions), Ok(permissions));
+    response::encode_permissions(&mut body, permissions.as_ref());
+    assert_eq!(UpdatePermissions::decode(&body).map(|it| it.read_permissions), Ok(permissions));
     true
 }
 
-fn named(name: &str) -> bool {
+fn assert_valid_name(name: &str) -> bool {
     assert!((1..=255).contains(&name.len()));
     true
 }
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     /// Mostly such bytes as stand in commands: kinds, flags and short lengths.
-    fn bytes(rng: &mut Rng) -> Vec<u8> {
+    fn random_body(rng: &mut Rng) -> Vec<u8> {
         let len = rng.usize(..120);
         let byte = |rng: &mut Rng| match rng.u8(..4) {
             0 => rng.u8(..),
@@ -98,10 +100,10 @@ mod tests {
     }
 
     #[test]
-    fn a_hundred_thousand_frames_of_anything_are_taken_apart() {
+    fn decoding_random_frames_never_panics() {
         let (mut rng, mut found) = (Rng::with_seed(1), 0);
         for _ in 0..100_000 {
-            let body = bytes(&mut rng);
+            let body = random_body(&mut rng);
             let mut frame = [0; HEADER_LEN].to_vec();
             frame[48..52].copy_from_slice(&((HEADER_LEN + body.len()) as u32).to_le_bytes());
             for _ in 0..20 {
@@ -118,7 +120,7 @@ mod tests {
 
     /// Random bytes rarely form a permissions block, so these are mutations of one.
     #[test]
-    fn mutated_user_commands_are_taken_apart() {
+    fn decoding_mutated_user_commands_never_panics() {
         let stream =
             |id| [&[1, id, 0, 0, 0][..], &[1; 6], &[1, 7, 0, 0, 0], &[1; 4], &[0]].concat();
         let block = [&[1; 10][..], &stream(1), &stream(2), &[0]].concat();
@@ -146,7 +148,7 @@ mod tests {
 
     /// Of a body that is one, no part is.
     #[test]
-    fn what_is_cut_is_no_command() {
+    fn a_truncated_topic_path_is_rejected() {
         let path = [1, 4, 0, 0, 0, 0, 2, 1, b't'];
         for len in 0..path.len() {
             assert!(TopicPath::decode(&path[..len]).is_err(), "{len}");

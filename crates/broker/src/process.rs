@@ -5,42 +5,42 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::wire::answer::Stats;
+use crate::wire::response::ServerStats;
 
 /// The figures of this process and its machine; `data` stands on the disk that is told of.
-pub(crate) fn stats(data: &Path, began: SystemTime) -> Stats {
-    let status = Fields::read("/proc/self/status");
-    let memory = Fields::read("/proc/meminfo");
-    let io = Fields::read("/proc/self/io");
+pub(crate) fn stats(data: &Path, began: SystemTime) -> ServerStats {
+    let status = ProcFields::read("/proc/self/status");
+    let memory = ProcFields::read("/proc/meminfo");
+    let io = ProcFields::read("/proc/self/io");
     let run_time = began.elapsed().unwrap_or_default();
     let uname = rustix::system::uname();
-    let (free_disk, total_disk) = disk(data);
+    let (free_disk, total_disk) = disk_space(data);
     let text = |text: &std::ffi::CStr| text.to_string_lossy().into_owned();
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
-    Stats {
+    ServerStats {
         pid: std::process::id(),
-        cpu: percent_of_a_cpu(run_time),
-        total_cpu: percent_of_all(),
-        memory: status.kib("VmRSS"),
-        total_memory: memory.kib("MemTotal"),
-        available_memory: memory.kib("MemAvailable"),
+        cpu: process_cpu_percent(run_time),
+        total_cpu: machine_cpu_percent(),
+        memory: status.kib_as_bytes("VmRSS"),
+        total_memory: memory.kib_as_bytes("MemTotal"),
+        available_memory: memory.kib_as_bytes("MemAvailable"),
         run_time_us: run_time.as_micros() as u64,
         start_time_us: since_epoch(began).as_micros() as u64,
         read_bytes: io.number("read_bytes"),
         written_bytes: io.number("write_bytes"),
         hostname: text(uname.nodename()),
-        os_name: quoted(&release, "NAME=").unwrap_or_else(|| text(uname.sysname())),
-        os_version: quoted(&release, "VERSION_ID=").unwrap_or_default(),
+        os_name: quoted_value(&release, "NAME=").unwrap_or_else(|| text(uname.sysname())),
+        os_version: quoted_value(&release, "VERSION_ID=").unwrap_or_default(),
         kernel: text(uname.release()),
         threads: status.number("Threads").try_into().unwrap_or(u32::MAX),
         free_disk,
         total_disk,
-        ..Stats::default()
+        ..ServerStats::default()
     }
 }
 
 /// What exporters tell of every process. What cannot be found out is 0.
-pub(crate) struct Usage {
+pub(crate) struct ProcessUsage {
     pub(crate) cpu_seconds: f64,
     pub(crate) resident_bytes: u64,
     pub(crate) open_files: u64,
@@ -49,10 +49,10 @@ pub(crate) struct Usage {
 }
 
 /// The figures of this process, which began at `began`.
-pub(crate) fn usage(began: SystemTime) -> Usage {
+pub(crate) fn usage(began: SystemTime) -> ProcessUsage {
     let files = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    Usage {
+    ProcessUsage {
         cpu_seconds: f64::from(cpu_seconds()),
         resident_bytes: resident_bytes() as u64,
         // Without the one that lists them.
@@ -63,7 +63,7 @@ pub(crate) fn usage(began: SystemTime) -> Usage {
 }
 
 pub(crate) fn resident_bytes() -> usize {
-    Fields::read("/proc/self/status").kib("VmRSS") as usize
+    ProcFields::read("/proc/self/status").kib_as_bytes("VmRSS") as usize
 }
 
 pub(crate) fn since_epoch(time: SystemTime) -> Duration {
@@ -71,13 +71,13 @@ pub(crate) fn since_epoch(time: SystemTime) -> Duration {
 }
 
 /// Free and total bytes of the file system that holds `data`.
-pub(crate) fn disk(data: &Path) -> (u64, u64) {
+pub(crate) fn disk_space(data: &Path) -> (u64, u64) {
     rustix::fs::statvfs(data)
         .map_or((0, 0), |fs| (fs.f_bavail * fs.f_frsize, fs.f_blocks * fs.f_frsize))
 }
 
 /// CPU time of this process, as percent of one CPU since it began.
-fn percent_of_a_cpu(run_time: Duration) -> f32 {
+fn process_cpu_percent(run_time: Duration) -> f32 {
     if run_time.is_zero() { 0.0 } else { 100.0 * cpu_seconds() / run_time.as_secs_f32() }
 }
 
@@ -85,8 +85,8 @@ fn percent_of_a_cpu(run_time: Duration) -> f32 {
 fn cpu_seconds() -> f32 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // Fields 14 and 15; the second one may have spaces and ends with the last bracket.
-    let behind_name = stat.rsplit(')').next().unwrap_or_default();
-    let ticks: u64 = behind_name
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let ticks: u64 = after_name
         .split_whitespace()
         .skip(11)
         .take(2)
@@ -96,7 +96,7 @@ fn cpu_seconds() -> f32 {
 }
 
 /// Time in which CPUs were busy, percent of all they had since the machine began.
-fn percent_of_all() -> f32 {
+fn machine_cpu_percent() -> f32 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let times: Vec<u64> = stat
         .lines()
@@ -111,17 +111,17 @@ fn percent_of_all() -> f32 {
 }
 
 /// The value of `KEY="value"` in a file of such lines.
-fn quoted(text: &str, key: &str) -> Option<String> {
+fn quoted_value(text: &str, key: &str) -> Option<String> {
     let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     Some(line.trim_matches('"').to_owned())
 }
 
 /// A file of `key: number unit` lines.
-struct Fields(String);
+struct ProcFields(String);
 
-impl Fields {
-    fn read(path: &str) -> Fields {
-        Fields(fs::read_to_string(path).unwrap_or_default())
+impl ProcFields {
+    fn read(path: &str) -> ProcFields {
+        ProcFields(fs::read_to_string(path).unwrap_or_default())
     }
 
     fn number(&self, key: &str) -> u64 {
@@ -131,7 +131,7 @@ impl Fields {
     }
 
     /// Of a value in KiB, bytes.
-    fn kib(&self, key: &str) -> u64 {
+    fn kib_as_bytes(&self, key: &str) -> u64 {
         self.number(key).saturating_mul(1024)
     }
 }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_told() {
+    fn the_statistics_describe_the_current_process() {
         let stats = stats(Path::new("/"), SystemTime::now() - Duration::from_secs(1));
         assert_eq!(stats.pid, std::process::id());
         assert!(stats.memory > 0 && stats.total_memory > stats.memory);
@@ -154,8 +154,8 @@ mod tests {
 
     #[test]
     fn fields_are_found_by_their_whole_name() {
-        let fields = Fields("Threads:\t7\nThreadsMax: 9\nVmRSS:  12 kB\n".to_owned());
+        let fields = ProcFields("Threads:\t7\nThreadsMax: 9\nVmRSS:  12 kB\n".to_owned());
         assert_eq!((fields.number("Threads"), fields.number("Thread")), (7, 0));
-        assert_eq!(fields.kib("VmRSS"), 12 * 1024);
+        assert_eq!(fields.kib_as_bytes("VmRSS"), 12 * 1024);
     }
 }

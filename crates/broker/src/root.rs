@@ -47,7 +47,7 @@ impl RootPassword {
     pub fn generated() -> std::io::Result<RootPassword> {
         const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
         let letter = |byte: u8| char::from(LETTERS[usize::from(byte % 32)]);
-        Ok(RootPassword(random::<32>()?.map(letter).iter().collect()))
+        Ok(RootPassword(random_bytes::<32>()?.map(letter).iter().collect()))
     }
 
     /// To be shown once, where it was generated.
@@ -64,7 +64,7 @@ impl RootPassword {
 ///
 /// # Errors
 /// It has none.
-pub(crate) fn random<const N: usize>() -> std::io::Result<[u8; N]> {
+pub(crate) fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {
     let mut random = [0; N];
     let got = rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())?;
     match got == N {
@@ -84,14 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_have_the_lengths_that_clients_can_send() {
+    fn a_password_outside_3_to_100_bytes_is_rejected() {
         assert_eq!(RootPassword::new("ab").unwrap_err(), PasswordLength { found: 2 });
         assert!(RootPassword::new("a".repeat(100)).is_ok());
         assert!(RootPassword::new("a".repeat(101)).is_err());
     }
 
     #[test]
-    fn generated_ones_differ_and_are_not_shown_by_accident() {
+    fn generated_passwords_differ_and_are_hidden_from_debug_output() {
         let (one, other) = (RootPassword::generated().unwrap(), RootPassword::generated().unwrap());
         assert_ne!(one.reveal(), other.reveal());
         assert_eq!(one.reveal().len(), 32);

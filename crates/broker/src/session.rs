@@ -4,53 +4,58 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::clients::Seat;
-use crate::limits::Claim;
-use crate::net::migration::Habit;
-use crate::repeats::Repeats;
+use crate::clients::Registration;
+use crate::deduplication::RecentWrites;
+use crate::limits::PollClaim;
+use crate::net::migration::Affinity;
 use crate::users::{Principal, User};
 use crate::wire::operation::Operation;
 use corelog::consumers::{ClientId, ConsumerKey, Groups};
 use corelog::streams::OptionKeys;
 
 /// Replies that are kept for a client that asks again.
-const REPLIES_MAX: usize = 5;
+const CACHED_REPLIES_MAX: usize = 5;
 
 /// One connection's state.
 pub(crate) struct Session {
     /// Its place in the table of connections.
-    pub(crate) seat: Seat,
+    pub(crate) registration: Registration,
     pub(crate) peer: SocketAddr,
     /// The address that the client reached.
     pub(crate) local: SocketAddr,
     groups: Groups,
     /// Since a login, until a logout.
-    pub(crate) login: Option<LoggedIn>,
+    pub(crate) login: Option<ActiveLogin>,
     /// Where a group's next poll without a partition begins.
-    pub(crate) turn: usize,
-    pub(crate) habit: Habit,
+    pub(crate) poll_cursor: usize,
+    pub(crate) affinity: Affinity,
     /// The oversized memory of the current poll.
-    pub(crate) claim: Claim,
+    pub(crate) poll_claim: PollClaim,
     /// The option keys that its client knows.
-    pub(crate) keys: OptionKeys,
+    pub(crate) option_keys: OptionKeys,
     /// The named consumer that it used last.
-    pub(crate) consumer: Option<ConsumerKey>,
+    pub(crate) last_consumer: Option<ConsumerKey>,
 }
 
 impl Session {
     /// A connection on which nobody is logged in.
-    pub(crate) fn new(seat: Seat, peer: SocketAddr, local: SocketAddr, groups: Groups) -> Session {
+    pub(crate) fn new(
+        registration: Registration,
+        peer: SocketAddr,
+        local: SocketAddr,
+        groups: Groups,
+    ) -> Session {
         Session {
-            seat,
+            registration,
             peer,
             local,
             groups,
             login: None,
-            turn: 0,
-            habit: Habit::default(),
-            claim: Claim::default(),
-            keys: OptionKeys::Both,
-            consumer: None,
+            poll_cursor: 0,
+            affinity: Affinity::default(),
+            poll_claim: PollClaim::default(),
+            option_keys: OptionKeys::Both,
+            last_consumer: None,
         }
     }
 
@@ -63,7 +68,7 @@ impl Session {
     pub(crate) fn log_out(&mut self) {
         self.login = None;
         let groups = &self.groups;
-        self.seat.log_out(|client| {
+        self.registration.log_out(|client| {
             groups.disconnect(client);
         });
     }
@@ -77,93 +82,93 @@ impl Drop for Session {
 }
 
 /// A login that holds.
-pub(crate) struct LoggedIn {
+pub(crate) struct ActiveLogin {
     pub(crate) client: ClientId,
     /// Whose group memberships it uses: its own, or those of the login that it is attached to.
-    pub(crate) member: ClientId,
+    pub(crate) member_client: ClientId,
     /// Its number, which replies carry.
     pub(crate) session: u64,
     pub(crate) principal: Principal,
     /// `None` for a client that reuses request numbers.
-    pub(crate) repeats: Option<Repeats>,
-    changes: Changes,
+    pub(crate) recent_writes: Option<RecentWrites>,
+    reply_cache: ReplyCache,
 }
 
-impl LoggedIn {
+impl ActiveLogin {
     pub(crate) fn new(
         client: ClientId,
         session: u64,
         principal: Principal,
-        repeats: Option<Repeats>,
-    ) -> LoggedIn {
-        LoggedIn {
+        recent_writes: Option<RecentWrites>,
+    ) -> ActiveLogin {
+        ActiveLogin {
             client,
-            member: client,
+            member_client: client,
             session,
             principal,
-            repeats,
-            changes: Changes::default(),
+            recent_writes,
+            reply_cache: ReplyCache::default(),
         }
     }
 
     /// What a change that came before was answered with.
-    pub(crate) fn before(&self, change: Change) -> Before {
-        self.changes.before(change)
+    pub(crate) fn cached_outcome(&self, change: ChangeKey) -> CachedOutcome {
+        self.reply_cache.cached_outcome(change)
     }
 
     /// Keeps the answer of a change.
-    pub(crate) fn keep(&mut self, change: Change, reply: Arc<[u8]>) {
-        self.changes.keep(change, reply);
+    pub(crate) fn cache_reply(&mut self, change: ChangeKey, reply: Arc<[u8]>) {
+        self.reply_cache.cache_reply(change, reply);
     }
 }
 
 /// A request for a change, as far as it is told from another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Change {
+pub(crate) struct ChangeKey {
     /// The client's number of it.
     pub(crate) number: u64,
     pub(crate) operation: Operation,
     /// XXH3-64 of its body.
-    pub(crate) body: u64,
+    pub(crate) body_hash: u64,
 }
 
 /// What is known of a request that asks for a change.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Before {
+pub(crate) enum CachedOutcome {
     /// It is new.
-    Never,
+    New,
     /// It was carried out; this was the reply.
-    Answered(Arc<[u8]>),
+    Applied(Arc<[u8]>),
     /// It was carried out; its reply is not kept any more.
-    Forgotten,
+    ReplyExpired,
     /// Another one was carried out under its number.
-    Other,
+    NumberReused,
 }
 
 /// The changes of one login by their numbers, which grow.
 #[derive(Default)]
-struct Changes {
-    last: u64,
-    replies: VecDeque<(Change, Arc<[u8]>)>,
+struct ReplyCache {
+    highest_number: u64,
+    replies: VecDeque<(ChangeKey, Arc<[u8]>)>,
 }
 
-impl Changes {
-    fn before(&self, change: Change) -> Before {
-        if change.number > self.last {
-            return Before::Never;
+impl ReplyCache {
+    fn cached_outcome(&self, change: ChangeKey) -> CachedOutcome {
+        if change.number > self.highest_number {
+            return CachedOutcome::New;
         }
         match self.replies.iter().find(|(kept, _)| kept.number == change.number) {
-            Some((kept, reply)) if *kept == change => Before::Answered(Arc::clone(reply)),
-            Some(_) => Before::Other,
-            None => Before::Forgotten,
+            Some((kept, reply)) if *kept == change => CachedOutcome::Applied(Arc::clone(reply)),
+            Some(_) => CachedOutcome::NumberReused,
+            None => CachedOutcome::ReplyExpired,
         }
     }
 
-    fn keep(&mut self, change: Change, reply: Arc<[u8]>) {
-        if self.replies.len() == REPLIES_MAX {
+    fn cache_reply(&mut self, change: ChangeKey, reply: Arc<[u8]>) {
+        if self.replies.len() == CACHED_REPLIES_MAX {
             self.replies.pop_front();
         }
-        self.last = self.last.max(change.number);
+        self.highest_number = self.highest_number.max(change.number);
         self.replies.push_back((change, reply));
     }
 }
@@ -173,19 +178,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_carried_out_once() {
-        let change = |number| Change { number, operation: Operation::CreateStream, body: 7 };
-        let mut changes = Changes::default();
-        assert_eq!(changes.before(change(1)), Before::Never);
+    fn the_reply_cache_recognises_retried_changes() {
+        let change =
+            |number| ChangeKey { number, operation: Operation::CreateStream, body_hash: 7 };
+        let mut changes = ReplyCache::default();
+        assert_eq!(changes.cached_outcome(change(1)), CachedOutcome::New);
         for number in 1..=6_u8 {
-            changes.keep(change(number.into()), Arc::from([number]));
+            changes.cache_reply(change(number.into()), Arc::from([number]));
         }
-        assert_eq!(changes.before(change(6)), Before::Answered(Arc::from([6])));
-        assert_eq!(changes.before(change(2)), Before::Answered(Arc::from([2])));
-        assert_eq!(changes.before(change(1)), Before::Forgotten, "five are kept");
-        assert_eq!(changes.before(change(7)), Before::Never);
-        assert_eq!(changes.before(Change { body: 8, ..change(6) }), Before::Other);
+        assert_eq!(changes.cached_outcome(change(6)), CachedOutcome::Applied(Arc::from([6])));
+        assert_eq!(changes.cached_outcome(change(2)), CachedOutcome::Applied(Arc::from([2])));
+        assert_eq!(changes.cached_outcome(change(1)), CachedOutcome::ReplyExpired, "five are kept");
+        assert_eq!(changes.cached_outcome(change(7)), CachedOutcome::New);
+        assert_eq!(
+            changes.cached_outcome(ChangeKey { body_hash: 8, ..change(6) }),
+            CachedOutcome::NumberReused
+        );
         let operation = Operation::DeleteStream;
-        assert_eq!(changes.before(Change { operation, ..change(6) }), Before::Other);
+        assert_eq!(
+            changes.cached_outcome(ChangeKey { operation, ..change(6) }),
+            CachedOutcome::NumberReused
+        );
     }
 }

@@ -9,42 +9,42 @@ use std::time::{Duration, Instant, SystemTime};
 use corelog::tier::Tier;
 use corelog_cluster::Cluster;
 
-use crate::clients::Clients;
-use crate::credentials::Gate;
-use crate::health::{Health, Names};
-use crate::limits::{Budgets, ClientsMay, Oversized};
+use crate::clients::ClientRegistry;
+use crate::credentials::Authenticator;
+use crate::health::{ConsumerNames, Health};
+use crate::limits::{Budgets, ClientsMay, OversizedBudget};
 use crate::log::Events;
-use crate::net::migration::{Arrivals, Followers};
+use crate::net::migration::{MigratedConnections, MigrationQueue};
 use crate::net::tls::Certificate;
 use crate::process;
-use crate::scrape::Counters;
-use crate::users::Users;
-use crate::wire::answer::Stats;
+use crate::scrape::ShardCounters;
+use crate::users::UserStore;
+use crate::wire::response::ServerStats;
 
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     pub(crate) listen: SocketAddr,
     /// The `HOST:PORT` that clients are sent to, if it is configured.
-    pub(crate) advertised: Option<String>,
+    pub(crate) advertised_address: Option<String>,
     pub(crate) data: PathBuf,
-    pub(crate) gate: Gate,
-    pub(crate) users: Users,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) users: UserStore,
     pub(crate) tls: Option<Arc<Certificate>>,
-    pub(crate) clients: Arc<Clients>,
-    pub(crate) may: ClientsMay,
+    pub(crate) clients: Arc<ClientRegistry>,
+    pub(crate) client_limits: ClientsMay,
     /// What the engine gives to a poll, bytes, or else one batch.
     pub(crate) poll_bytes: usize,
-    pub(crate) oversized: Oversized,
-    pub(crate) began: SystemTime,
+    pub(crate) oversized: OversizedBudget,
+    pub(crate) started_at: SystemTime,
     pub(crate) events: Events,
     /// Of each shard.
-    pub(crate) counters: Box<[Counters]>,
+    pub(crate) counters: Box<[ShardCounters]>,
     /// The number of topics that `/metrics` lists. If it is not served, no traffic is counted.
     pub(crate) metrics_topics: Option<usize>,
     /// Of each shard, from when it serves.
-    pub(crate) arrivals: Box<[OnceLock<Arrivals>]>,
-    pub(crate) followers: Arc<Followers>,
+    pub(crate) migration_queues: Box<[OnceLock<MigrationQueue>]>,
+    pub(crate) migrated_connections: Arc<MigratedConnections>,
     pub(crate) health: Health,
-    pub(crate) names: Names,
+    pub(crate) consumer_names: ConsumerNames,
     /// A poll may have to wait for an object store.
     pub(crate) is_tiered: bool,
     pub(crate) tier_poll_timeout: Duration,
@@ -53,57 +53,57 @@ pub(crate) struct Shared {
     /// `None` on a single node.
     pub(crate) cluster: Option<Cluster>,
     /// When a connection was last closed to move its client to another node.
-    pub(crate) dismissed: Mutex<Option<Instant>>,
+    pub(crate) last_dismissal: Mutex<Option<Instant>>,
     is_stopping: AtomicBool,
 }
 
 /// What protects a broker.
 pub(crate) struct Security {
-    pub(crate) gate: Gate,
-    pub(crate) users: Users,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) users: UserStore,
     pub(crate) tls: Option<Arc<Certificate>>,
 }
 
-impl Shared {
+impl SharedState {
     /// The state of a broker that starts now with `shards` shards.
     pub(crate) fn new(
         listen: SocketAddr,
         data: PathBuf,
-        Security { gate, users, tls }: Security,
-        may: ClientsMay,
+        Security { authenticator, users, tls }: Security,
+        client_limits: ClientsMay,
         Budgets { poll_bytes, oversized, .. }: Budgets,
         shards: usize,
-    ) -> Shared {
-        Shared {
+    ) -> SharedState {
+        SharedState {
             listen,
-            advertised: None,
+            advertised_address: None,
             data,
-            gate,
+            authenticator,
             users,
             tls,
             clients: Arc::default(),
-            may,
+            client_limits,
             poll_bytes,
             oversized,
-            began: SystemTime::now(),
+            started_at: SystemTime::now(),
             events: Events::default(),
-            counters: (0..shards).map(|_| Counters::default()).collect(),
+            counters: (0..shards).map(|_| ShardCounters::default()).collect(),
             metrics_topics: None,
-            arrivals: (0..shards).map(|_| OnceLock::new()).collect(),
-            followers: Arc::default(),
+            migration_queues: (0..shards).map(|_| OnceLock::new()).collect(),
+            migrated_connections: Arc::default(),
             health: Health::default(),
-            names: Names::default(),
+            consumer_names: ConsumerNames::default(),
             is_tiered: false,
             tier_poll_timeout: Duration::ZERO,
             tier: None,
             cluster: None,
-            dismissed: Mutex::default(),
+            last_dismissal: Mutex::default(),
             is_stopping: AtomicBool::new(false),
         }
     }
 
     /// False on a node of a cluster that is not its leader.
-    pub(crate) fn serves(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.cluster.as_ref().is_none_or(Cluster::serves)
     }
 
@@ -112,12 +112,12 @@ impl Shared {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    pub(crate) fn stops(&self) {
+    pub(crate) fn mark_stopping(&self) {
         self.is_stopping.store(true, Ordering::Release);
     }
 
     /// What GET_STATS tells of the process.
-    pub(crate) fn process(&self) -> Stats {
-        process::stats(&self.data, self.began)
+    pub(crate) fn process_stats(&self) -> ServerStats {
+        process::stats(&self.data, self.started_at)
     }
 }

@@ -8,7 +8,7 @@ use corelog_tier::{Location, OpenError, Store};
 use crate::{credentials, users};
 
 /// Descriptors that are set aside for the store's connections and for uploads.
-pub(crate) const DESCRIPTORS: usize = 64;
+pub(crate) const RESERVED_DESCRIPTORS: usize = 64;
 
 /// Tiered storage: see [`Tier`] for the meaning of each rule.
 #[derive(Debug, Clone)]

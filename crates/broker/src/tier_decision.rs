@@ -22,13 +22,13 @@ pub enum TierDecision {
 }
 
 /// True if a broker has used this data directory with a bucket.
-pub(crate) fn records_bucket(data: &Path) -> bool {
+pub(crate) fn has_bucket_record(data: &Path) -> bool {
     [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|name| data.join(name).exists())
 }
 
 impl TierDecision {
     /// The name of the marker.
-    fn name(self) -> &'static str {
+    fn marker_name(self) -> &'static str {
         match self {
             TierDecision::Claim => "tier-claim",
             TierDecision::Confirm => "tier-confirm",
@@ -66,7 +66,7 @@ impl TierDecision {
             )));
         }
         let store = || {
-            if !records_bucket(data) && config.tier.location.is_none() {
+            if !has_bucket_record(data) && config.tier.location.is_none() {
                 return Err(io::Error::other(
                     "it has no record of a bucket; check --data, or add --tier",
                 ));
@@ -78,7 +78,8 @@ impl TierDecision {
                     .discard()
                     .map_err(io::Error::other);
             }
-            corelog::durable::create_dir(&data.join(self.name()), 0o755).map_err(|it| it.source)
+            corelog::durable::create_dir(&data.join(self.marker_name()), 0o755)
+                .map_err(|it| it.source)
         };
         let stored = offline::as_owner(config, store).map_err(io::Error::other)?;
         stored.map_err(|error| {

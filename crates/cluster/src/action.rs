@@ -31,7 +31,7 @@ pub enum Action {
 
 /// How far an attempt has come.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Step {
+pub(crate) enum AttemptOutcome {
     Done(Status),
     /// Repeat it at this address.
     Redirect(String),

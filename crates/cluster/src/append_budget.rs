@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn unpolled_appends_lose_their_share_and_can_still_complete() {
+    async fn unpolled_appends_lose_their_reservation_and_can_still_complete() {
         let (budget, (reply, response)) =
             (AppendBudget::new(Handle::current()), oneshot::channel());
         let mut in_flight = pin!(budget.run(BYTES_MAX, response));
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_small_append_waits_behind_a_large_one_until_the_budget_closes() {
+    async fn a_small_append_queues_after_a_large_one_and_fails_when_the_budget_closes() {
         let budget = AppendBudget::new(Handle::current());
         let mut in_flight = pin!(budget.run(1, pending::<()>()));
         let [mut large, mut small] = [BYTES_MAX, 1].map(|len| Box::pin(budget.run(len, ready(()))));

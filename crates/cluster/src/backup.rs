@@ -8,27 +8,31 @@ use corelog::Client;
 use corelog::backup::Expected;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::shared::Running;
-use crate::store::WAITING;
-use crate::store::backup::{Live, expected};
+use crate::shared::RunningNode;
+use crate::store::WAITING_FOR_PEER;
+use crate::store::backup::{ProcessState, backup_requirements};
 use crate::{Cluster, Role};
 
 /// How long a backup waits for a running node to find a leader and apply the committed entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-const CHECK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the cluster's state in `data` requires of a backup that begins after this call. `client` belongs
 /// to the engine of `data`, and `cluster` to its node if that is running. Blocks.
 pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster>) -> Expected {
-    let live = cluster.map(|cluster| Live {
-        is_behind: !catches_up(cluster),
-        is_waiting: cluster.status().problem.as_ref().is_some_and(|it| it.contains(WAITING)),
-        is_receiving: cluster.0.running().map(|node| node.store.is_receiving()),
+    let process = cluster.map(|cluster| ProcessState {
+        is_lagging: !wait_for_catch_up(cluster),
+        is_waiting_for_peer: cluster
+            .status()
+            .problem
+            .as_ref()
+            .is_some_and(|it| it.contains(WAITING_FOR_PEER)),
+        is_receiving_snapshot: cluster.0.running().map(|node| node.store.is_receiving_snapshot()),
     });
-    expected(data, client, &live.unwrap_or_default())
+    backup_requirements(data, client, &process.unwrap_or_default())
 }
 
-fn catches_up(cluster: &Cluster) -> bool {
+fn wait_for_catch_up(cluster: &Cluster) -> bool {
     let (began, mut goal) = (Instant::now(), None);
     while began.elapsed() < CATCH_UP_TIMEOUT {
         if let Some(node) = cluster.0.running() {
@@ -39,17 +43,17 @@ fn catches_up(cluster: &Cluster) -> bool {
                 return true;
             }
         }
-        thread::sleep(CHECK_EVERY);
+        thread::sleep(CHECK_INTERVAL);
     }
     false
 }
 
 /// It is known only while a leader is reachable, and after that leader has committed an entry of its own.
-fn commit_index(node: &Running) -> Option<u64> {
+fn commit_index(node: &RunningNode) -> Option<u64> {
     let (status, metrics) = (node.shared.status(), node.raft.metrics());
     let has_leader = match status.role {
         Role::None => false,
-        Role::Leader => node.shared.serves(),
+        Role::Leader => node.shared.is_serving(),
         Role::Follower | Role::Learner => status.leader().is_some(),
     };
     let metrics = metrics.borrow_watched();

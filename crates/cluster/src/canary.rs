@@ -1,6 +1,6 @@
 //! Bugs on demand, which the fault campaign must catch.
 
 /// True if the feature `canary` is on and `CORELOG_CANARY` names `bug`.
-pub(crate) fn is(bug: &str) -> bool {
+pub(crate) fn is_enabled(bug: &str) -> bool {
     cfg!(feature = "canary") && std::env::var_os("CORELOG_CANARY").is_some_and(|name| name == bug)
 }

@@ -19,26 +19,26 @@ pub(crate) fn reached_by_majority<T: Ord>(mut values: Vec<T>, voters: usize) -> 
 
 /// The times that no majority contradicts. They advance with the monotonic clock.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Plausible {
-    at: Instant,
+pub(crate) struct ClockBounds {
+    computed_at: Instant,
     earliest_us: u64,
     latest_us: u64,
 }
 
-impl Plausible {
+impl ClockBounds {
     /// From the bounds of the clocks of the `others` among the `voters`; `None` unless they are a majority.
-    pub(crate) fn new(others: Vec<Range<u64>>, voters: usize) -> Option<Plausible> {
+    pub(crate) fn new(others: Vec<Range<u64>>, voters: usize) -> Option<ClockBounds> {
         let (lower, mut upper): (Vec<u64>, Vec<u64>) =
             others.into_iter().map(|clock| (clock.start, clock.end)).unzip();
         upper.sort_unstable();
         let latest_us = upper.get(voters / 2)?.saturating_add(TOLERANCE_US);
         let earliest_us = reached_by_majority(lower, voters)?.saturating_sub(TOLERANCE_US);
-        Some(Plausible { at: Instant::now(), earliest_us, latest_us })
+        Some(ClockBounds { computed_at: Instant::now(), earliest_us, latest_us })
     }
 
     /// The plausible time that is nearest to `own_us`.
-    pub(crate) fn correct(self, own_us: u64) -> u64 {
-        let elapsed = self.at.elapsed().as_micros() as u64;
+    pub(crate) fn clamp_time(self, own_us: u64) -> u64 {
+        let elapsed = self.computed_at.elapsed().as_micros() as u64;
         own_us
             .max(self.earliest_us.saturating_add(elapsed))
             .min(self.latest_us.saturating_add(elapsed))
@@ -60,11 +60,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_majority_corrects_a_clock() {
+    fn a_clock_is_corrected_only_if_a_majority_disagrees_with_it() {
         let correct = |own: u64, others: &[u64]| {
             let exact = others.iter().map(|hours| hours * HOUR..hours * HOUR);
-            let plausible = Plausible::new(exact.collect(), 3)?;
-            Some((plausible.correct(own * HOUR) + HOUR / 2) / HOUR)
+            let bounds = ClockBounds::new(exact.collect(), 3)?;
+            Some((bounds.clamp_time(own * HOUR) + HOUR / 2) / HOUR)
         };
         assert_eq!([correct(900, &[50, 50]), correct(1, &[50, 50])], [Some(50); 2]);
         assert_eq!([correct(50, &[50, 900]), correct(50, &[1, 50])], [Some(50); 2]);

@@ -15,7 +15,7 @@ use openraft::{EntryPayload, Membership};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::entry::{Addresses, Command, Entry, LeaderId, LogId, Meta, Types, Vote};
+use crate::entry::{Addresses, Command, Entry, LeaderId, LogId, SnapshotMeta, Types, Vote};
 
 /// A type that is encoded as another.
 pub(crate) trait Codec {
@@ -41,10 +41,10 @@ pub(crate) fn deserialize<'de, T: Codec, D: Deserializer<'de>>(from: D) -> Resul
 
 /// Decodes `bytes` whose checksum was verified, so a failure is no sign of damage.
 pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> io::Result<T> {
-    postcard::from_bytes(bytes).map_err(|_| newer(what))
+    postcard::from_bytes(bytes).map_err(|_| newer_release_error(what))
 }
 
-pub(crate) fn newer(what: &str) -> io::Error {
+pub(crate) fn newer_release_error(what: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::Unsupported,
         format!("{what} is from a newer release; upgrade this node"),
@@ -137,11 +137,11 @@ codecs! {
         (voters, nodes) => Membership::new(voters, nodes).unwrap_or_default();
     }
     // The string is reserved, and empty.
-    for<> Meta as (MaybeLogId, MaybeLogId, Coded<Members>, String) {
-        Meta { last_log_id: last, last_membership: it } =>
+    for<> SnapshotMeta as (MaybeLogId, MaybeLogId, Coded<Members>, String) {
+        SnapshotMeta { last_log_id: last, last_membership: it } =>
             (Coded(*last), Coded(*it.log_id()), Coded(it.membership().clone()), String::new());
         (Coded(last_log_id), Coded(changed), Coded(members), _) =>
-            Meta { last_log_id, last_membership: StoredMembershipOf::<Types>::new(changed, members) };
+            SnapshotMeta { last_log_id, last_membership: StoredMembershipOf::<Types>::new(changed, members) };
     }
     for<> Entry as (Coded<LogId>, Payload) {
         it => (Coded(it.log_id), match it.payload.clone() {

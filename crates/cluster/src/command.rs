@@ -3,13 +3,13 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::action::Step;
-use crate::net::{Reply, Request, levels, request, unexpected};
+use crate::action::AttemptOutcome;
+use crate::net::{Reply, Request, query_levels, request, unexpected_message};
 use crate::{Action, Credentials, Status};
 
 /// How long a command goes on without progress.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(100);
+const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A command did not complete. Repeating it is safe.
 #[derive(Debug, thiserror::Error)]
@@ -35,22 +35,23 @@ pub fn administer(
     let runtime = runtime.map_err(|error| failed(node, error.to_string()))?;
     let (mut address, mut since, mut last) = (node.to_owned(), Instant::now(), String::new());
     let (mut is_repeated, mut was_reached) = (false, false);
-    let levels_at = |address: &str| runtime.block_on(levels(credentials, address));
+    let levels_at = |address: &str| runtime.block_on(query_levels(credentials, address));
     loop {
         let sent = Request::Admin { action: action.clone(), is_repeated };
         // Initialising reads every partition.
-        let patience = if *action == Action::Init { 20 * PATIENCE } else { PATIENCE };
-        let step = match runtime.block_on(request(credentials, 0, &address, &sent, patience)) {
+        let timeout =
+            if *action == Action::Init { 20 * NO_PROGRESS_TIMEOUT } else { NO_PROGRESS_TIMEOUT };
+        let step = match runtime.block_on(request(credentials, 0, &address, &sent, timeout)) {
             Ok((Reply::Admin(step), _)) => step,
             Err(error)
-                if is_cut_off(&error)
+                if is_disconnected(&error)
                     && matches!(action, Action::Upgrade | Action::Amend(_))
                     && levels_at(&address).is_ok_and(|levels| levels.supported == 1) =>
             {
                 let why = "this node runs an older release; upgrade it first";
                 return Err(failed(&address, why.to_owned()));
             }
-            Ok(_) => return Err(failed(&address, unexpected().to_string())),
+            Ok(_) => return Err(failed(&address, unexpected_message().to_string())),
             Err(error)
                 if error.kind() == io::ErrorKind::PermissionDenied
                     && (address == node || *action != Action::Status) =>
@@ -58,9 +59,9 @@ pub fn administer(
                 return Err(failed(&address, error.to_string()));
             }
             // A node closes its connections when it is initialised.
-            Err(error) if was_reached || (*action == Action::Init && is_cut_off(&error)) => {
+            Err(error) if was_reached || (*action == Action::Init && is_disconnected(&error)) => {
                 let tried = std::mem::replace(&mut address, node.to_owned());
-                Step::Blocked(format!("cannot reach {tried}: {error}"))
+                AttemptOutcome::Blocked(format!("cannot reach {tried}: {error}"))
             }
             Err(error) => {
                 let why = format!("no node answers on this cluster port ({error})");
@@ -69,7 +70,7 @@ pub fn administer(
         };
         was_reached = true;
         let why = match step {
-            Step::Done(mut status) => {
+            AttemptOutcome::Done(mut status) => {
                 let levels = levels_at(&address).unwrap_or_default();
                 let missing = levels.missing_messages.unwrap_or_default();
                 for member in &mut status.members {
@@ -78,44 +79,44 @@ pub fn administer(
                 return Ok(Status { level: levels.current, ..status });
             }
             // It has taken the address of a leader that is gone.
-            Step::Outside(_) if address != node => {
+            AttemptOutcome::Outside(_) if address != node => {
                 (address, is_repeated) =
                     (node.to_owned(), is_repeated || *action == Action::Status);
                 "no leader is reachable".to_owned()
             }
-            Step::Outside(status) if *action == Action::Status => return Ok(status),
-            Step::Outside(_) => {
+            AttemptOutcome::Outside(status) if *action == Action::Status => return Ok(status),
+            AttemptOutcome::Outside(_) => {
                 let why =
                     "this node is in no cluster; send the command to a member, or run `init` first";
                 return Err(failed(node, why.to_owned()));
             }
-            Step::Redirect(leader) => {
+            AttemptOutcome::Redirect(leader) => {
                 let is_first = address == node;
                 address = leader;
-                if is_first && since.elapsed() < PATIENCE && address != node {
+                if is_first && since.elapsed() < NO_PROGRESS_TIMEOUT && address != node {
                     continue;
                 }
                 "no leader is reachable".to_owned()
             }
-            Step::Progress(what) => {
+            AttemptOutcome::Progress(what) => {
                 if what != last {
                     progress(&what);
                 }
                 (since, last, is_repeated) = (Instant::now(), what.clone(), true);
                 what
             }
-            Step::Blocked(why) => {
+            AttemptOutcome::Blocked(why) => {
                 is_repeated = true;
                 why
             }
         };
-        if since.elapsed() >= PATIENCE {
+        if since.elapsed() >= NO_PROGRESS_TIMEOUT {
             return Err(failed(&address, format!("gave up after 30 s: {why}")));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     }
 }
 
-fn is_cut_off(error: &io::Error) -> bool {
+fn is_disconnected(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
 }

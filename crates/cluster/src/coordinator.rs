@@ -13,21 +13,21 @@ use corelog::replication::Coordinator;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
-use crate::entry::Life;
+use crate::entry::PartitionIncarnation;
 use crate::net::peers::Query;
-use crate::shared::{Running, Shared};
-use crate::store::{retry, whole_batches};
+use crate::shared::{RunningNode, Shared};
+use crate::store::{retry, verified_batches};
 use crate::sync::lock;
 
 /// A follower applies an entry a little after the leader, so a read waits this long for one that is behind.
-const APPLY_TIME: Duration = Duration::from_secs(1);
+const APPLY_WAIT: Duration = Duration::from_secs(1);
 
 /// The engine outlives the node, and then deletes and repairs nothing.
 pub(crate) struct NodeCoordinator(pub(crate) Weak<Shared>);
 
 impl Coordinator for NodeCoordinator {
     fn retention_due(&self, incarnation: u64) {
-        if let Some(shared) = self.0.upgrade().filter(|shared| shared.serves()) {
+        if let Some(shared) = self.0.upgrade().filter(|shared| shared.is_serving()) {
             let (due, signal) = &shared.retention_due;
             lock(due).insert(incarnation);
             signal.notify_one();
@@ -35,7 +35,7 @@ impl Coordinator for NodeCoordinator {
     }
 
     fn repair_source(&self, incarnation: u64) -> Arc<dyn RepairSource> {
-        Arc::new(PeerCopies { shared: self.0.clone(), incarnation })
+        Arc::new(PeerRepairSource { shared: self.0.clone(), incarnation })
     }
 
     fn reserve_for_repair(&self, bytes: u64) -> bool {
@@ -43,16 +43,16 @@ impl Coordinator for NodeCoordinator {
     }
 }
 
-struct PeerCopies {
+struct PeerRepairSource {
     shared: Weak<Shared>,
     incarnation: u64,
 }
 
-impl PeerCopies {
+impl PeerRepairSource {
     /// Runs `work` on the node's runtime.
     fn spawn<T: Send + 'static, F: Future<Output = Result<T, SourceError>> + Send + 'static>(
         &self,
-        work: impl FnOnce(Arc<Running>, Life) -> F + Send + 'static,
+        work: impl FnOnce(Arc<RunningNode>, PartitionIncarnation) -> F + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = Result<T, SourceError>>>> {
         let (node, incarnation) =
             (self.shared.upgrade().and_then(|it| it.running()), self.incarnation);
@@ -62,9 +62,9 @@ impl PeerCopies {
             // Dropping the set ends a read that the engine has given up.
             let (mut task, runtime) = (JoinSet::new(), node.runtime.clone());
             let work = async move {
-                let life =
-                    node.store.lives().into_iter().find(|it| it.incarnation() == incarnation);
-                work(node, life.ok_or(SourceError::Deleted)?).await
+                let partition =
+                    node.store.partitions().into_iter().find(|it| it.incarnation() == incarnation);
+                work(node, partition.ok_or(SourceError::Deleted)?).await
             };
             task.spawn_on(work, &runtime);
             task.join_next().await.and_then(Result::ok).ok_or_else(paused)?
@@ -72,49 +72,53 @@ impl PeerCopies {
     }
 }
 
-impl RepairSource for PeerCopies {
+impl RepairSource for PeerRepairSource {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
-        self.spawn(move |node, life| async move { read(&node, life, offset).await })
+        self.spawn(move |node, partition| async move { read(&node, partition, offset).await })
     }
 
     fn accepted_loss(&self, offset: u64) -> AcceptedLoss {
-        self.spawn(move |node, life| async move {
+        self.spawn(move |node, partition| async move {
             // Otherwise a member that it does not know yet may have the messages.
-            if node.store.is_receiving() || node.shared.status().members.is_empty() {
+            if node.store.is_receiving_snapshot() || node.shared.status().members.is_empty() {
                 return Err(SourceError::Unavailable("this node is catching up".to_owned()));
             }
-            node.store.peers.accepted_loss(life, offset).await
+            node.store.peers.accepted_loss(partition, offset).await
         })
     }
 }
 
-async fn read(node: &Running, life: Life, offset: u64) -> Result<Bytes, SourceError> {
+async fn read(
+    node: &RunningNode,
+    partition: PartitionIncarnation,
+    offset: u64,
+) -> Result<Bytes, SourceError> {
     let (store, began) = (&node.store, Instant::now());
     // Above this, the peers may have committed other batches than this node's entries name.
-    let committed = store.with_track(life, |track| track.committed);
+    let committed = store.with_progress(partition, |progress| progress.committed);
     if offset >= committed {
         return Err(SourceError::Behind);
     }
     let has_peers = !store.peers.ids().is_empty();
     loop {
-        match store.peers.read(&Query::Committed(life, offset)).await {
+        match store.peers.read(&Query::Committed(partition, offset)).await {
             Ok(bytes) => {
-                let wanted =
-                    whole_batches(bytes.clone()).take_while(|(it, _)| it.base_offset < committed);
+                let wanted = verified_batches(bytes.clone())
+                    .take_while(|(it, _)| it.base_offset < committed);
                 return Ok(bytes.slice(..wanted.map(|(_, batch)| batch.len()).sum::<usize>()));
             }
-            Err(_) if let Some(own) = store.quarantined_committed(life, offset).await => {
+            Err(_) if let Some(own) = store.quarantined_committed(partition, offset).await => {
                 return Ok(own.into_iter().flat_map(|(_, batch)| batch).collect());
             }
-            Err(SourceError::Behind) if has_peers && began.elapsed() < APPLY_TIME => {}
+            Err(SourceError::Behind) if has_peers && began.elapsed() < APPLY_WAIT => {}
             Err(why) => return Err(why),
         }
-        tokio::time::sleep(APPLY_TIME / 10).await;
+        tokio::time::sleep(APPLY_WAIT / 10).await;
     }
 }
 
 pub(crate) async fn replicate_loss(
-    node: Arc<Running>,
+    node: Arc<RunningNode>,
     id: PartitionId,
     offsets: Range<u64>,
 ) -> io::Result<()> {
@@ -124,7 +128,7 @@ pub(crate) async fn replicate_loss(
     gaps.retain(|gap| gap.start < offsets.end && offsets.start < gap.end);
     let peers: Vec<u64> = status.voters().map(|it| it.id).filter(|id| *id != status.id).collect();
     for gap in gaps {
-        let query = Query::AdoptLoss(Life::new(id, incarnation), gap);
+        let query = Query::AdoptLoss(PartitionIncarnation::new(id, incarnation), gap);
         let results = join_all(peers.iter().map(|id| store.peers.query_loss(*id, &query))).await;
         let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
         if !failures.is_empty() && 2 * failures.len() >= status.voters().count() {

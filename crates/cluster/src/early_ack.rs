@@ -2,13 +2,13 @@
 
 use openraft::impls::ProgressResponder;
 
-use crate::entry::{Command, Unstamped, batch_of};
+use crate::entry::{Command, UnstampedBatch, batch_of};
 use crate::shared::Shared;
 
 /// With `CORELOG_CANARY=early-ack`, proposes `send` and returns its offset once this node alone has it.
-pub(crate) async fn early_ack(shared: &Shared, send: &Unstamped) -> Option<u64> {
-    crate::canary::is("early-ack").then_some(())?;
-    let node = shared.running().filter(|_| shared.serves())?;
+pub(crate) async fn early_ack(shared: &Shared, send: &UnstampedBatch) -> Option<u64> {
+    crate::canary::is_enabled("early-ack").then_some(())?;
+    let node = shared.running().filter(|_| shared.is_serving())?;
     let first = node.store.state().last().map_or(0, |last| last.index + 1);
     let (responder, mut response) = ProgressResponder::complete_only();
     let mut flushed = node.store.flushed.subscribe();

@@ -18,7 +18,7 @@ pub(crate) type Entry = alias::EntryOf<Types>;
 pub(crate) type LogId = alias::LogIdOf<Types>;
 pub(crate) type LeaderId = alias::CommittedLeaderIdOf<Types>;
 pub(crate) type Vote = alias::VoteOf<Types>;
-pub(crate) type Meta = alias::SnapshotMetaOf<Types>;
+pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 
 /// Where a node is reached, as `HOST:PORT`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,14 +31,14 @@ pub struct Addresses {
 
 /// One incarnation of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Life {
+pub(crate) struct PartitionIncarnation {
     id: [u32; 3],
     incarnation: u64,
 }
 
-impl Life {
-    pub(crate) fn new(id: PartitionId, incarnation: u64) -> Life {
-        Life { id: [id.stream, id.topic, id.partition], incarnation }
+impl PartitionIncarnation {
+    pub(crate) fn new(id: PartitionId, incarnation: u64) -> PartitionIncarnation {
+        PartitionIncarnation { id: [id.stream, id.topic, id.partition], incarnation }
     }
 
     pub(crate) fn id(self) -> PartitionId {
@@ -72,7 +72,7 @@ impl From<Consumer> for ConsumerKey {
 
 /// The end of a log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct End {
+pub(crate) struct LogEnd {
     pub(crate) offset: u64,
     /// Of its last batch.
     pub(crate) timestamp: u64,
@@ -81,45 +81,45 @@ pub(crate) struct End {
 /// Describes a stamped batch. Its bytes travel and are stored apart.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Batch {
-    pub(crate) life: Life,
+    pub(crate) partition: PartitionIncarnation,
     pub(crate) base: u64,
-    pub(crate) end: End,
+    pub(crate) end: LogEnd,
     pub(crate) len: u32,
     pub(crate) checksum: u64,
     /// It has no bytes. At level 1, it and all before it are committed and deleted. At level 2 it may
     /// also be damaged or missing on every reachable node, so the receiver deletes nothing.
-    pub(crate) is_hollow: bool,
+    pub(crate) lacks_payload: bool,
     #[serde(skip)]
     pub(crate) body: Option<Bytes>,
 }
 
 impl Batch {
     /// Describes the batch with `header`.
-    pub(crate) fn new(life: Life, header: &BatchHeader) -> Batch {
+    pub(crate) fn new(partition: PartitionIncarnation, header: &BatchHeader) -> Batch {
         Batch {
-            life,
+            partition,
             base: header.base_offset,
-            end: End {
+            end: LogEnd {
                 offset: header.end_offset().unwrap_or(u64::MAX),
                 timestamp: header.base_timestamp,
             },
             len: header.batch_length as u32,
             checksum: header.batch_checksum,
-            is_hollow: false,
+            lacks_payload: false,
             body: None,
         }
     }
 
-    pub(crate) fn is(&self, header: &BatchHeader) -> bool {
-        let other = Batch::new(self.life, header);
+    pub(crate) fn matches_header(&self, header: &BatchHeader) -> bool {
+        let other = Batch::new(self.partition, header);
         (self.base, self.end, self.checksum) == (other.base, other.end, other.checksum)
     }
 }
 
 /// A verified batch that the leader stamps when it takes its place in the log.
 #[derive(Clone)]
-pub(crate) struct Unstamped {
-    pub(crate) life: Life,
+pub(crate) struct UnstampedBatch {
+    pub(crate) partition: PartitionIncarnation,
     pub(crate) admitted: Admitted,
     pub(crate) bytes: Vec<u8>,
 }
@@ -132,42 +132,42 @@ pub(crate) enum Command {
     /// Rows from `Planned::rows`.
     Catalog(Bytes),
     /// Stored consumer offsets; `None` deletes one.
-    Offsets(Vec<(Life, Consumer, Option<u64>)>),
+    Offsets(Vec<(PartitionIncarnation, Consumer, Option<u64>)>),
     /// Raises a partition's start.
-    Trim(Life, u64),
+    Trim(PartitionIncarnation, u64),
     /// Replaces the embedder's record, if its version is still this one.
     Record(u64, Bytes),
     /// Raises the cluster to level 2, with these starts.
-    Upgrade(Starts),
+    Upgrade(StartOffsets),
     /// Raises the starts of partitions.
-    Starts(Starts),
+    Starts(StartOffsets),
     /// Only between the proposal and the leader's log, which replaces it.
     #[serde(skip)]
-    Send(Box<Unstamped>),
+    Send(Box<UnstampedBatch>),
     /// Likewise. The starts were planned when the entries below this index were applied.
     #[serde(skip)]
-    Delete(u64, Vec<(Life, PlannedStart)>),
+    Delete(u64, Vec<(PartitionIncarnation, PlannedStart)>),
 }
 
 /// The first retained offsets of partitions.
-pub(crate) type Starts = Vec<(Life, u64)>;
+pub(crate) type StartOffsets = Vec<(PartitionIncarnation, u64)>;
 
 /// Which commands and files a cluster may use. `docs/cluster.md` lists the guarantees of each level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
+pub(crate) enum ClusterLevel {
     #[default]
     One = 1,
     Two = 2,
 }
 
-impl Level {
-    pub(crate) const HIGHEST: Level = Level::Two;
+impl ClusterLevel {
+    pub(crate) const HIGHEST: ClusterLevel = ClusterLevel::Two;
 
     /// The lowest level that has `entry`.
-    pub(crate) fn of(entry: &Entry) -> Level {
+    pub(crate) fn required_by(entry: &Entry) -> ClusterLevel {
         match entry.payload {
-            EntryPayload::Normal(Command::Upgrade(_) | Command::Starts(_)) => Level::Two,
-            _ => Level::One,
+            EntryPayload::Normal(Command::Upgrade(_) | Command::Starts(_)) => ClusterLevel::Two,
+            _ => ClusterLevel::One,
         }
     }
 }
@@ -179,7 +179,7 @@ pub(crate) enum Outcome {
     /// The batch has this base offset.
     Stored(u64),
     /// Nothing: its partition has ended.
-    Gone,
+    Discarded,
     /// Nothing: it was planned on an earlier state.
     Outdated,
 }
@@ -199,7 +199,7 @@ pub(crate) fn batch_of_mut(entry: &mut Entry) -> Option<&mut Batch> {
 }
 
 /// About how many bytes `entry` takes, with its batch if `with_batch`.
-pub(crate) fn weight(entry: &Entry, with_batch: bool) -> usize {
+pub(crate) fn estimated_bytes(entry: &Entry, with_batch: bool) -> usize {
     128 + match &entry.payload {
         EntryPayload::Normal(Command::Batch(batch)) if with_batch => batch.len as usize,
         EntryPayload::Normal(Command::Catalog(bytes) | Command::Record(_, bytes)) => bytes.len(),

@@ -15,18 +15,18 @@ use crate::{Addresses, Role};
 
 const TARGET: &str = "corelog::cluster";
 /// A warning about one subject is repeated this often at most.
-const REPEAT_AFTER: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Events {
     /// The subjects of recent warnings: a node's id, or 0 for strangers.
-    recent: Mutex<Vec<(u64, Instant)>>,
+    recent_warnings: Mutex<Vec<(u64, Instant)>>,
 }
 
 impl Events {
-    fn is_due(&self, subject: u64) -> bool {
-        let mut recent = lock(&self.recent);
-        recent.retain(|(_, at)| at.elapsed() < REPEAT_AFTER);
+    fn should_warn(&self, subject: u64) -> bool {
+        let mut recent = lock(&self.recent_warnings);
+        recent.retain(|(_, at)| at.elapsed() < WARNING_INTERVAL);
         let is_due = recent.iter().all(|(other, _)| *other != subject);
         recent.extend(is_due.then(|| (subject, Instant::now())));
         is_due
@@ -49,13 +49,13 @@ impl Events {
     }
 
     pub(crate) fn peer_unreachable(&self, node: u64, address: &str, error: &dyn Display) {
-        if self.is_due(node) {
+        if self.should_warn(node) {
             warn!(name: "peer_unreachable", target: TARGET, { node, address, %error }, "a request to another node failed");
         }
     }
 
     pub(crate) fn peer_refused(&self, peer: SocketAddr, error: &dyn Display) {
-        if self.is_due(0) {
+        if self.should_warn(0) {
             warn!(name: "peer_refused", target: TARGET, { %peer, %error }, "a connection to the cluster port was refused");
         }
     }
@@ -78,7 +78,7 @@ pub(crate) fn state_repaired(what: &str) {
     warn!(name: "state_repaired", target: TARGET, { what }, "a damaged file of the cluster was rewritten; check the disk");
 }
 
-pub(crate) fn catalog_wanted() {
+pub(crate) fn waiting_for_catalog() {
     warn!(name: "catalog_wanted", target: TARGET, "the catalog is lost, damaged or outdated; waiting for the leader's");
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn salvage_failed(path: &Path, error: &std::io::Error) {
     warn!(name: "salvage_failed", target: TARGET, { path = %path.display(), %error }, "quarantined batches were not put back, and need a peer's copy");
 }
 
-pub(crate) fn batches_set_aside(path: &Path) {
+pub(crate) fn batches_quarantined(path: &Path) {
     warn!(name: "batches_set_aside", target: TARGET, { path = %path.display() }, "batches that are not known to be committed were moved to quarantine");
 }
 

@@ -7,13 +7,13 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::action::Step;
+use crate::action::AttemptOutcome;
 use crate::codec::Coded;
-use crate::entry::{Starts, Types, Vote, batch_of};
+use crate::entry::{StartOffsets, Types, Vote, batch_of};
 use crate::net::frame::{Connection, Reader};
 use crate::net::peers::{Query, Response};
-use crate::net::{PATIENCE, Reply, Request};
-use crate::replicate::snapshot::{Sent, Wanted};
+use crate::net::{IO_TIMEOUT, Reply, Request};
+use crate::replicate::snapshot::{ResumeOffsets, SnapshotMessage};
 use crate::serve::read_append;
 use crate::store::Checkpoint;
 
@@ -22,9 +22,9 @@ use crate::store::Checkpoint;
 /// # Panics
 /// If a message that was accepted changes when it is sent on.
 pub async fn receive(input: &[u8]) {
-    let _ = reader(input).receive::<Request>(PATIENCE).await;
+    let _ = reader(input).receive::<Request>(IO_TIMEOUT).await;
     // The second copy supplies the batches that follow an append.
-    let stream = [&framed(input), input].concat();
+    let stream = [&encode_frame(input), input].concat();
     round_trip::<Request>(&stream).await;
     round_trip::<Query>(&stream).await;
     round_trip::<Response>(&stream).await;
@@ -32,29 +32,29 @@ pub async fn receive(input: &[u8]) {
     round_trip::<Coded<AppendResult<Types>>>(&stream).await;
     round_trip::<Coded<Vote>>(&stream).await;
     round_trip::<Checkpoint>(&stream).await;
-    round_trip::<Option<Starts>>(&stream).await;
-    round_trip::<Wanted>(&stream).await;
-    round_trip::<Sent>(&stream).await;
-    if let Some(Reply::Admin(Step::Done(status))) = round_trip(&stream).await {
+    round_trip::<Option<StartOffsets>>(&stream).await;
+    round_trip::<ResumeOffsets>(&stream).await;
+    round_trip::<SnapshotMessage>(&stream).await;
+    if let Some(Reply::Admin(AttemptOutcome::Done(status))) = round_trip(&stream).await {
         assert!(status.to_string().lines().count() > status.members.len());
     }
     if let Ok(request) = read_append(&mut reader(&stream)).await {
         for batch in request.entries.iter().filter_map(batch_of) {
             let received = batch.body.as_ref().map(|body| body.len() as u32);
-            assert_eq!(received, (!batch.is_hollow).then_some(batch.len));
+            assert_eq!(received, (!batch.lacks_payload).then_some(batch.len));
         }
     }
 }
 
 async fn round_trip<T: Serialize + DeserializeOwned>(stream: &[u8]) -> Option<T> {
     let encode = |message: &T| postcard::to_stdvec(message).expect("it can be sent");
-    let sent = encode(&reader(stream).receive(PATIENCE).await.ok()?);
-    let again = reader(&framed(&sent)).receive(PATIENCE).await.expect("it can be received");
+    let sent = encode(&reader(stream).receive(IO_TIMEOUT).await.ok()?);
+    let again = reader(&encode_frame(&sent)).receive(IO_TIMEOUT).await.expect("it can be received");
     assert_eq!(encode(&again), sent);
     Some(again)
 }
 
-fn framed(body: &[u8]) -> Vec<u8> {
+fn encode_frame(body: &[u8]) -> Vec<u8> {
     [&(body.len() as u32).to_le_bytes()[..], &xxh3(body).to_le_bytes(), body].concat()
 }
 

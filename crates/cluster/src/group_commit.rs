@@ -16,9 +16,9 @@ const BACKOFF_MAX: u32 = 4096;
 #[derive(Default)]
 pub(crate) struct GroupCommit {
     /// The most producers that had a request outstanding at once, since the last timeout.
-    producers: usize,
+    peak_producers: usize,
     /// Remaining rounds that do not wait.
-    skip: u32,
+    rounds_to_skip: u32,
     /// The rounds to skip after a timeout. Timeouts double it, and successes shrink it.
     backoff: u32,
 }
@@ -26,7 +26,7 @@ pub(crate) struct GroupCommit {
 impl GroupCommit {
     /// The next round's requests, in order; none if the queue is closed. `outstanding` counts the requests
     /// that are queued or in flight. Only those for which `may_wait` holds are delayed.
-    pub(crate) async fn next<T>(
+    pub(crate) async fn next_round<T>(
         &mut self,
         queue: &mut Receiver<T>,
         outstanding: impl Fn() -> usize,
@@ -34,26 +34,27 @@ impl GroupCommit {
     ) -> Vec<T> {
         let mut group = Vec::new();
         queue.recv_many(&mut group, 256).await;
-        if self.skip > 0 {
-            self.skip -= 1;
+        if self.rounds_to_skip > 0 {
+            self.rounds_to_skip -= 1;
             return group;
         }
-        self.producers = self.producers.max(outstanding());
-        if group.len() >= self.producers {
+        self.peak_producers = self.peak_producers.max(outstanding());
+        if group.len() >= self.peak_producers {
             return group;
         }
         let mut gather = async || {
-            while group.len() < self.producers && group.iter().all(&may_wait) {
+            while group.len() < self.peak_producers && group.iter().all(&may_wait) {
                 let Some(request) = queue.recv().await else { break };
                 group.push(request);
             }
         };
-        if self.producers <= PRODUCERS_MAX && tokio::time::timeout(TIMEOUT, gather()).await.is_ok()
+        if self.peak_producers <= PRODUCERS_MAX
+            && tokio::time::timeout(TIMEOUT, gather()).await.is_ok()
         {
             self.backoff -= self.backoff.div_ceil(16);
         } else {
             self.backoff = (2 * self.backoff + 16).min(BACKOFF_MAX);
-            (self.producers, self.skip) = (0, self.backoff);
+            (self.peak_producers, self.rounds_to_skip) = (0, self.backoff);
         }
         group
     }
@@ -72,7 +73,7 @@ mod tests {
     async fn a_round_waits_for_every_producer_but_never_delays_an_urgent_request() {
         let ((sender, mut queue), mut commit) = (channel(8), GroupCommit::default());
         for round in [&[1, 2, 3][..], &[4, 0], &[0]] {
-            let mut next = pin!(commit.next(&mut queue, || 3, |request| *request > 0));
+            let mut next = pin!(commit.next_round(&mut queue, || 3, |request| *request > 0));
             for request in round {
                 assert_eq!(next.as_mut().now_or_never(), None);
                 sender.try_send(*request).unwrap();
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn few_rounds_wait_for_producers_that_do_not_return() {
+    async fn rounds_rarely_wait_for_producers_that_send_no_further_request() {
         for (producers, most) in [(1, 0), (2, 10), (PRODUCERS_MAX + 1, 0)] {
             let ((sender, mut queue), mut commit, mut waits) =
                 (channel(8), GroupCommit::default(), 0);
@@ -90,7 +91,7 @@ mod tests {
                 // Renews the task's budget, whose end would look like a wait.
                 tokio::task::yield_now().await;
                 sender.try_send(request).unwrap();
-                let mut next = pin!(commit.next(&mut queue, || producers, |_| true));
+                let mut next = pin!(commit.next_round(&mut queue, || producers, |_| true));
                 if next.as_mut().now_or_never().is_none() {
                     assert_eq!(next.await, [request]);
                     waits += 1;

@@ -13,7 +13,7 @@ use corelog::format::admit;
 use corelog::streams::Catalog;
 use tokio::sync::oneshot;
 
-use crate::entry::{Command, Life, Outcome, Unstamped};
+use crate::entry::{Command, Outcome, PartitionIncarnation, UnstampedBatch};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
 use crate::shared::Shared;
 use crate::sync::lock;
@@ -28,13 +28,13 @@ impl Cluster {
     /// True while this node is the leader, has applied all earlier terms, and holds a lease from a
     /// majority. Its engine then shows every acknowledged change. This costs one look at the clock.
     pub fn serves(&self) -> bool {
-        self.0.serves()
+        self.0.is_serving()
     }
 
     /// This node's view of the cluster. [`Status::applied`] includes every change that it has acknowledged.
     pub fn status(&self) -> Arc<Status> {
         let mut status = self.0.status();
-        let finished = self.0.running().map_or(0, |node| node.store.state().finished);
+        let finished = self.0.running().map_or(0, |node| node.store.state().last_finished_index);
         if finished > status.applied {
             let status = Arc::make_mut(&mut status);
             status.lag = status.lag.saturating_sub(finished - status.applied);
@@ -64,8 +64,8 @@ impl Cluster {
         let node = self.0.running().ok_or(WriteError::NotAccepted)?;
         let append = pin!(async {
             let _admission = self.0.space.admit(batch.len()).ok_or(WriteError::NotAccepted)?;
-            let send = Unstamped {
-                life: Life::new(partition, incarnation),
+            let send = UnstampedBatch {
+                partition: PartitionIncarnation::new(partition, incarnation),
                 admitted,
                 bytes: batch.to_vec(),
             };
@@ -78,7 +78,7 @@ impl Cluster {
                 _ => Err(WriteError::UnknownPartition),
             }
         });
-        node.appends.run(batch.len(), append).await.unwrap_or(Err(WriteError::NotAccepted))
+        node.append_budget.run(batch.len(), append).await.unwrap_or(Err(WriteError::NotAccepted))
     }
 
     /// The engine's catalog, with replicated changes. They fail with `Busy` where [`WriteError`] has
@@ -86,7 +86,7 @@ impl Cluster {
     pub fn catalog(&self) -> Catalog {
         let shared = Arc::clone(&self.0);
         self.0.client.catalog().proposing(move |proposal| match shared.proposals.try_reserve() {
-            Ok(room) if shared.serves() => room.send(proposal),
+            Ok(permit) if shared.is_serving() => permit.send(proposal),
             _ => proposal.refuse(ChangeError::Busy),
         })
     }
@@ -98,11 +98,11 @@ impl Cluster {
     pub async fn offset_stored(
         &self,
         partition: PartitionId,
-        who: ConsumerKey,
+        consumer: ConsumerKey,
     ) -> Result<(), WriteError> {
         let ((done, replicated), mut abandoned) =
-            (oneshot::channel(), self.0.abandoned.subscribe());
-        self.moved(partition, who, Some(done));
+            (oneshot::channel(), self.0.writes_abandoned.subscribe());
+        self.record_offset_change(partition, consumer, Some(done));
         self.0.offsets_due.notify_one();
         tokio::select! {
             biased;
@@ -112,16 +112,22 @@ impl Cluster {
     }
 
     /// Replicates, within a second, an offset that a poll has committed in this node's engine.
-    pub fn offset_moved(&self, partition: PartitionId, who: ConsumerKey) {
-        self.moved(partition, who, None);
+    pub fn offset_moved(&self, partition: PartitionId, consumer: ConsumerKey) {
+        self.record_offset_change(partition, consumer, None);
     }
 
-    fn moved(&self, partition: PartitionId, who: ConsumerKey, waiter: Option<oneshot::Sender<()>>) {
+    fn record_offset_change(
+        &self,
+        partition: PartitionId,
+        consumer: ConsumerKey,
+        waiter: Option<oneshot::Sender<()>>,
+    ) {
         match self.0.client.catalog().incarnation(partition) {
             Some(incarnation) => {
-                let mut moved = lock(&self.0.moved);
-                let waiters =
-                    moved.entry((Life::new(partition, incarnation), who.into())).or_default();
+                let mut changed = lock(&self.0.changed_offsets);
+                let waiters = changed
+                    .entry((PartitionIncarnation::new(partition, incarnation), consumer.into()))
+                    .or_default();
                 waiters.retain(|waiter| !waiter.is_closed());
                 waiters.extend(waiter);
             }
@@ -141,9 +147,10 @@ impl Cluster {
         count: u32,
     ) -> Result<(), WriteError> {
         let node = self.0.running().filter(|_| self.serves()).ok_or(WriteError::NotAccepted)?;
-        let (life, runtime) = (Life::new(partition, incarnation), node.runtime.clone());
+        let (target, runtime) =
+            (PartitionIncarnation::new(partition, incarnation), node.runtime.clone());
         let task =
-            runtime.spawn(async move { retention::delete_segments(&node, life, count).await });
+            runtime.spawn(async move { retention::delete_segments(&node, target, count).await });
         task.await.unwrap_or(Err(WriteError::Unknown))
     }
 
@@ -158,7 +165,10 @@ impl Cluster {
         incarnation: u64,
         start: u64,
     ) -> Result<(), WriteError> {
-        self.0.propose(Command::Trim(Life::new(partition, incarnation), start)).await.map(drop)
+        self.0
+            .propose(Command::Trim(PartitionIncarnation::new(partition, incarnation), start))
+            .await
+            .map(drop)
     }
 
     /// Has the peers record what this node has [accepted as lost](corelog::repair::accept_loss) among

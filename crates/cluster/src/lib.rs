@@ -20,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 mod action;
+mod address_changes;
 mod admin;
 mod append_budget;
 mod backup;
@@ -40,7 +41,6 @@ mod group_commit;
 mod handle;
 mod health;
 mod monitor;
-mod moves;
 mod net;
 mod node;
 mod offsets;

@@ -20,17 +20,17 @@ use crate::error::COMMAND_BYTES_MAX;
 use crate::net::peers::Peers;
 use crate::replicate::peer::Network;
 use crate::serve::accept_all;
-use crate::shared::{Raft, Running, Shared};
-use crate::space::Gauge;
+use crate::shared::{Raft, RunningNode, Shared};
+use crate::space::DiskMonitor;
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
 use crate::{
-    Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, canary, monitor, moves, offsets,
-    reports, retention,
+    Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, address_changes, canary,
+    monitor, offsets, reports, retention,
 };
 
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(8);
+const RESTART_DELAY_MIN: Duration = Duration::from_millis(500);
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(8);
 /// Changes of the catalog that wait for their turn.
 const PROPOSALS_MAX: usize = 256;
 
@@ -49,7 +49,7 @@ enum Phase {
     Stop,
 }
 
-struct Thread {
+struct NodeThread {
     shared: Arc<Shared>,
     record: Arc<dyn Record>,
     listener: TcpListener,
@@ -86,13 +86,14 @@ impl Node {
         let ((propose, proposals), (phase, phases)) =
             (mpsc::channel(PROPOSALS_MAX), watch::channel(Phase::Run));
         let shared = Arc::new(Shared::new(options, client, propose));
-        if !canary::is("local-retention") {
+        if !canary::is_enabled("local-retention") {
             shared.client.set_coordinator(Arc::new(NodeCoordinator(Arc::downgrade(&shared))));
         }
         let thread =
-            Thread { shared: Arc::clone(&shared), record, listener, proposals, phase: phases };
-        let thread =
-            thread::Builder::new().name("corelog-cluster".to_owned()).spawn(|| thread.live(wal))?;
+            NodeThread { shared: Arc::clone(&shared), record, listener, proposals, phase: phases };
+        let thread = thread::Builder::new()
+            .name("corelog-cluster".to_owned())
+            .spawn(|| thread.run_until_stopped(wal))?;
         Ok(Node { cluster: Cluster(shared), phase, thread: Some(thread) })
     }
 
@@ -103,7 +104,7 @@ impl Node {
 
     /// If this node leads, replicates its consumer offsets and hands over to a follower, so that a stop
     /// causes no election timeout. Blocks for up to `patience`.
-    pub fn resign(&self, patience: Duration) {
+    pub fn resign(&self, timeout: Duration) {
         let began = Instant::now();
         self.phase.send_replace(Phase::Resign);
         let can_hand_over = |status: &Status| {
@@ -113,7 +114,7 @@ impl Node {
         let is_electing =
             |status: &Status| status.role == Role::Follower && status.leader().is_none();
         let has_led = can_hand_over(&self.cluster.status());
-        while has_led && began.elapsed() < patience {
+        while has_led && began.elapsed() < timeout {
             // The successor needs this node's vote if another one is down.
             let status = self.cluster.status();
             if !can_hand_over(&status) && !is_electing(&status) {
@@ -133,20 +134,24 @@ impl Drop for Node {
     }
 }
 
-impl Thread {
-    fn live(mut self, wal: Engine) {
-        let (mut wal, mut pause) = (Some(wal), PAUSE_MIN);
+impl NodeThread {
+    fn run_until_stopped(mut self, wal: Engine) {
+        let (mut wal, mut pause) = (Some(wal), RESTART_DELAY_MIN);
         while *self.phase.borrow() != Phase::Stop {
             let began = Instant::now();
-            let ended = catch_unwind(AssertUnwindSafe(|| self.run(wal.take())));
-            self.leave();
+            let ended = catch_unwind(AssertUnwindSafe(|| self.run_once(wal.take())));
+            self.end_run();
             let error = match ended {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "a task panicked".to_owned(),
             };
-            pause = if began.elapsed() > PAUSE_MAX { PAUSE_MIN } else { PAUSE_MAX.min(2 * pause) };
-            if error == monitor::BLOCKED_SEND {
+            pause = if began.elapsed() > RESTART_DELAY_MAX {
+                RESTART_DELAY_MIN
+            } else {
+                RESTART_DELAY_MAX.min(2 * pause)
+            };
+            if error == monitor::BLOCKED_SEND_ERROR {
                 // This node has the longest log, so the others must hold their election without it.
                 pause = 4 * self.shared.options.election_timeout;
             }
@@ -158,7 +163,7 @@ impl Thread {
             status.problem = Some(format!("this node has paused: {error}"));
             *lock(&self.shared.status) = Arc::new(status);
             if self
-                .answering(async |_| {
+                .with_listener(async |_| {
                     tokio::time::sleep(pause).await;
                     Ok(())
                 })
@@ -171,9 +176,9 @@ impl Thread {
 
     /// Runs `work` on a new runtime that answers the cluster port, until it ends or the node stops. All
     /// tasks end with the runtime.
-    fn answering(
+    fn with_listener(
         &mut self,
-        work: impl AsyncFnOnce(&mut Thread) -> io::Result<()>,
+        work: impl AsyncFnOnce(&mut NodeThread) -> io::Result<()>,
     ) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -188,76 +193,77 @@ impl Thread {
                 result = work(self) => result,
                 _ = phase.wait_for(|phase| *phase == Phase::Stop) => Ok(()),
             };
-            shared.serve_until(None);
+            shared.set_lease_end(None);
             result
         })
     }
 
     /// One run. `Ok` asks for the next one at once.
-    fn run(&mut self, wal: Option<Engine>) -> io::Result<()> {
+    fn run_once(&mut self, wal: Option<Engine>) -> io::Result<()> {
         // First, so that a run that fails does not leave the request to a later one.
-        let is_forced = self.shared.is_forced.swap(false, Ordering::Relaxed);
+        let is_forced = self.shared.is_force_init_requested.swap(false, Ordering::Relaxed);
         let dir = self.shared.options.data.join(DIRECTORY);
         let wal = wal.map_or_else(|| open_wal(&dir, &self.shared.options), Ok)?;
-        self.answering(async |this| {
+        self.with_listener(async |this| {
             let shared = Arc::clone(&this.shared);
             let peers = Peers::new(shared.options.credentials.clone(), shared.timing());
             let (client, record) = (shared.client.clone(), Arc::clone(&this.record));
             let store = Store::open(client, wal.client(), &dir, record, peers, is_forced).await?;
-            if is_forced && store.is_receiving() && !store.is_suspect() {
+            if is_forced && store.is_receiving_snapshot() && !store.is_suspect() {
                 return Err(io::Error::other(
                     "it has not caught up from a snapshot; choose another",
                 ));
             } else if is_forced {
-                return store.secede(shared.options.addresses.clone()).await;
+                return store.force_new_cluster(shared.options.addresses.clone()).await;
             }
-            let gauge = Gauge::new(&shared.options.data).measure(&store, &shared.space).await?;
+            let disk_monitor =
+                DiskMonitor::new(&shared.options.data).measure(&store, &shared.space).await?;
             store.count_missing().await?;
             let node = Arc::new(start_raft(shared, store).await?);
             *lock(&node.shared.running) = Some(Arc::clone(&node));
             tokio::select! {
                 biased;
-                why = node.store.failed() => Err(io::Error::other(why)),
+                why = node.store.wait_for_failure() => Err(io::Error::other(why)),
                 () = node.restart.notified() => Ok(()),
-                result = offsets::tend(&node) => result,
+                result = offsets::synchronise(&node) => result,
                 result = monitor::watch(&node) => result,
-                result = gauge.watch(&node.store, &node.shared.space) => result,
+                result = disk_monitor.watch(&node.store, &node.shared.space) => result,
                 result = reports::count_missing(&node) => result,
                 () = reports::collect(&node) => Ok(()),
-                () = moves::search(&node) => Ok(()),
-                () = moves::record(&node) => Ok(()),
+                () = address_changes::search(&node) => Ok(()),
+                () = address_changes::commit_changes(&node) => Ok(()),
                 () = retention::run(&node) => Ok(()),
-                () = change_catalog(&node, &mut this.proposals) => Ok(()),
-                () = resign_when_asked(&node, &mut this.phase) => Ok(()),
+                () = propose_catalog_changes(&node, &mut this.proposals) => Ok(()),
+                () = resign_on_request(&node, &mut this.phase) => Ok(()),
             }
         })
     }
 
     /// Releases everybody who waits for the run that has ended.
-    fn leave(&mut self) {
-        self.shared.serve_until(None);
+    fn end_run(&mut self) {
+        self.shared.set_lease_end(None);
         let ended = lock(&self.shared.running).take();
-        ended.into_iter().for_each(|node| node.appends.close());
-        lock(&self.shared.moved).clear();
-        self.shared.abandoned.send_replace(());
+        ended.into_iter().for_each(|node| node.append_budget.close());
+        lock(&self.shared.changed_offsets).clear();
+        self.shared.writes_abandoned.send_replace(());
         while let Ok(proposal) = self.proposals.try_recv() {
             proposal.refuse(ChangeError::Busy);
         }
     }
 }
 
-pub(crate) async fn start_raft(shared: Arc<Shared>, store: Store) -> io::Result<Running> {
+pub(crate) async fn start_raft(shared: Arc<Shared>, store: Store) -> io::Result<RunningNode> {
     let (id, config) = (store.identity().1, shared.timing().raft_config()?);
     let network = Network { shared: Arc::clone(&shared), store: store.clone() };
     let raft = Raft::new(id, config, network, store.clone(), store.clone()).await;
-    Ok(Running::new(shared, raft.map_err(io::Error::other)?, store))
+    Ok(RunningNode::new(shared, raft.map_err(io::Error::other)?, store))
 }
 
 /// Plans and proposes changes of the catalog, one at a time.
-async fn change_catalog(node: &Running, proposals: &mut mpsc::Receiver<Proposal>) {
+async fn propose_catalog_changes(node: &RunningNode, proposals: &mut mpsc::Receiver<Proposal>) {
     while let Some(proposal) = proposals.recv().await {
-        let (shared, _planning) = (&node.shared, node.planning.lock().await);
-        if !shared.serves() {
+        let (shared, _planning) = (&node.shared, node.planning_lock.lock().await);
+        if !shared.is_serving() {
             proposal.refuse(ChangeError::Busy);
             continue;
         }
@@ -278,10 +284,10 @@ async fn change_catalog(node: &Running, proposals: &mut mpsc::Receiver<Proposal>
     }
 }
 
-async fn resign_when_asked(node: &Running, phase: &mut watch::Receiver<Phase>) {
+async fn resign_on_request(node: &RunningNode, phase: &mut watch::Receiver<Phase>) {
     let _ = phase.wait_for(|phase| *phase != Phase::Run).await;
     loop {
-        if node.shared.serves() {
+        if node.shared.is_serving() {
             monitor::hand_over(node, "it is stopping").await;
         }
         tokio::time::sleep(node.shared.timing().heartbeat()).await;

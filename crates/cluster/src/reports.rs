@@ -8,40 +8,42 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use crate::clock::now_us;
-use crate::entry::Level;
-use crate::net::peers::{Applied, Details, Progress, Report, Response};
-use crate::shared::Running;
+use crate::entry::ClusterLevel;
+use crate::net::peers::{ApplyReport, NodeReport, ProgressReport, ReportDetails, Response};
+use crate::shared::RunningNode;
 
-const REPORT_EVERY: Duration = Duration::from_millis(400);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const REPORT_INTERVAL: Duration = Duration::from_millis(400);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Missing messages are counted this often, and ten times as often while there are any.
-const COUNT_EVERY: Duration = Duration::from_secs(2);
+const COUNT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// This node's report for a peer that has applied the entries below `applied`.
-pub(crate) fn report(node: &Running, applied: u64) -> Response {
-    let (is_receiving, capacity) = (node.store.is_receiving(), node.shared.space.capacity());
+pub(crate) fn report(node: &RunningNode, applied: u64) -> Response {
+    let (is_receiving, capacity) =
+        (node.store.is_receiving_snapshot(), node.shared.space.capacity());
     let steps = node.store.apply_steps();
     let (leader, status, state) = (node.leadership(), node.shared.status(), node.store.state());
-    let report = Report {
-        supported: Level::HIGHEST as u32,
+    let report = NodeReport {
+        supported: ClusterLevel::HIGHEST as u32,
         clock_us: now_us(),
         election_timeout_ms: node.shared.options.election_timeout.as_millis() as u64,
-        is_suspect: state.own.is_suspect,
-        is_fit: node.is_fit.load(Ordering::Relaxed),
+        is_suspect: state.hard_state.is_suspect,
+        is_fit: node.is_fit_to_lead.load(Ordering::Relaxed),
         last: state.last().filter(|last| Some(last.leader_id) == leader),
         ahead_bytes: leader.map_or(0, |_| state.applied_bytes_from(applied)),
     };
-    let staged = state.tracks.values().take_while(|_| is_receiving).map(|track| track.committed);
+    let staged =
+        state.partitions.values().take_while(|_| is_receiving).map(|progress| progress.committed);
     let membership = &state.applied.last_membership;
-    let details = Details {
+    let details = ReportDetails {
         spare_bytes: capacity.spare_bytes(),
         is_exhausted: capacity.is_exhausted(),
         client: node.shared.options.addresses.client.clone(),
-        progress: Some(Progress {
+        progress: Some(ProgressReport {
             position: (state.next_to_apply(), staged.fold(0, u64::saturating_add)),
             missing_messages: state.missing_messages,
             problem: status.problem.clone(),
-            applied: Some(Applied {
+            applied: Some(ApplyReport {
                 steps,
                 membership_index: membership.log_id().map_or(0, |it| it.index),
                 members: membership.nodes().map(|(id, _)| *id).collect(),
@@ -52,30 +54,30 @@ pub(crate) fn report(node: &Running, applied: u64) -> Response {
 }
 
 /// Keeps the peers' reports current. Never ends.
-pub(crate) async fn collect(node: &Running) {
-    let mut asked = HashMap::<u64, JoinHandle<()>>::new();
+pub(crate) async fn collect(node: &RunningNode) {
+    let mut requests = HashMap::<u64, JoinHandle<()>>::new();
     loop {
-        asked.retain(|_, task| !task.is_finished());
+        requests.retain(|_, task| !task.is_finished());
         for id in node.store.peers.ids() {
             let (store, applied) = (node.store.clone(), node.store.state().next_to_apply());
-            let completed = node.shared.space.completed();
-            asked.entry(id).or_insert_with(|| {
+            let completed = node.shared.space.completed_bytes();
+            requests.entry(id).or_insert_with(|| {
                 tokio::spawn(async move {
                     store.peers.refresh(id, applied, completed).await;
-                    tokio::time::sleep(REPORT_EVERY).await;
+                    tokio::time::sleep(REPORT_INTERVAL).await;
                 })
             });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Runs until the engine fails.
-pub(crate) async fn count_missing(node: &Running) -> io::Result<()> {
+pub(crate) async fn count_missing(node: &RunningNode) -> io::Result<()> {
     let mut counted = Instant::now();
     loop {
-        tokio::time::sleep(COUNT_EVERY / 10).await;
-        if counted.elapsed() > COUNT_EVERY || node.store.state().missing_messages > 0 {
+        tokio::time::sleep(COUNT_INTERVAL / 10).await;
+        if counted.elapsed() > COUNT_INTERVAL || node.store.state().missing_messages > 0 {
             node.store.count_missing().await?;
             counted = Instant::now();
         }

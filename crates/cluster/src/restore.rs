@@ -11,14 +11,14 @@ use futures_util::FutureExt;
 use futures_util::future::select_ok;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::net::{PATIENCE, Reply, Request, request, unexpected};
-use crate::shared::Running;
-use crate::store::{History, mark_lost};
+use crate::net::{IO_TIMEOUT, Reply, Request, request, unexpected_message};
+use crate::shared::RunningNode;
+use crate::store::{StoredHistory, mark_lost};
 use crate::{DIRECTORY, Options, events};
 
 /// A node waits this many election timeouts for a leader.
-const ELECTIONS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(200);
+const LEADER_WAIT_TIMEOUTS: u32 = 20;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Replaces a member's lost, damaged or outdated catalog with the leader's, and has its lost partitions
 /// created again, for repair from the peers. Call it before opening the engine. It blocks, and does nothing
@@ -31,7 +31,7 @@ pub fn restore(options: &Options) -> io::Result<()> {
     let replica = crate::is_member(&options.data).then(|| OfflineReplica::open(&options.data));
     let Some(Ok(mut replica)) = replica else { return Ok(()) };
     let dir = options.data.join(DIRECTORY);
-    let Some(mut history) = History::checkpointed(&dir) else { return Ok(()) };
+    let Some(mut history) = StoredHistory::checkpointed(&dir) else { return Ok(()) };
     let is_usable = replica.applied() >= history.catalog_applied;
     let needs_catalog = !is_usable || replica.has_newer_directory();
     if !needs_catalog && replica.lost_partitions().is_empty() {
@@ -43,13 +43,13 @@ pub fn restore(options: &Options) -> io::Result<()> {
         return Ok(());
     }
     if needs_catalog {
-        events::catalog_wanted();
-        let export = match runtime.block_on(fetch(options, &history)) {
+        events::waiting_for_catalog();
+        let export = match runtime.block_on(fetch_catalog(options, &history)) {
             // The directory may be a stray one, and an election may need this node.
             Err(_) if is_usable => return Ok(()),
             export => export?,
         };
-        let rows: Vec<&[u8]> = history.rows.iter().map(|rows| &rows[..]).collect();
+        let rows: Vec<&[u8]> = history.catalog_rows.iter().map(|rows| &rows[..]).collect();
         replica.replace_catalog(&export, &rows).map_err(io::Error::other)?;
         events::state_repaired("the catalog");
     }
@@ -71,21 +71,26 @@ pub fn expect_empty_partition(data: &Path, incarnation: u64) -> io::Result<()> {
 }
 
 /// Asks at every member's address, this node's included, since they may have been swapped.
-async fn fetch(options: &Options, history: &History) -> io::Result<Vec<u8>> {
+async fn fetch_catalog(options: &Options, history: &StoredHistory) -> io::Result<Vec<u8>> {
     let (began, wanted) = (Instant::now(), Request::Catalog { cluster: history.cluster });
-    let ask =
-        async |address| match request(&options.credentials, history.id, address, &wanted, PATIENCE)
-            .await?
-        {
-            (Reply::Catalog(export), _) => Ok(export),
-            _ => Err(unexpected()),
-        };
-    while began.elapsed() < ELECTIONS * options.election_timeout {
-        let requests = history.members.values().map(|it| ask(&it.peer).boxed_local());
+    let request_catalog = async |address| match request(
+        &options.credentials,
+        history.id,
+        address,
+        &wanted,
+        IO_TIMEOUT,
+    )
+    .await?
+    {
+        (Reply::Catalog(export), _) => Ok(export),
+        _ => Err(unexpected_message()),
+    };
+    while began.elapsed() < LEADER_WAIT_TIMEOUTS * options.election_timeout {
+        let requests = history.members.values().map(|it| request_catalog(&it.peer).boxed_local());
         if let Ok((export, _)) = select_ok(requests).await {
             return Ok(export);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Err(io::Error::other(
         "its catalog is lost, damaged or outdated, and no leader has sent a copy; start it again when a \
@@ -94,11 +99,11 @@ async fn fetch(options: &Options, history: &History) -> io::Result<Vec<u8>> {
 }
 
 /// Responds to [`Request::Catalog`].
-pub(crate) async fn export(node: &Running, cluster: u128) -> Reply {
-    let leads = node.shared.serves() && node.store.state().own.cluster == Some(cluster);
+pub(crate) async fn export_catalog(node: &RunningNode, cluster: u128) -> Reply {
+    let leads = node.shared.is_serving() && node.store.state().hard_state.cluster == Some(cluster);
     // A follower may have applied an entry before the leader.
     let committed = node.raft.metrics().borrow_watched().cluster_committed.map(|it| it.index);
-    let wait = node.raft.wait(Some(PATIENCE));
+    let wait = node.raft.wait(Some(IO_TIMEOUT));
     match leads && wait.applied_index_at_least(committed, "export").await.is_ok() {
         true => Reply::Catalog(node.store.catalog.export()),
         false => Reply::Refused("the node does not lead this cluster".to_owned()),

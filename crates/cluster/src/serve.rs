@@ -12,14 +12,14 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::action::Step;
+use crate::action::AttemptOutcome;
 use crate::codec::Coded;
-use crate::entry::{Level, Types, batch_of, batch_of_mut};
-use crate::net::frame::{Connection, Reader, within};
+use crate::entry::{ClusterLevel, Types, batch_of, batch_of_mut};
+use crate::net::frame::{Connection, Reader, with_timeout};
 use crate::net::peers::{Query, Response};
-use crate::net::{Call, IDLE_TIME, Levels, PATIENCE, Reply, Request};
+use crate::net::{IDLE_TIMEOUT, IO_TIMEOUT, LevelInfo, RaftCall, Reply, Request};
 use crate::replicate::snapshot;
-use crate::shared::{Running, Shared};
+use crate::shared::{RunningNode, Shared};
 use crate::{admin, reports, restore};
 
 /// Connections that have not authenticated yet, and those that have.
@@ -49,9 +49,9 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
             let accepted = shared.options.credentials.accept(socket).await;
             match (accepted, connections.try_acquire_owned()) {
                 // The dialler reports its failures.
-                (Ok(connection), Ok(seat)) => drop(tokio::spawn(async move {
-                    let _seat = seat;
-                    answer(connection, &shared).await
+                (Ok(connection), Ok(permit)) => drop(tokio::spawn(async move {
+                    let _permit = permit;
+                    handle_connection(connection, &shared).await
                 })),
                 (Ok(_), Err(_)) => shared.events.peer_refused(from, &"too many connections"),
                 (Err(error), _) => shared.events.peer_refused(from, &error),
@@ -60,33 +60,36 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
-async fn answer(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<()> {
-    let request = match connection.reader.receive(PATIENCE).await {
+async fn handle_connection(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<()> {
+    let request = match connection.reader.receive(IO_TIMEOUT).await {
         Err(newer) if newer.kind() == io::ErrorKind::Unsupported => {
-            return connection.writer.send(&Reply::Refused(newer.to_string()), &[], PATIENCE).await;
+            return connection
+                .writer
+                .send(&Reply::Refused(newer.to_string()), &[], IO_TIMEOUT)
+                .await;
         }
         request => request?,
     };
     let problem = || shared.status().problem.clone().unwrap_or_default();
     let reply = match (request, shared.running()) {
         (Request::Admin { action, is_repeated }, _) => {
-            admin::answer(shared, action, is_repeated).await
+            admin::handle_command(shared, action, is_repeated).await
         }
-        (Request::Levels, _) => Reply::Levels(Levels {
+        (Request::Levels, _) => Reply::Levels(LevelInfo {
             current: shared.status().level,
-            supported: Level::HIGHEST as u32,
+            supported: ClusterLevel::HIGHEST as u32,
             missing_messages: Some(
                 shared.status().members.iter().map(|it| (it.id, it.missing_messages)).collect(),
             ),
         }),
-        (Request::Join { .. }, None) => Reply::Admin(Step::Blocked(problem())),
+        (Request::Join { .. }, None) => Reply::Admin(AttemptOutcome::Blocked(problem())),
         (_, None) => Reply::Refused(problem()),
-        (Request::Join { cluster }, Some(node)) => admin::join(&node, cluster).await,
+        (Request::Join { cluster }, Some(node)) => admin::handle_join(&node, cluster).await,
         (Request::Locate(addresses), Some(node)) => {
             node.store.peers.locate(&addresses).await;
             Reply::Accepted
         }
-        (Request::Catalog { cluster }, Some(node)) => restore::export(&node, cluster).await,
+        (Request::Catalog { cluster }, Some(node)) => restore::export_catalog(&node, cluster).await,
         (Request::Raft { cluster, target, call }, Some(node)) => match node.store.identity() {
             (_, id) if id != target => Reply::Refused(format!(
                 "node {id} is at this address now; mount the data of node {target}, `add` it at its new address, or `replace` it if its data is lost"
@@ -94,55 +97,61 @@ async fn answer(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<
             (own, _) if own != Some(cluster) => {
                 Reply::Refused("the node is not in this cluster".to_owned())
             }
-            _ => return answer_raft(connection, &node, call).await,
+            _ => return handle_raft_call(connection, &node, call).await,
         },
     };
-    connection.writer.send(&reply, &[], PATIENCE).await
+    connection.writer.send(&reply, &[], IO_TIMEOUT).await
 }
 
-async fn answer_raft(
+async fn handle_raft_call(
     mut connection: Connection,
-    node: &Arc<Running>,
-    call: Call,
+    node: &Arc<RunningNode>,
+    call: RaftCall,
 ) -> io::Result<()> {
     let reply = match call {
-        Call::Vote(_) | Call::PreVote(_) | Call::Transfer(_) if node.store.is_suspect() => {
+        RaftCall::Vote(_) | RaftCall::PreVote(_) | RaftCall::Transfer(_)
+            if node.store.is_suspect() =>
+        {
             Reply::Refused("the node may have lost entries, and does not vote".to_owned())
         }
-        Call::Vote(mut request) => {
+        RaftCall::Vote(mut request) => {
             // A delayed transfer must not override the lease of a leader of its own term or a later one.
-            let followed = node.store.state().own.vote;
+            let followed = node.store.state().hard_state.vote;
             let earlier = followed.filter(|it| it.leader_id.term < request.vote.leader_id.term);
             request.leadership_transfer_from = request.leadership_transfer_from.and(earlier);
             Reply::Vote(node.raft.vote(request).await.map_err(io::Error::other)?)
         }
-        Call::PreVote(request) => {
+        RaftCall::PreVote(request) => {
             Reply::Vote(node.raft.pre_vote(request).await.map_err(io::Error::other)?)
         }
-        Call::Transfer(request) => Reply::Transfer(
+        RaftCall::Transfer(request) => Reply::Transfer(
             node.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?,
         ),
-        Call::Appends => {
-            connection.writer.send(&Reply::Accepted, &[], PATIENCE).await?;
-            return append_all(connection, node).await;
+        RaftCall::Appends => {
+            connection.writer.send(&Reply::Accepted, &[], IO_TIMEOUT).await?;
+            return handle_appends(connection, node).await;
         }
-        Call::Queries => {
-            connection.writer.send(&Reply::Accepted, &[], PATIENCE).await?;
-            return answer_queries(connection, node).await;
+        RaftCall::Queries => {
+            connection.writer.send(&Reply::Accepted, &[], IO_TIMEOUT).await?;
+            return handle_queries(connection, node).await;
         }
-        Call::Snapshot | Call::SnapshotWithStarts => {
-            let level = if matches!(call, Call::Snapshot) { Level::One } else { Level::Two };
-            connection.writer.send(&Reply::Accepted, &[], PATIENCE).await?;
+        RaftCall::Snapshot | RaftCall::SnapshotWithStarts => {
+            let level = if matches!(call, RaftCall::Snapshot) {
+                ClusterLevel::One
+            } else {
+                ClusterLevel::Two
+            };
+            connection.writer.send(&Reply::Accepted, &[], IO_TIMEOUT).await?;
             return snapshot::receive(connection, node, level).await;
         }
     };
-    connection.writer.send(&reply, &[], PATIENCE).await
+    connection.writer.send(&reply, &[], IO_TIMEOUT).await
 }
 
 /// Ends after a rejection. The leader's window bounds what is in flight.
-async fn append_all(
+async fn handle_appends(
     Connection { reader, mut writer }: Connection,
-    node: &Arc<Running>,
+    node: &Arc<RunningNode>,
 ) -> io::Result<()> {
     let (is_open, closed) = oneshot::channel::<()>();
     let state = (reader, is_open, Arc::clone(node));
@@ -158,7 +167,7 @@ async fn append_all(
         if response.is_ok() {
             node.shared.heard_leader();
         }
-        writer.send(&Coded(response), &[], PATIENCE).await?;
+        writer.send(&Coded(response), &[], IO_TIMEOUT).await?;
     }
     Ok(())
 }
@@ -167,7 +176,10 @@ async fn append_all(
 ///
 /// A leader searches for the end of this log with requests that repeat entries or leave a gap. Those must not
 /// wait, because the deletions that free space arrive only after the search.
-async fn await_space(node: &Running, request: &mut AppendEntriesRequest<Types>) -> io::Result<()> {
+async fn await_space(
+    node: &RunningNode,
+    request: &mut AppendEntriesRequest<Types>,
+) -> io::Result<()> {
     let space = &node.shared.space;
     let has_batch = request.entries.iter().any(|entry| batch_of(entry).is_some());
     let is_exhausted = has_batch && space.capacity().is_exhausted();
@@ -179,43 +191,48 @@ async fn await_space(node: &Running, request: &mut AppendEntriesRequest<Types>) 
         }
     }
     for entry in &request.entries {
-        let Some(batch) = batch_of(entry).filter(|it| !it.is_hollow) else { continue };
+        let Some(batch) = batch_of(entry).filter(|it| !it.lacks_payload) else { continue };
         let needed = match is_exhausted {
             true => node.store.bytes_to_append(entry.log_id, batch).await?,
             // An upper bound, which the next measurement corrects.
             false => 2 * u64::from(batch.len),
         };
-        space.receive(needed).await?;
+        space.wait_for_space(needed).await?;
     }
     Ok(())
 }
 
-async fn answer_queries(
+async fn handle_queries(
     Connection { mut reader, mut writer }: Connection,
-    node: &Running,
+    node: &RunningNode,
 ) -> io::Result<()> {
     loop {
-        let query = reader.receive(*IDLE_TIME).await?;
+        let query = reader.receive(*IDLE_TIMEOUT).await?;
         let respond = async {
             Ok(match query {
                 Query::Report(applied) => reports::report(node, applied),
-                Query::Committed(life, offset) => node.store.serve_committed(life, offset).await,
-                Query::AcceptedLoss(life, offset) => {
-                    node.store.serve_accepted_loss(life, offset).await
+                Query::Committed(partition, offset) => {
+                    node.store.serve_committed(partition, offset).await
                 }
-                Query::AdoptLoss(life, offsets) => node.store.adopt_loss(life, offsets).await,
-                Query::Holdings => Response::Holdings(node.store.holdings().await?),
+                Query::AcceptedLoss(partition, offset) => {
+                    node.store.serve_accepted_loss(partition, offset).await
+                }
+                Query::AdoptLoss(partition, offsets) => {
+                    node.store.adopt_loss(partition, offsets).await
+                }
+                Query::StoredRanges => Response::StoredRanges(node.store.stored_ranges().await?),
                 Query::Batch(index, batch) => node.store.serve_batch(index, &batch).await,
             })
         };
-        writer.send(&within(PATIENCE, respond).await?, &[], PATIENCE).await?;
+        writer.send(&with_timeout(IO_TIMEOUT, respond).await?, &[], IO_TIMEOUT).await?;
     }
 }
 
 pub(crate) async fn read_append(reader: &mut Reader) -> io::Result<AppendEntriesRequest<Types>> {
-    let Coded::<AppendEntriesRequest<Types>>(mut request) = reader.receive(*IDLE_TIME).await?;
-    for batch in request.entries.iter_mut().filter_map(batch_of_mut).filter(|it| !it.is_hollow) {
-        batch.body = Some(reader.batch(batch.len).await?);
+    let Coded::<AppendEntriesRequest<Types>>(mut request) = reader.receive(*IDLE_TIMEOUT).await?;
+    for batch in request.entries.iter_mut().filter_map(batch_of_mut).filter(|it| !it.lacks_payload)
+    {
+        batch.body = Some(reader.read_batch(batch.len).await?);
     }
     Ok(request)
 }

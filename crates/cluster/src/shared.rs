@@ -13,10 +13,10 @@ use openraft::raft::ClientWriteResult;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::append_budget::AppendBudget;
-use crate::entry::{Command, Consumer, LeaderId, Life, Outcome, Types};
+use crate::entry::{Command, Consumer, LeaderId, Outcome, PartitionIncarnation, Types};
 use crate::events::Events;
 use crate::group_commit::GroupCommit;
-use crate::space::Space;
+use crate::space::DiskSpace;
 use crate::store::Store;
 use crate::sync::lock;
 use crate::timing::Timing;
@@ -25,12 +25,13 @@ use crate::{Options, Status, WriteError};
 pub(crate) type Raft = openraft::Raft<Types, Store>;
 
 /// Consumer offsets that have changed in the engine, each with those who wait for its replication.
-pub(crate) type Moved = HashMap<(Life, Consumer), Vec<oneshot::Sender<()>>>;
+pub(crate) type ChangedOffsets =
+    HashMap<(PartitionIncarnation, Consumer), Vec<oneshot::Sender<()>>>;
 
 /// A send of at most this many bytes may wait for others.
 const SMALL_SEND_BYTES: usize = 16 << 10;
 
-type Write = (Command, LeaderId, ProgressResponder<Types, ClientWriteResult<Types>>);
+type QueuedWrite = (Command, LeaderId, ProgressResponder<Types, ClientWriteResult<Types>>);
 
 /// It lasts as long as the node.
 pub(crate) struct Shared {
@@ -38,46 +39,46 @@ pub(crate) struct Shared {
     pub(crate) client: Client,
     pub(crate) events: Events,
     pub(crate) proposals: mpsc::Sender<Proposal>,
-    pub(crate) moved: Mutex<Moved>,
+    pub(crate) changed_offsets: Mutex<ChangedOffsets>,
     /// Somebody waits for an offset in `moved`.
     pub(crate) offsets_due: Notify,
     /// The incarnations whose retention is due, and the signal that there are some.
     pub(crate) retention_due: (Mutex<HashSet<u64>>, Notify),
-    pub(crate) space: Space,
+    pub(crate) space: DiskSpace,
     /// The next run makes this node a cluster of its own.
-    pub(crate) is_forced: AtomicBool,
+    pub(crate) is_force_init_requested: AtomicBool,
     /// Raised when writes in flight are no longer worth waiting for.
-    pub(crate) abandoned: watch::Sender<()>,
+    pub(crate) writes_abandoned: watch::Sender<()>,
     pub(crate) status: Mutex<Arc<Status>>,
-    pub(crate) running: Mutex<Option<Arc<Running>>>,
-    began: Instant,
+    pub(crate) running: Mutex<Option<Arc<RunningNode>>>,
+    started_at: Instant,
     /// Microseconds after `began`, like the next.
-    serves_until: AtomicU64,
+    lease_end_us: AtomicU64,
     heard_leader: AtomicU64,
 }
 
 /// One run of the node, from a recovery to the next error.
-pub(crate) struct Running {
+pub(crate) struct RunningNode {
     pub(crate) shared: Arc<Shared>,
     pub(crate) raft: Raft,
     pub(crate) store: Store,
     /// The term in which this node leads with everything applied.
-    pub(crate) ready: Mutex<Option<LeaderId>>,
+    pub(crate) ready_term: Mutex<Option<LeaderId>>,
     /// The term that it is handing over.
-    pub(crate) resigned: Mutex<Option<LeaderId>>,
+    pub(crate) resigned_term: Mutex<Option<LeaderId>>,
     /// Ends this run without an error.
     pub(crate) restart: Notify,
     /// Held while the node becomes a member.
-    pub(crate) joining: tokio::sync::Mutex<()>,
+    pub(crate) join_lock: tokio::sync::Mutex<()>,
     /// Held while a change of the catalog or a deletion is planned and proposed, since one outdates the other.
-    pub(crate) planning: tokio::sync::Mutex<()>,
+    pub(crate) planning_lock: tokio::sync::Mutex<()>,
     /// It knows no reason why another node should lead instead.
-    pub(crate) is_fit: AtomicBool,
-    pub(crate) appends: AppendBudget,
+    pub(crate) is_fit_to_lead: AtomicBool,
+    pub(crate) append_budget: AppendBudget,
     pub(crate) runtime: tokio::runtime::Handle,
     /// Each caller of [`Running::write`] holds a clone, so that they can be counted.
-    writes: mpsc::Sender<Write>,
-    pub(crate) began: Instant,
+    writes: mpsc::Sender<QueuedWrite>,
+    pub(crate) started_at: Instant,
 }
 
 impl Shared {
@@ -93,16 +94,16 @@ impl Shared {
             client,
             events: Events::default(),
             proposals,
-            moved: Mutex::default(),
+            changed_offsets: Mutex::default(),
             offsets_due: Notify::new(),
             retention_due: Default::default(),
-            space: Space::default(),
-            is_forced: AtomicBool::new(false),
-            abandoned: watch::Sender::new(()),
+            space: DiskSpace::default(),
+            is_force_init_requested: AtomicBool::new(false),
+            writes_abandoned: watch::Sender::new(()),
             status: Mutex::new(Arc::new(status)),
             running: Mutex::default(),
-            began: Instant::now(),
-            serves_until: AtomicU64::new(0),
+            started_at: Instant::now(),
+            lease_end_us: AtomicU64::new(0),
             heard_leader: AtomicU64::new(0),
         }
     }
@@ -111,7 +112,7 @@ impl Shared {
         Timing(self.options.election_timeout)
     }
 
-    pub(crate) fn running(&self) -> Option<Arc<Running>> {
+    pub(crate) fn running(&self) -> Option<Arc<RunningNode>> {
         lock(&self.running).clone()
     }
 
@@ -119,31 +120,32 @@ impl Shared {
         Arc::clone(&lock(&self.status))
     }
 
-    fn micros(&self, at: Instant) -> u64 {
-        at.saturating_duration_since(self.began).as_micros() as u64
+    fn micros_since_start(&self, at: Instant) -> u64 {
+        at.saturating_duration_since(self.started_at).as_micros() as u64
     }
 
-    pub(crate) fn serves(&self) -> bool {
-        self.micros(Instant::now()) < self.serves_until.load(Ordering::Acquire)
+    pub(crate) fn is_serving(&self) -> bool {
+        self.micros_since_start(Instant::now()) < self.lease_end_us.load(Ordering::Acquire)
     }
 
-    pub(crate) fn serve_until(&self, end: Option<Instant>) {
-        self.serves_until.store(end.map_or(0, |end| self.micros(end)), Ordering::Release);
+    pub(crate) fn set_lease_end(&self, end: Option<Instant>) {
+        self.lease_end_us
+            .store(end.map_or(0, |end| self.micros_since_start(end)), Ordering::Release);
     }
 
     pub(crate) fn heard_leader(&self) {
-        self.heard_leader.store(self.micros(Instant::now()), Ordering::Relaxed);
+        self.heard_leader.store(self.micros_since_start(Instant::now()), Ordering::Relaxed);
     }
 
     pub(crate) fn has_heard_leader_since(&self, since: Instant) -> bool {
-        self.heard_leader.load(Ordering::Relaxed) > self.micros(since)
+        self.heard_leader.load(Ordering::Relaxed) > self.micros_since_start(since)
     }
 
     /// Proposes `command` if this node serves, and waits until it is applied here.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, WriteError> {
-        let mut abandoned = self.abandoned.subscribe();
-        let node = self.running().filter(|_| self.serves()).ok_or(WriteError::NotAccepted)?;
-        let leader = (*lock(&node.ready)).ok_or(WriteError::NotAccepted)?;
+        let mut abandoned = self.writes_abandoned.subscribe();
+        let node = self.running().filter(|_| self.is_serving()).ok_or(WriteError::NotAccepted)?;
+        let leader = (*lock(&node.ready_term)).ok_or(WriteError::NotAccepted)?;
         tokio::select! {
             biased;
             result = node.write(command, leader) => result,
@@ -152,26 +154,27 @@ impl Shared {
     }
 }
 
-impl Running {
-    pub(crate) fn new(shared: Arc<Shared>, raft: Raft, store: Store) -> Running {
-        let (ready, resigned, restart, joining, planning, is_fit) = Default::default();
-        let (runtime, began) = (tokio::runtime::Handle::current(), Instant::now());
+impl RunningNode {
+    pub(crate) fn new(shared: Arc<Shared>, raft: Raft, store: Store) -> RunningNode {
+        let (ready_term, resigned_term, restart, join_lock, planning_lock, is_fit_to_lead) =
+            Default::default();
+        let (runtime, started_at) = (tokio::runtime::Handle::current(), Instant::now());
         let (writes, queue) = mpsc::channel(4096);
-        runtime.spawn(submit(raft.clone(), queue, writes.downgrade()));
-        Running {
+        runtime.spawn(submit_writes(raft.clone(), queue, writes.downgrade()));
+        RunningNode {
             shared,
             raft,
             store,
-            ready,
-            resigned,
+            ready_term,
+            resigned_term,
             restart,
-            joining,
-            planning,
-            is_fit,
-            appends: AppendBudget::new(runtime.clone()),
+            join_lock,
+            planning_lock,
+            is_fit_to_lead,
+            append_budget: AppendBudget::new(runtime.clone()),
             runtime,
             writes,
-            began,
+            started_at,
         }
     }
 
@@ -182,8 +185,8 @@ impl Running {
 
     /// True if a batch of the term of `leader` may be on no majority. A full follower of an older release
     /// confirms the entries of earlier terms without their batches.
-    fn may_lack_copies(&self, leader: LeaderId) -> bool {
-        let is_current = self.shared.serves() && *lock(&self.ready) == Some(leader);
+    fn may_be_under_replicated(&self, leader: LeaderId) -> bool {
+        let is_current = self.shared.is_serving() && *lock(&self.ready_term) == Some(leader);
         !is_current && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_full(id))
     }
 
@@ -197,7 +200,9 @@ impl Running {
         let (writes, is_send) = (self.writes.clone(), matches!(command, Command::Send(_)));
         writes.send((command, leader, responder)).await.map_err(|_| WriteError::NotAccepted)?;
         match response.await {
-            Ok(Ok(_)) if is_send && self.may_lack_copies(leader) => Err(WriteError::Unknown),
+            Ok(Ok(_)) if is_send && self.may_be_under_replicated(leader) => {
+                Err(WriteError::Unknown)
+            }
             Ok(Ok(response)) => Ok(response.data),
             Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(WriteError::NotAccepted),
             _ => Err(WriteError::Unknown),
@@ -206,13 +211,17 @@ impl Running {
 }
 
 /// Passes the queued writes to openraft, in order, until that stops.
-async fn submit(raft: Raft, mut queue: mpsc::Receiver<Write>, writers: mpsc::WeakSender<Write>) {
+async fn submit_writes(
+    raft: Raft,
+    mut queue: mpsc::Receiver<QueuedWrite>,
+    writers: mpsc::WeakSender<QueuedWrite>,
+) {
     let mut group_commit = GroupCommit::default();
     let outstanding = || writers.strong_count().saturating_sub(1);
-    let is_small = |write: &Write| matches!(&write.0, Command::Send(send) if send.bytes.len() <= SMALL_SEND_BYTES);
+    let is_small = |write: &QueuedWrite| matches!(&write.0, Command::Send(send) if send.bytes.len() <= SMALL_SEND_BYTES);
     while !queue.is_closed() {
         for (command, leader, responder) in
-            group_commit.next(&mut queue, outstanding, is_small).await
+            group_commit.next_round(&mut queue, outstanding, is_small).await
         {
             if raft.write(command).with_leader(leader).responder(responder).await.is_err() {
                 return;

@@ -23,55 +23,61 @@ use std::time::{Duration, Instant};
 use corelog::volumes::{Volume, Volumes};
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
-use crate::net::PATIENCE;
-use crate::store::{REFERENCE_BYTES, Store, WAL_DIRECTORY};
-use crate::sync::{blocking, lock};
+use crate::net::IO_TIMEOUT;
+use crate::store::{BY_REFERENCE_BYTES_MIN, Store, WAL_DIRECTORY};
+use crate::sync::{lock, run_blocking};
 
 /// The reserve is this much of the disk, or an eighth if that is less.
 const RESERVE_BYTES: u64 = 512 << 20;
 const BALLAST_BYTES_MAX: u64 = 32 << 20;
-const MEASURE_EVERY: Duration = Duration::from_millis(100);
+const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The space of the node's tightest file system.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Capacity {
     /// A directory on a file system that is full.
-    pub(crate) full: Option<PathBuf>,
+    pub(crate) full_dir: Option<PathBuf>,
     /// Bytes until the node is exhausted, and until it stores no batch.
-    available: i64,
-    usable: i64,
+    bytes_until_exhausted: i64,
+    bytes_until_floor: i64,
 }
 
-fn reserve(volume: &Volume) -> u64 {
+fn reserve_bytes(volume: &Volume) -> u64 {
     RESERVE_BYTES.min(volume.total_bytes / 8)
 }
 
 impl Capacity {
-    fn of(volumes: &[Volume]) -> Capacity {
+    fn from_volumes(volumes: &[Volume]) -> Capacity {
         let free = |it: &Volume| i64::try_from(it.free_bytes).unwrap_or(i64::MAX);
-        let above = |part| volumes.iter().map(|it| free(it) - reserve(it) as i64 / part).min();
-        let [available, usable] = [2, 4].map(|part| above(part).unwrap_or(i64::MAX));
-        let full = volumes.iter().find(|it| it.free_bytes < reserve(it));
-        Capacity { full: full.map(|it| it.path.clone()), available, usable }
+        let above =
+            |part| volumes.iter().map(|it| free(it) - reserve_bytes(it) as i64 / part).min();
+        let [bytes_until_exhausted, bytes_until_floor] =
+            [2, 4].map(|part| above(part).unwrap_or(i64::MAX));
+        let full = volumes.iter().find(|it| it.free_bytes < reserve_bytes(it));
+        Capacity {
+            full_dir: full.map(|it| it.path.clone()),
+            bytes_until_exhausted,
+            bytes_until_floor,
+        }
     }
 
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.available < 0
+        self.bytes_until_exhausted < 0
     }
 
     /// The bytes that this node offers for new sends.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        if self.full.is_some() { 0 } else { self.available.max(0) as u64 }
+        if self.full_dir.is_some() { 0 } else { self.bytes_until_exhausted.max(0) as u64 }
     }
 
     /// `is_needed` means that the others commit nothing without this node.
     fn accepts(&self, bytes: u64, is_needed: bool) -> bool {
-        bytes == 0 || !self.is_exhausted() || (is_needed && bytes as i64 <= self.usable)
+        bytes == 0 || !self.is_exhausted() || (is_needed && bytes as i64 <= self.bytes_until_floor)
     }
 
-    fn take(&mut self, bytes: u64) {
-        self.available -= bytes as i64;
-        self.usable -= bytes as i64;
+    fn consume(&mut self, bytes: u64) {
+        self.bytes_until_exhausted -= bytes as i64;
+        self.bytes_until_floor -= bytes as i64;
     }
 }
 
@@ -80,36 +86,36 @@ impl Capacity {
 /// Measurements are up to half a second old, so each grants a *limit*: the cost of the sends that were
 /// complete before it, plus the spare bytes that it found.
 #[derive(Default)]
-pub(crate) struct Space {
+pub(crate) struct DiskSpace {
     capacity: Mutex<Capacity>,
-    pub(crate) is_needed: AtomicBool,
+    pub(crate) is_needed_for_commit: AtomicBool,
     /// The total cost of the sends that were admitted, and of those that are complete.
-    admitted: AtomicU64,
-    completed: AtomicU64,
+    admitted_bytes: AtomicU64,
+    completed_bytes: AtomicU64,
     own_limit: AtomicU64,
     majority_limit: AtomicU64,
 }
 
 /// A send in flight.
-pub(crate) struct Admission<'a>(&'a Space, u64);
+pub(crate) struct SpaceReservation<'a>(&'a DiskSpace, u64);
 
-impl Drop for Admission<'_> {
+impl Drop for SpaceReservation<'_> {
     fn drop(&mut self) {
-        self.0.completed.fetch_add(self.1, Relaxed);
+        self.0.completed_bytes.fetch_add(self.1, Relaxed);
     }
 }
 
 /// The disk space that a batch takes. A small one is in the entry log too.
-fn cost(len: usize) -> u64 {
-    if len < REFERENCE_BYTES as usize { 2 * len as u64 } else { len as u64 }
+fn disk_cost(len: usize) -> u64 {
+    if len < BY_REFERENCE_BYTES_MIN as usize { 2 * len as u64 } else { len as u64 }
 }
 
 /// The limit that a measurement grants; 0 for a full node.
-pub(crate) fn limit(completed: u64, spare_bytes: u64) -> u64 {
+pub(crate) fn send_limit(completed: u64, spare_bytes: u64) -> u64 {
     if spare_bytes == 0 { 0 } else { completed.saturating_add(spare_bytes) }
 }
 
-impl Space {
+impl DiskSpace {
     pub(crate) fn capacity(&self) -> Capacity {
         lock(&self.capacity).clone()
     }
@@ -118,89 +124,96 @@ impl Space {
         self.majority_limit.store(limit, Relaxed);
     }
 
-    pub(crate) fn completed(&self) -> u64 {
-        self.completed.load(Relaxed)
+    pub(crate) fn completed_bytes(&self) -> u64 {
+        self.completed_bytes.load(Relaxed)
     }
 
     /// Admits a send of `len` bytes if this node and a majority have space for it.
-    pub(crate) fn admit(&self, len: usize) -> Option<Admission<'_>> {
+    pub(crate) fn admit(&self, len: usize) -> Option<SpaceReservation<'_>> {
         let limit = self.own_limit.load(Relaxed).min(self.majority_limit.load(Relaxed));
-        let add = |admitted| Some(admitted + cost(len)).filter(|total| *total <= limit);
-        self.admitted.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Admission(self, cost(len)))
+        let add = |admitted| Some(admitted + disk_cost(len)).filter(|total| *total <= limit);
+        self.admitted_bytes
+            .fetch_update(Relaxed, Relaxed, add)
+            .ok()
+            .map(|_| SpaceReservation(self, disk_cost(len)))
     }
 
     pub(crate) fn admit_repair(&self, bytes: u64) -> bool {
         let mut capacity = lock(&self.capacity);
-        let fits = bytes as i64 <= capacity.available;
-        capacity.take(if fits { bytes } else { 0 });
+        let fits = bytes as i64 <= capacity.bytes_until_exhausted;
+        capacity.consume(if fits { bytes } else { 0 });
         fits
     }
 
     /// Waits until `bytes` from the leader may be stored, and accounts for them. It gives up when the leader does.
-    pub(crate) async fn receive(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) async fn wait_for_space(&self, bytes: u64) -> io::Result<()> {
         let try_take = || {
             let mut capacity = lock(&self.capacity);
-            let fits = capacity.accepts(bytes, self.is_needed.load(Relaxed));
-            capacity.take(if fits { bytes } else { 0 });
+            let fits = capacity.accepts(bytes, self.is_needed_for_commit.load(Relaxed));
+            capacity.consume(if fits { bytes } else { 0 });
             fits
         };
         let began = Instant::now();
         while !try_take() {
-            if began.elapsed() >= PATIENCE {
+            if began.elapsed() >= IO_TIMEOUT {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            tokio::time::sleep(MEASURE_EVERY).await;
+            tokio::time::sleep(MEASURE_INTERVAL).await;
         }
         Ok(())
     }
 }
 
 /// Measures the disks for one run of the node. Dropping it frees the ballast for the next recovery.
-pub(crate) struct Gauge {
+pub(crate) struct DiskMonitor {
     volumes: Volumes,
     /// By volume. `None` means that the file system has refused it.
     ballast: HashMap<PathBuf, Option<OwnedFd>>,
 }
 
-impl Gauge {
+impl DiskMonitor {
     /// Journals do not grow, so their file system does not count.
-    pub(crate) fn new(data: &Path) -> Gauge {
+    pub(crate) fn new(data: &Path) -> DiskMonitor {
         let (dir, data) = (data.join(crate::DIRECTORY), data.to_owned());
         let volumes = Volumes::new(vec![data.clone(), dir.join(WAL_DIRECTORY)], vec![data, dir]);
-        Gauge { volumes, ballast: HashMap::new() }
+        DiskMonitor { volumes, ballast: HashMap::new() }
     }
 
-    pub(crate) async fn measure(mut self, store: &Store, space: &Space) -> io::Result<Gauge> {
-        let completed = space.completed();
+    pub(crate) async fn measure(
+        mut self,
+        store: &Store,
+        space: &DiskSpace,
+    ) -> io::Result<DiskMonitor> {
+        let completed = space.completed_bytes();
         let measure = move || {
             let (volumes, mut held) = (self.volumes.measure(), std::mem::take(&mut self.ballast));
             for volume @ Volume { path, free_bytes, .. } in &volumes {
-                let quarter = reserve(volume) / 4;
-                let new = || allocate(path, BALLAST_BYTES_MAX.min(quarter)).ok();
+                let quarter = reserve_bytes(volume) / 4;
+                let new = || allocate_ballast(path, BALLAST_BYTES_MAX.min(quarter)).ok();
                 let kept = held.remove(path).filter(|_| *free_bytes >= quarter);
                 let ballast = kept.or_else(|| (*free_bytes >= 5 * quarter).then(new));
                 self.ballast.extend(ballast.map(|it| (path.clone(), it)));
             }
-            Ok((self, Capacity::of(&volumes)))
+            Ok((self, Capacity::from_volumes(&volumes)))
         };
-        let (gauge, mut capacity) = blocking(measure).await?;
-        capacity.take(store.state().unplaced_bytes());
-        space.own_limit.store(limit(completed, capacity.spare_bytes()), Relaxed);
+        let (monitor, mut capacity) = run_blocking(measure).await?;
+        capacity.consume(store.state().pending_partition_bytes());
+        space.own_limit.store(send_limit(completed, capacity.spare_bytes()), Relaxed);
         *lock(&space.capacity) = capacity;
-        Ok(gauge)
+        Ok(monitor)
     }
 
     /// Runs until the disk fails.
-    pub(crate) async fn watch(mut self, store: &Store, space: &Space) -> io::Result<()> {
+    pub(crate) async fn watch(mut self, store: &Store, space: &DiskSpace) -> io::Result<()> {
         loop {
-            tokio::time::sleep(MEASURE_EVERY).await;
+            tokio::time::sleep(MEASURE_INTERVAL).await;
             self = self.measure(store, space).await?;
         }
     }
 }
 
 /// Takes space in a file without a name, so that closing it or a crash frees the space.
-fn allocate(dir: &Path, bytes: u64) -> io::Result<OwnedFd> {
+fn allocate_ballast(dir: &Path, bytes: u64) -> io::Result<OwnedFd> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let file = rustix::fs::open(dir, flags, Mode::WUSR)?;
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
@@ -212,11 +225,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_needed_follower_stores_batches_down_to_a_quarter_of_its_reserve() {
+    fn a_follower_needed_for_commit_stores_batches_down_to_a_quarter_of_its_reserve() {
         // The reserve is 100 bytes, and the batch has 10.
         let volume = |free_bytes| Volume { path: PathBuf::new(), free_bytes, total_bytes: 800 };
         for free in 0..200 {
-            let capacity = Capacity::of(&[800, free, 700].map(volume));
+            let capacity = Capacity::from_volumes(&[800, free, 700].map(volume));
             assert_eq!(capacity.spare_bytes() > 0, free >= 100);
             let accepts = [false, true].map(|is_needed| capacity.accepts(10, is_needed));
             assert_eq!(accepts, [free >= 50, free >= 35], "{free}");
@@ -225,8 +238,8 @@ mod tests {
 
     #[test]
     fn sends_count_against_a_limit_until_a_later_measurement_includes_them() {
-        let space = Space { own_limit: u64::MAX.into(), ..Space::default() };
-        let measure = |spare| space.set_majority_limit(limit(space.completed(), spare));
+        let space = DiskSpace { own_limit: u64::MAX.into(), ..DiskSpace::default() };
+        let measure = |spare| space.set_majority_limit(send_limit(space.completed_bytes(), spare));
         measure(1000);
         let first = space.admit(300).unwrap();
         measure(1000);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{Addresses, Level};
+use crate::entry::{Addresses, ClusterLevel};
 
 /// A node's part in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +109,7 @@ impl fmt::Display for Status {
         }
         match self.level {
             0 => writeln!(f)?,
-            level if level < Level::HIGHEST as u32 => writeln!(
+            level if level < ClusterLevel::HIGHEST as u32 => writeln!(
                 f,
                 " Level {level}; run `corelog-broker cluster upgrade` once every node has this release."
             )?,

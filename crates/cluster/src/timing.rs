@@ -21,7 +21,7 @@ impl Timing {
     }
 
     /// The lowest that suits a disk. A vote must be stored within 0.4 timeouts too.
-    pub(crate) fn for_vote(storing: Duration) -> Timing {
+    pub(crate) fn for_vote_save_time(storing: Duration) -> Timing {
         Timing(3 * storing)
     }
 
@@ -36,7 +36,7 @@ impl Timing {
     }
 
     /// A node that has not responded for this long counts as unreachable.
-    pub(crate) fn silence(self) -> Duration {
+    pub(crate) fn unreachable_timeout(self) -> Duration {
         self.max(Timing::DEFAULT).0 * 4 / 3
     }
 

@@ -12,7 +12,7 @@ use corelog_io::sim::Rng;
 
 /// Largest batch by default, bytes: over the thresholds for saving in small topics, and a good part
 /// of the smallest segment (1 MiB).
-const BYTES_MAX: usize = 300 << 10;
+const DEFAULT_MAX_BATCH_BYTES: usize = 300 << 10;
 /// Time of the first message of all producers, microseconds since the Unix epoch.
 const ORIGIN_US: u64 = 1_700_000_000_000_000;
 
@@ -27,15 +27,15 @@ pub struct BatchKey {
 
 impl BatchKey {
     /// The `nth` batch of `producer` in a life of the process. Later lives have higher numbers.
-    pub fn new(producer: u32, life: u32, nth: u32) -> BatchKey {
-        BatchKey { producer, number: u64::from(life) << 32 | u64::from(nth) }
+    pub fn new(producer: u32, run_number: u32, nth: u32) -> BatchKey {
+        BatchKey { producer, number: u64::from(run_number) << 32 | u64::from(nth) }
     }
 
-    fn message_id(self, place: u32) -> u128 {
-        u128::from(self.producer) << 96 | u128::from(self.number) << 32 | u128::from(place)
+    fn message_id(self, index: u32) -> u128 {
+        u128::from(self.producer) << 96 | u128::from(self.number) << 32 | u128::from(index)
     }
 
-    fn of_message(id: u128) -> BatchKey {
+    fn from_message_id(id: u128) -> BatchKey {
         BatchKey { producer: (id >> 96) as u32, number: (id >> 32) as u64 }
     }
 }
@@ -49,7 +49,7 @@ pub struct Content {
 
 /// A stored batch that was recognised: its frames are those of `key`, byte for byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stored {
+pub struct IdentifiedBatch {
     /// Which batch it is.
     pub key: BatchKey,
     /// Its header, as the owner stamped it. Its checksum and those of all frames are right.
@@ -58,7 +58,7 @@ pub struct Stored {
 
 /// Bytes that are none of our batches, or not as they were offered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unlike {
+pub struct Mismatch {
     /// What should be there.
     pub expected: String,
     /// What is.
@@ -68,7 +68,7 @@ pub struct Unlike {
 impl Content {
     /// The content of `seed`, with batches of up to about 300 KiB.
     pub fn new(seed: u64) -> Content {
-        Content { seed, bytes_max: BYTES_MAX }
+        Content { seed, bytes_max: DEFAULT_MAX_BATCH_BYTES }
     }
 
     /// The same with other sizes: a batch has about `bytes` at most (the many small ones stay).
@@ -90,9 +90,9 @@ impl Content {
             Rng::from_words(&[self.seed, place[0], place[1], place[2], place[3], key.number]);
         let mut builder = BatchBuilder::new();
         let mut payload = Vec::new();
-        for (place, len) in self.payloads(&mut random).into_iter().enumerate() {
+        for (place, len) in self.payload_lengths(&mut random).into_iter().enumerate() {
             payload.clear();
-            fill(&mut random, &mut payload, len);
+            fill_payload(&mut random, &mut payload, len);
             let origin = ORIGIN_US + random.below(1 << 30);
             let message = Message::new(&payload).id(key.message_id(place as u32));
             let message = message.origin_timestamp(origin);
@@ -106,12 +106,12 @@ impl Content {
 
     /// The payloads' lengths of one batch. What matters to a log is where batches begin and end:
     /// inside of a block, at the edge of a sector or a block, over several buffers.
-    fn payloads(&self, random: &mut Rng) -> Vec<usize> {
+    fn payload_lengths(&self, random: &mut Rng) -> Vec<usize> {
         let (frames, each) = match random.below(16) {
             0..=4 => (1, 200),
             5..=8 => (random.between(1, 20), 1_000),
             9..=10 => (random.between(100, 400), 40),
-            11..=12 => return vec![edge(random)],
+            11..=12 => return vec![boundary_payload_len(random)],
             13 => (random.between(1, 8), 8 << 10),
             14 => (random.between(1, 3), self.bytes_max as u64 / 3),
             _ => (1, self.bytes_max as u64),
@@ -125,16 +125,21 @@ impl Content {
     ///
     /// # Errors
     /// [`Unlike`], in words.
-    pub fn identify(&self, partition: PartitionId, bytes: &[u8]) -> Result<Stored, Unlike> {
-        let unlike = |expected: &str, found: String| Unlike { expected: expected.into(), found };
+    pub fn identify(
+        &self,
+        partition: PartitionId,
+        bytes: &[u8],
+    ) -> Result<IdentifiedBatch, Mismatch> {
+        let mismatch =
+            |expected: &str, found: String| Mismatch { expected: expected.into(), found };
         let verified = UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify_stored);
-        let batch = verified.map_err(|error| unlike("a valid batch", error.to_string()))?;
+        let batch = verified.map_err(|error| mismatch("a valid batch", error.to_string()))?;
         let header = *batch.header();
         let first = batch.frames().next().map_or(0, |frame| frame.id());
-        let key = BatchKey::of_message(first);
+        let key = BatchKey::from_message_id(first);
         if header.partition_id != u64::from(partition.partition) {
             let of = format!("{key:?} stamped as of partition {}", header.partition_id);
-            return Err(unlike("a batch of this partition", of));
+            return Err(mismatch("a batch of this partition", of));
         }
         let offered = self.batch(partition, key);
         let sent = BatchHeader::parse(&offered).expect("it was built");
@@ -142,16 +147,16 @@ impl Content {
         let stamped =
             BatchHeader { partition_id, base_offset, base_timestamp, batch_checksum, ..sent };
         if header != stamped {
-            return Err(unlike(&format!("{key:?} with {stamped:?}"), format!("{header:?}")));
+            return Err(mismatch(&format!("{key:?} with {stamped:?}"), format!("{header:?}")));
         }
         if bytes[BATCH_HEADER_LEN..] == offered[BATCH_HEADER_LEN..] {
-            return Ok(Stored { key, header });
+            return Ok(IdentifiedBatch { key, header });
         }
         match (BATCH_HEADER_LEN..bytes.len()).find(|at| bytes[*at] != offered[*at]) {
-            None => Ok(Stored { key, header }),
+            None => Ok(IdentifiedBatch { key, header }),
             Some(at) => {
                 let expected = format!("{key:?} with {:#04x} at its byte {at}", offered[at]);
-                Err(unlike(&expected, format!("{:#04x}", bytes[at])))
+                Err(mismatch(&expected, format!("{:#04x}", bytes[at])))
             }
         }
     }
@@ -159,7 +164,7 @@ impl Content {
 
 /// A payload with which a batch of one message ends at the edge of a block or of a sector, or a byte
 /// or two beside it.
-fn edge(random: &mut Rng) -> usize {
+fn boundary_payload_len(random: &mut Rng) -> usize {
     let unit = random.pick(&[512, 4096]);
     let end = unit * random.between(1, 8) + random.below(5) - 2;
     (end as usize).saturating_sub(BATCH_HEADER_LEN + FRAME_HEADER_LEN)
@@ -167,7 +172,7 @@ fn edge(random: &mut Rng) -> usize {
 
 /// Fills a payload: noise; or what could be taken for something else, namely zeros, which look like
 /// the unwritten end of a log, and a whole batch, which a search for batches might find.
-fn fill(random: &mut Rng, payload: &mut Vec<u8>, len: usize) {
+fn fill_payload(random: &mut Rng, payload: &mut Vec<u8>, len: usize) {
     match random.below(32) {
         0 | 1 => payload.resize(len, 0),
         2 => {
@@ -199,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_a_function_of_its_key_and_nothing_else() {
+    fn a_batch_depends_only_on_seed_partition_and_key() {
         let (content, key) = (Content::new(7), BatchKey::new(3, 1, 4));
         assert_eq!(content.batch(P, key), content.batch(P, key));
         let others = [
@@ -213,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_reach_from_a_small_frame_over_edges_to_the_largest() {
+    fn batch_sizes_cover_small_large_and_sector_boundary_cases() {
         let content = Content::new(1);
         let lens: Vec<usize> =
             (0..400).map(|nth| content.batch(P, BatchKey::new(0, 0, nth)).len()).collect();
@@ -226,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_offered_is_recognised_and_every_change_is_not() {
+    fn identify_accepts_a_generated_batch_and_rejects_any_changed_byte() {
         let content = Content::new(1);
         for nth in 0..40 {
             let key = BatchKey::new(0, 0, nth);
@@ -244,14 +249,14 @@ mod tests {
 
     /// Sound by its checksums, and still another batch than was offered.
     #[test]
-    fn sound_batches_of_another_place_or_content_are_not_recognised() {
+    fn identify_rejects_valid_batches_of_another_seed_or_partition() {
         let key = BatchKey::new(0, 0, 0);
         let other = stamped(&Content::new(2).batch(P, key));
-        let unlike = Content::new(1).identify(P, &other).expect_err("it is another seed's");
-        assert!(unlike.expected.contains("number: 0"), "{unlike:?}");
+        let mismatch = Content::new(1).identify(P, &other).expect_err("it is another seed's");
+        assert!(mismatch.expected.contains("number: 0"), "{mismatch:?}");
         let here = stamped(&Content::new(1).batch(P, key));
         let there = PartitionId::new(0, 1, 3);
-        let unlike = Content::new(1).identify(there, &here).expect_err("it is of partition 2");
-        assert!(unlike.found.contains("partition 2"), "{unlike:?}");
+        let mismatch = Content::new(1).identify(there, &here).expect_err("it is of partition 2");
+        assert!(mismatch.found.contains("partition 2"), "{mismatch:?}");
     }
 }

@@ -8,24 +8,24 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-static FIRST: Mutex<Option<String>> = Mutex::new(None);
+static FIRST_DAMAGE: Mutex<Option<String>> = Mutex::new(None);
 
 /// Starts to listen, for the rest of the process.
 ///
 /// # Panics
 /// If the process already has a subscriber.
-pub fn listen() {
-    tracing::subscriber::set_global_default(Listener).expect("a process listens once");
+pub fn install_subscriber() {
+    tracing::subscriber::set_global_default(DamageSubscriber).expect("a process listens once");
 }
 
 /// The first damage that an opening has reported since the last call.
-pub fn reported() -> Option<String> {
-    FIRST.lock().unwrap_or_else(PoisonError::into_inner).take()
+pub fn take_reported() -> Option<String> {
+    FIRST_DAMAGE.lock().unwrap_or_else(PoisonError::into_inner).take()
 }
 
-struct Listener;
+struct DamageSubscriber;
 
-impl Subscriber for Listener {
+impl Subscriber for DamageSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.target() == "corelog::damage"
     }
@@ -38,7 +38,7 @@ impl Subscriber for Listener {
             event.record(&mut |field: &Field, value: &dyn Debug| {
                 let _ = write!(text, " {field}={value:?}");
             });
-            FIRST.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(text);
+            FIRST_DAMAGE.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(text);
         }
     }
 

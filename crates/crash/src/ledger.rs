@@ -21,9 +21,9 @@ use std::time::SystemTime;
 
 use corelog::{Ack, Appended, PartitionId};
 
-use crate::changes::{Change, Found, found, found_words};
+use crate::changes::{Change, StreamSnapshot, format_snapshot, parse_snapshot};
 use crate::content::BatchKey;
-use crate::setup::JournalUse;
+use crate::setup::JournalStats;
 
 /// Something that happened in the process under test.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,17 +99,17 @@ pub enum Event {
         start: u64,
     },
     /// All that an engine shows of that stream: nothing of this life is in it yet.
-    Found(Found),
+    StreamObserved(StreamSnapshot),
     /// The same to somebody who knows nothing of it.
-    Told(Found),
+    StreamImported(StreamSnapshot),
     /// The journals were used this much more. It promises nothing.
-    Journaled(JournalUse),
+    Journaled(JournalStats),
     /// The engine is about to be closed.
     Closing,
     /// It is closed, in order.
     Closed,
     /// The process itself saw a promise broken.
-    Broken(String),
+    Violation(String),
 }
 
 /// An event and its time.
@@ -132,7 +132,7 @@ pub struct Ledger {
 /// A line that is none of a ledger.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid ledger entry: {line:?}")]
-pub struct NoEntry {
+pub struct InvalidEntry {
     /// The line.
     pub line: String,
 }
@@ -168,7 +168,7 @@ impl Ledger {
     ///
     /// # Errors
     /// The first line that is no entry.
-    pub fn parse(text: &str) -> Result<Ledger, NoEntry> {
+    pub fn parse(text: &str) -> Result<Ledger, InvalidEntry> {
         let whole = text.rfind('\n').map_or("", |end| &text[..=end]);
         let entries = whole.lines().map(str::parse).collect::<Result<_, _>>()?;
         Ok(Ledger { entries })
@@ -214,23 +214,23 @@ impl fmt::Display for Entry {
             Event::Served { partition, end } => write!(f, "served {} {end}", of(partition)),
             Event::Changing(change) => write!(f, "changing {change}"),
             Event::Changed { change, start } => write!(f, "changed {start} {change}"),
-            Event::Found(found) => write!(f, "found{}", found_words(found)),
-            Event::Told(found) => write!(f, "told{}", found_words(found)),
-            Event::Journaled(JournalUse { batches, laps, replayed }) => {
+            Event::StreamObserved(found) => write!(f, "found{}", format_snapshot(found)),
+            Event::StreamImported(found) => write!(f, "told{}", format_snapshot(found)),
+            Event::Journaled(JournalStats { batches, laps, replayed }) => {
                 write!(f, "journaled {batches} {laps} {replayed}")
             }
             Event::Closing => f.write_str("closing"),
             Event::Closed => f.write_str("closed"),
-            Event::Broken(what) => write!(f, "broken {}", what.replace('\n', " | ")),
+            Event::Violation(what) => write!(f, "broken {}", what.replace('\n', " | ")),
         }
     }
 }
 
 impl FromStr for Entry {
-    type Err = NoEntry;
+    type Err = InvalidEntry;
 
-    fn from_str(line: &str) -> Result<Entry, NoEntry> {
-        parse(line).ok_or_else(|| NoEntry { line: line.to_owned() })
+    fn from_str(line: &str) -> Result<Entry, InvalidEntry> {
+        parse(line).ok_or_else(|| InvalidEntry { line: line.to_owned() })
     }
 }
 
@@ -239,7 +239,7 @@ fn parse(line: &str) -> Option<Entry> {
     let at_us = at_us.parse().ok()?;
     let (verb, rest) = rest.split_once(' ').unwrap_or((rest, ""));
     if verb == "broken" {
-        return Some(Entry { at_us, event: Event::Broken(rest.to_owned()) });
+        return Some(Entry { at_us, event: Event::Violation(rest.to_owned()) });
     }
     let mut words = rest.split(' ').filter(|word| !word.is_empty());
     let event = match verb {
@@ -255,17 +255,17 @@ fn parse(line: &str) -> Option<Entry> {
         "journaled" => {
             let mut number = || words.next()?.parse().ok();
             let (batches, laps, replayed) = (number()?, number()?, number()?);
-            Event::Journaled(JournalUse { batches, laps, replayed })
+            Event::Journaled(JournalStats { batches, laps, replayed })
         }
-        "found" => Event::Found(found(&mut words)?),
-        "told" => Event::Told(found(&mut words)?),
-        _ => about(verb, partition(words.next()?)?, &mut words)?,
+        "found" => Event::StreamObserved(parse_snapshot(&mut words)?),
+        "told" => Event::StreamImported(parse_snapshot(&mut words)?),
+        _ => parse_partition_event(verb, partition(words.next()?)?, &mut words)?,
     };
     words.next().is_none().then_some(Entry { at_us, event })
 }
 
 /// An event about a partition.
-fn about<'a>(
+fn parse_partition_event<'a>(
     verb: &str,
     partition: PartitionId,
     words: &mut impl Iterator<Item = &'a str>,
@@ -326,7 +326,7 @@ pub(crate) fn level(word: &str) -> Option<Ack> {
 mod tests {
     use super::*;
 
-    fn all() -> Vec<Event> {
+    fn all_events() -> Vec<Event> {
         let (partition, key) = (PartitionId::new(0, 1, 2), BatchKey::new(3, 1, 7));
         let appended = Appended { base_offset: 17, base_timestamp: 99, message_count: 2 };
         let level = Ack::Durable;
@@ -342,19 +342,19 @@ mod tests {
             Event::Served { partition, end: 19 },
             Event::Changing(Change::Purge { topic: 3 }),
             Event::Changed { change: Change::Trim { partition, count: 1 }, start: 17 },
-            Event::Found(Found::default()),
-            Event::Told(Found::default()),
-            Event::Journaled(JournalUse { batches: 9, laps: 2, replayed: 4 }),
+            Event::StreamObserved(StreamSnapshot::default()),
+            Event::StreamImported(StreamSnapshot::default()),
+            Event::Journaled(JournalStats { batches: 9, laps: 2, replayed: 4 }),
             Event::Closing,
             Event::Closed,
-            Event::Broken("it said 1, not 2".to_owned()),
+            Event::Violation("it said 1, not 2".to_owned()),
         ]
     }
 
     #[test]
-    fn every_event_comes_back_and_a_cut_line_is_left_out() {
+    fn events_round_trip_and_a_truncated_last_line_is_ignored() {
         let mut text = Vec::new();
-        for event in all() {
+        for event in all_events() {
             event.write(&mut text).expect("memory takes it");
         }
         let text = String::from_utf8(text).expect("it is text");
@@ -362,15 +362,15 @@ mod tests {
             let ledger = Ledger::parse(text).expect("these are entries");
             ledger.entries.into_iter().map(|entry| entry.event).collect()
         };
-        assert_eq!(events(&text), all());
+        assert_eq!(events(&text), all_events());
         for end in 0..text.len() {
             let whole = text[..end].matches('\n').count();
-            assert_eq!(events(&text[..end]), all()[..whole], "cut at {end}");
+            assert_eq!(events(&text[..end]), all_events()[..whole], "cut at {end}");
         }
     }
 
     #[test]
-    fn lines_that_say_something_else_are_refused() {
+    fn malformed_lines_are_rejected() {
         for line in ["", "x opened", "1 offered", "1 acked 0/1 1 1 written 1 1 1", "1 opened 2"] {
             let error = Ledger::parse(&format!("{line}\n")).expect_err(line);
             assert_eq!(error.line, line);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_is_judged_by_what_came_before_it() {
+    fn until_returns_the_entries_up_to_the_given_time() {
         let entries = (0..5).map(|at_us| Entry { at_us, event: Event::Opened }).collect();
         assert_eq!(Ledger { entries }.until(2).entries.len(), 3);
     }

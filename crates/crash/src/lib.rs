@@ -17,11 +17,11 @@
 #![forbid(unsafe_code)]
 
 pub mod changes;
+pub mod checker;
 pub mod content;
 pub mod damage;
 pub mod history;
 pub mod hostile;
-pub mod judge;
 pub mod kill;
 pub mod ledger;
 pub mod power;

@@ -7,9 +7,9 @@ use corelog::machine::Runtime;
 
 /// The environment's choice, for processes that were not told. Tests' support alone reads it, never
 /// the engine.
-const VARIABLE: &str = "CORELOG_TEST_RUNTIME";
+const RUNTIME_ENV_VAR: &str = "CORELOG_TEST_RUNTIME";
 
-static CHOSEN: OnceLock<Runtime> = OnceLock::new();
+static CHOSEN_RUNTIME: OnceLock<Runtime> = OnceLock::new();
 
 /// All engines of this process run on `runtime`, where one was given.
 ///
@@ -18,7 +18,7 @@ static CHOSEN: OnceLock<Runtime> = OnceLock::new();
 /// Where others run already, on the other one.
 pub fn choose(runtime: Option<Runtime>) {
     if let Some(runtime) = runtime {
-        assert_eq!(*CHOSEN.get_or_init(|| runtime), runtime, "a process has one runtime");
+        assert_eq!(*CHOSEN_RUNTIME.get_or_init(|| runtime), runtime, "a process has one runtime");
     }
 }
 
@@ -28,8 +28,8 @@ pub fn choose(runtime: Option<Runtime>) {
 ///
 /// Where the environment names what is no runtime.
 pub fn chosen() -> Runtime {
-    *CHOSEN.get_or_init(|| match std::env::var(VARIABLE) {
-        Ok(word) => word.parse().unwrap_or_else(|error| panic!("{VARIABLE}: {error}")),
+    *CHOSEN_RUNTIME.get_or_init(|| match std::env::var(RUNTIME_ENV_VAR) {
+        Ok(word) => word.parse().unwrap_or_else(|error| panic!("{RUNTIME_ENV_VAR}: {error}")),
         Err(_) => Runtime::default(),
     })
 }

@@ -14,7 +14,7 @@ use crate::ledger::Event;
 /// Journals that lap within a short life. One is not a power of two.
 const JOURNAL_BYTES: [usize; 5] = [256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20];
 /// How often a process that may be killed reports its journals' counts.
-const REPORT_EVERY: Duration = Duration::from_millis(5);
+const REPORT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The options that may differ from one life to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::Args)]
@@ -37,7 +37,7 @@ impl Setup {
     }
 
     /// Any setup; four in five have journals.
-    pub fn draw(random: &mut Rng) -> Setup {
+    pub fn random(random: &mut Rng) -> Setup {
         let shards = random.between(1, 3) as usize;
         let journal_bytes = Some(random.pick(&JOURNAL_BYTES)).filter(|_| !random.once_in(5));
         Setup { shards, journal_bytes, lazy: random.once_in(3) }
@@ -75,7 +75,7 @@ pub fn journal_content(seed: u64) -> Content {
 
 /// How much the journals were used. A run in which these are zero has not tested them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct JournalUse {
+pub struct JournalStats {
     /// Batches that went to a journal.
     pub batches: u64,
     /// Times that a journal was written from end to end.
@@ -84,17 +84,17 @@ pub struct JournalUse {
     pub replayed: u64,
 }
 
-impl JournalUse {
+impl JournalStats {
     /// What the startup of `engine` has replayed. Partitions that open lazily are not counted.
-    pub fn at_startup(engine: &Engine) -> JournalUse {
+    pub fn at_startup(engine: &Engine) -> JournalStats {
         let reports = engine.opened().not_clean.iter().filter_map(|(_, one)| one.as_ref().ok());
         let replayed = reports.map(|report| report.replayed_batches).sum();
-        JournalUse { replayed, ..JournalUse::default() }
+        JournalStats { replayed, ..JournalStats::default() }
     }
 
     /// What the journals of a running engine have taken so far; `None` if it does not answer.
-    pub fn so_far(client: &Client) -> Option<JournalUse> {
-        let mut used = JournalUse::default();
+    pub fn current(client: &Client) -> Option<JournalStats> {
+        let mut used = JournalStats::default();
         for journal in client.totals_blocking().ok()?.shards.iter().filter_map(|one| one.journal) {
             used.batches += journal.batches;
             used.laps += journal.bytes_written.checked_div(journal.capacity_bytes).unwrap_or(0);
@@ -104,29 +104,29 @@ impl JournalUse {
 
     /// Prints each increase of the counts to the ledger, until `is_over`.
     pub fn report(client: &Client, is_over: impl Fn() -> bool) {
-        let mut told = JournalUse::default();
+        let mut reported = JournalStats::default();
         while !is_over() {
-            thread::sleep(REPORT_EVERY);
-            if let Some(now) = JournalUse::so_far(client).filter(|now| *now != told) {
-                let (batches, laps) = (now.batches - told.batches, now.laps - told.laps);
-                Event::Journaled(JournalUse { batches, laps, replayed: 0 }).print();
-                told = now;
+            thread::sleep(REPORT_INTERVAL);
+            if let Some(now) = JournalStats::current(client).filter(|now| *now != reported) {
+                let (batches, laps) = (now.batches - reported.batches, now.laps - reported.laps);
+                Event::Journaled(JournalStats { batches, laps, replayed: 0 }).print();
+                reported = now;
             }
         }
     }
 }
 
-impl AddAssign for JournalUse {
-    fn add_assign(&mut self, other: JournalUse) {
+impl AddAssign for JournalStats {
+    fn add_assign(&mut self, other: JournalStats) {
         self.batches += other.batches;
         self.laps += other.laps;
         self.replayed += other.replayed;
     }
 }
 
-impl fmt::Display for JournalUse {
+impl fmt::Display for JournalStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JournalUse { batches, laps, replayed } = self;
+        let JournalStats { batches, laps, replayed } = self;
         write!(f, "{batches} batches journaled in {laps} laps, {replayed} batches replayed")
     }
 }
@@ -136,8 +136,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_option_varies_with_every_other() {
-        let all: Vec<Setup> = (0..500).map(|seed| Setup::draw(&mut Rng::new(seed))).collect();
+    fn random_setups_cover_every_combination_of_options() {
+        let all: Vec<Setup> = (0..500).map(|seed| Setup::random(&mut Rng::new(seed))).collect();
         for shards in 1..=3 {
             for journal_bytes in JOURNAL_BYTES.map(Some).into_iter().chain([None]) {
                 for lazy in [false, true] {

@@ -41,7 +41,7 @@ pub fn main() -> ExitCode {
         Ok(warnings) => warnings,
         Err(failure) => return session::failed(&failure),
     };
-    warnings.iter().for_each(|warning| session::tell(warning));
+    warnings.iter().for_each(|warning| session::print_to_stderr(warning));
     let job = commands::job::Job::resolve(args);
     session::Session::new(job.access, job.style).run(|session| job.run(session))
 }

@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use corelog_format::{BatchBuilder, Message, admit};
 
 /// A file of one test.
-pub(crate) struct Temporary(pub(crate) PathBuf);
+pub(crate) struct TemporaryFile(pub(crate) PathBuf);
 
-impl Temporary {
+impl TemporaryFile {
     /// With these bytes; `name` is the test's own.
-    pub(crate) fn with(name: &str, bytes: &[u8]) -> Temporary {
+    pub(crate) fn create(name: &str, bytes: &[u8]) -> TemporaryFile {
         let path = std::env::temp_dir().join(format!("corelog-dump-{name}-{}", std::process::id()));
         fs::write(&path, bytes).expect("a temporary file");
-        Temporary(path)
+        TemporaryFile(path)
     }
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }

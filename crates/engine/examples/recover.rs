@@ -21,18 +21,18 @@ use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, Top
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
 /// Set for the process that is killed.
-const VICTIM: &str = "CORELOG_EXAMPLE_VICTIM";
+const CHILD_VARIABLE: &str = "CORELOG_EXAMPLE_VICTIM";
 
 fn main() -> Result<(), Failure> {
     let temporary = tempfile::Builder::new().prefix(".recover-").tempdir_in(".")?;
     let given = std::env::args_os().nth(1).map(PathBuf::from);
     let dir = given.clone().unwrap_or_else(|| temporary.path().into());
-    if std::env::var_os(VICTIM).is_some() {
-        return write_and_die(&dir);
+    if std::env::var_os(CHILD_VARIABLE).is_some() {
+        return write_and_abort(&dir);
     }
     if given.is_none() {
         let mut victim = Command::new(std::env::current_exe()?);
-        let died = victim.arg(&dir).env(VICTIM, "1").status()?;
+        let died = victim.arg(&dir).env(CHILD_VARIABLE, "1").status()?;
         println!("the writer has ended: {died}");
     }
     let found = run(&dir)?;
@@ -41,7 +41,7 @@ fn main() -> Result<(), Failure> {
 }
 
 /// Appends, and dies with much on its way.
-fn write_and_die(dir: &Path) -> Result<(), Failure> {
+fn write_and_abort(dir: &Path) -> Result<(), Failure> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
     client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?;
@@ -56,13 +56,13 @@ fn write_and_die(dir: &Path) -> Result<(), Failure> {
 
 /// What could be read, and where it could not.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct ReadSummary {
     pub(crate) messages: u64,
     pub(crate) damaged: Vec<(PartitionId, PollError)>,
 }
 
 /// Opens `dir`, tells what it finds, reads all of it.
-pub(crate) fn run(dir: &Path) -> Result<Found, Failure> {
+pub(crate) fn run(dir: &Path) -> Result<ReadSummary, Failure> {
     let engine = Engine::builder(dir)
         .runtime(Runtime::best_available())
         .on_progress(|progress| {
@@ -82,13 +82,13 @@ pub(crate) fn run(dir: &Path) -> Result<Found, Failure> {
             Err(error) => println!("{partition} is not served: {error}"),
         }
     }
-    let mut found = Found::default();
+    let mut found = ReadSummary::default();
     let catalog = engine.client().catalog();
     for stream in catalog.streams() {
         for topic in catalog.topics(stream.id).unwrap_or_default() {
             for number in 0..topic.partitions.len() as u32 {
                 let partition = PartitionId::new(stream.id, topic.id, number);
-                read(&engine.client(), partition, &mut found)?;
+                read_partition(&engine.client(), partition, &mut found)?;
             }
         }
     }
@@ -97,7 +97,11 @@ pub(crate) fn run(dir: &Path) -> Result<Found, Failure> {
 }
 
 /// Reads a partition from its first message to its last, over every damage in it.
-fn read(client: &Client, partition: PartitionId, found: &mut Found) -> Result<(), Failure> {
+fn read_partition(
+    client: &Client,
+    partition: PartitionId,
+    found: &mut ReadSummary,
+) -> Result<(), Failure> {
     let mut poll = Poll::first();
     loop {
         match client.poll_blocking(partition, poll) {

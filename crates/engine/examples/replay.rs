@@ -45,7 +45,7 @@ fn main() -> ExitCode {
 
 /// The whole way; answers what differs.
 fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
-    let source = Source::read(segment)?;
+    let source = SourceSegment::read(segment)?;
     let dir = tempfile::Builder::new().prefix(".replay-").tempdir_in(".")?;
     let engine = Engine::builder(dir.path()).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
@@ -68,8 +68,8 @@ fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
             source.renumbered
         );
     }
-    println!("append (until durable): {}", speed(bytes, appended));
-    println!("poll: {}", speed(bytes, polled));
+    println!("append (until durable): {}", format_throughput(bytes, appended));
+    println!("poll: {}", format_throughput(bytes, polled));
     let differences = compare(&source, &stored)?;
     if differences.is_empty() {
         println!("every frame came back byte for byte");
@@ -78,15 +78,15 @@ fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
 }
 
 /// The batches of a segment, as a producer would send them.
-struct Source {
+struct SourceSegment {
     batches: Vec<Bytes>,
     messages: u64,
     renumbered: usize,
 }
 
-impl Source {
-    fn read(segment: &[u8]) -> Result<Source, Box<dyn Error>> {
-        let mut source = Source { batches: Vec::new(), messages: 0, renumbered: 0 };
+impl SourceSegment {
+    fn read(segment: &[u8]) -> Result<SourceSegment, Box<dyn Error>> {
+        let mut source = SourceSegment { batches: Vec::new(), messages: 0, renumbered: 0 };
         let expect = Expect { time_may_go_back: true, ..Expect::default() };
         for step in scan(segment, segment.len() as u64, expect) {
             match step {
@@ -112,11 +112,11 @@ impl Source {
 /// Appends in order, with as many batches in flight as the engine allows.
 fn append(client: &Client, batches: &[Bytes]) -> Result<(), AppendError> {
     let mut producer = client.producer(PARTITION);
-    let mut flying: VecDeque<Call<Appended, AppendError>> = VecDeque::new();
+    let mut in_flight: VecDeque<Call<Appended, AppendError>> = VecDeque::new();
     for batch in batches {
-        flying.push_back(producer.send_blocking(batch.clone(), Ack::Appended)?);
+        in_flight.push_back(producer.send_blocking(batch.clone(), Ack::Appended)?);
     }
-    flying.into_iter().try_for_each(|call| call.wait().map(drop))
+    in_flight.into_iter().try_for_each(|call| call.wait().map(drop))
 }
 
 /// Everything that is stored, as whole batches.
@@ -135,7 +135,7 @@ fn poll(client: &Client) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
 }
 
 /// What differs, at most the first ten.
-fn compare(source: &Source, stored: &[Vec<u8>]) -> Result<Vec<String>, Box<dyn Error>> {
+fn compare(source: &SourceSegment, stored: &[Vec<u8>]) -> Result<Vec<String>, Box<dyn Error>> {
     let mut differences = Vec::new();
     if stored.len() != source.batches.len() {
         differences.push(format!(
@@ -171,7 +171,7 @@ fn compare(source: &Source, stored: &[Vec<u8>]) -> Result<Vec<String>, Box<dyn E
     Ok(differences)
 }
 
-fn speed(bytes: usize, time: Duration) -> String {
+fn format_throughput(bytes: usize, time: Duration) -> String {
     let seconds = time.as_secs_f64();
     format!("{:.0} MB/s ({:.1} ms)", bytes as f64 / 1e6 / seconds, seconds * 1e3)
 }

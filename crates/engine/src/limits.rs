@@ -15,7 +15,7 @@ const MIB: usize = 1 << 20;
 /// Longer durations are clamped to this, 100 years, so that adding one to an instant cannot overflow.
 pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// The pause before the engine repeats one of its own requests that got `Busy`.
-pub(crate) const BUSY_WAIT: Duration = Duration::from_millis(1);
+pub(crate) const BUSY_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// No limit is higher.
 const MAX: usize = 1 << 40;
 const WRITE_BYTES_MIN: usize = 4 * MIB;
@@ -123,7 +123,7 @@ impl Default for Limits {
             file_threads: 2,
             group_members: groups.members,
             group_partitions: groups.partitions,
-            group_patience: groups.patience,
+            group_patience: groups.reassignment_timeout,
             lease_patience: Duration::from_secs(2),
         }
     }
@@ -131,7 +131,7 @@ impl Default for Limits {
 
 /// Buffer of a read of the largest batch: it begins and ends inside of blocks, and the pool knows
 /// powers of two only.
-pub(crate) fn largest_read() -> usize {
+pub(crate) fn largest_read_bytes() -> usize {
     (BATCH_BYTES_MAX as usize + 2 * BLOCK).next_power_of_two()
 }
 
@@ -189,7 +189,7 @@ impl Limits {
             ("file_threads", self.file_threads, 1),
         ];
         // Tables of these are allocated at open.
-        let counted = [
+        let preallocated = [
             "leases",
             "writes_in_flight",
             "mailbox_requests",
@@ -197,14 +197,14 @@ impl Limits {
             "polls_in_flight",
         ];
         for (option, value, min) in ranges {
-            let max = if counted.contains(&option) { 1 << 20 } else { MAX };
+            let max = if preallocated.contains(&option) { 1 << 20 } else { MAX };
             if !(min..=max).contains(&value) {
                 return refused(option, value, format!("a value from {min} to {max}"));
             }
         }
         let reads = self.read_bytes_min();
         if !(reads..=MAX).contains(&self.read_bytes) {
-            let largest = largest_read();
+            let largest = largest_read_bytes();
             let allowed = format!(
                 "a value from {reads} to {MAX}, the sum of twice lease_bytes ({lease}) and the \
                  larger of cache_bytes ({cache}) and a poll of the largest batch ({largest}); or \
@@ -227,18 +227,18 @@ impl Limits {
     }
 
     pub(crate) fn write_bytes_min(&self) -> usize {
-        let promised = self.cache_bytes.saturating_add(self.lease_bytes);
-        WRITE_BYTES_MIN.max(promised.saturating_add(self.single_write_bytes.saturating_mul(2)))
+        let reserved = self.cache_bytes.saturating_add(self.lease_bytes);
+        WRITE_BYTES_MIN.max(reserved.saturating_add(self.single_write_bytes.saturating_mul(2)))
     }
 
     /// With less, a poll could wait for ever: leases, which their holder may never give back, keep
     /// at most twice `lease_bytes`, and what the cache keeps goes only as far as its own limit.
     pub(crate) fn read_bytes_min(&self) -> usize {
-        let wanted = largest_read().max(self.cache_bytes);
+        let wanted = largest_read_bytes().max(self.cache_bytes);
         wanted.saturating_add(self.lease_bytes.saturating_mul(2))
     }
 
-    pub(crate) fn memory(&self) -> MemoryLimits {
+    pub(crate) fn memory_limits(&self) -> MemoryLimits {
         MemoryLimits {
             write_bytes: self.write_bytes,
             read_bytes: self.read_bytes,
@@ -247,11 +247,11 @@ impl Limits {
         }
     }
 
-    pub(crate) fn shared(&self) -> SharedLimits {
+    pub(crate) fn shared_limits(&self) -> SharedLimits {
         let shared = SharedLimits::default();
         // Polls that wait for more may not hold what a read of the largest batch needs, which
         // would wait for them in turn.
-        let others = largest_read() + 2 * self.lease_bytes + self.cache_bytes;
+        let others = largest_read_bytes() + 2 * self.lease_bytes + self.cache_bytes;
         SharedLimits {
             held_bytes: self.read_bytes.saturating_sub(others).min(shared.held_bytes),
             cache_bytes: self.cache_bytes,
@@ -263,7 +263,7 @@ impl Limits {
         }
     }
 
-    pub(crate) fn shard(&self) -> ShardLimits {
+    pub(crate) fn shard_limits(&self) -> ShardLimits {
         ShardLimits {
             mailbox_requests: self.mailbox_requests,
             appends_in_flight: self.appends_in_flight,
@@ -275,16 +275,16 @@ impl Limits {
         }
     }
 
-    pub(crate) fn groups(&self) -> GroupLimits {
+    pub(crate) fn group_limits(&self) -> GroupLimits {
         GroupLimits {
             // A member's id in its group is a u32.
             members: self.group_members.min(u32::MAX as usize),
             partitions: self.group_partitions,
-            patience: self.group_patience.min(FOREVER),
+            reassignment_timeout: self.group_patience.min(FOREVER),
         }
     }
 
-    pub(crate) fn client(&self) -> ClientLimits {
+    pub(crate) fn client_limits(&self) -> ClientLimits {
         ClientLimits {
             requests_in_flight: self.client_requests_in_flight,
             bytes_in_flight: self.client_bytes_in_flight,
@@ -306,10 +306,10 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_allowed_and_each_wrong_value_is_named() {
+    fn default_limits_are_valid_and_an_invalid_limit_is_named_in_the_error() {
         Limits::default().validate().unwrap();
-        type Set = fn(&mut Limits);
-        let wrong: [(&str, Set); 19] = [
+        type SetInvalidValue = fn(&mut Limits);
+        let wrong: [(&str, SetInvalidValue); 19] = [
             ("registered_bytes", |l| l.registered_bytes = 3 * MIB),
             ("registered_bytes", |l| l.registered_bytes = 32 * KIB),
             ("write_bytes", |l| l.write_bytes = 2 * MIB),

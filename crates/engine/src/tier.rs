@@ -30,11 +30,11 @@
 
 pub use crate::api::hand_over::report::HandOverProgress;
 pub use crate::api::hand_over::{hand_over, hand_over_while};
-pub use crate::lifecycle::tier::keeper::TierStatus;
-pub use crate::lifecycle::tier::keeper::discard::CatalogConflict;
 pub use crate::lifecycle::tier::restore::{Restored, RestoredLog, restore, restore_read_only};
 pub use crate::lifecycle::tier::settings::Tier;
 pub use crate::lifecycle::tier::take_over::report::{Adjustment, Divergence, TakenOver};
 pub use crate::lifecycle::tier::take_over::{OnDivergence, take_over};
+pub use crate::lifecycle::tier::worker::TierStatus;
+pub use crate::lifecycle::tier::worker::discard::CatalogConflict;
 pub use corelog_io::store;
 pub use corelog_storage::TierStats;

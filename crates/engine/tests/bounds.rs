@@ -19,18 +19,18 @@ use corelog::{
     TopicConfig,
 };
 use corelog_testkit::wait::until;
-use process::resident;
+use process::resident_bytes;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const SHARDS: usize = 2;
 const PARTITIONS: u32 = 2000;
 /// Few enough that the load of a few partitions fills everything that is limited.
-const FEW: u32 = 32;
+const WARM_UP_PARTITIONS: u32 = 32;
 const ACTIVE_FILES: usize = 100;
 const OPEN_FILES: usize = 50;
-const OPENINGS: usize = 16;
-const APPENDS: usize = 64;
-const POLLS: usize = 48;
+const MAX_CONCURRENT_OPENS: usize = 16;
+const APPENDS_IN_FLIGHT: usize = 64;
+const POLLS_IN_FLIGHT: usize = 48;
 
 fn builder(dir: &Path) -> EngineBuilder {
     let builder = Engine::builder(dir).runtime(chosen::runtime());
@@ -47,43 +47,43 @@ fn limits() -> Limits {
         leases: 256,
         active_files: ACTIVE_FILES,
         open_files: OPEN_FILES,
-        openings: OPENINGS,
-        appends_in_flight: APPENDS,
+        openings: MAX_CONCURRENT_OPENS,
+        appends_in_flight: APPENDS_IN_FLIGHT,
         append_bytes_in_flight: 1 << 20,
-        polls_in_flight: POLLS,
+        polls_in_flight: POLLS_IN_FLIGHT,
         ..Limits::default()
     }
 }
 
 /// Open files, the one that counts left out.
-fn descriptors() -> usize {
+fn open_descriptors() -> usize {
     fs::read_dir("/proc/self/fd").expect("Linux tells it").count() - 1
 }
 
 /// The most descriptors that were open while this lived.
-struct Watch {
-    over: Arc<AtomicBool>,
+struct DescriptorSampler {
+    should_stop: Arc<AtomicBool>,
     thread: Option<thread::JoinHandle<()>>,
-    most: Arc<AtomicUsize>,
+    peak: Arc<AtomicUsize>,
 }
 
-impl Watch {
-    fn begin() -> Watch {
-        let (over, most) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (ends, seen) = (Arc::clone(&over), Arc::clone(&most));
+impl DescriptorSampler {
+    fn start() -> DescriptorSampler {
+        let (should_stop, peak) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let (ends, seen) = (Arc::clone(&should_stop), Arc::clone(&peak));
         let thread = thread::spawn(move || {
             while !ends.load(Ordering::Relaxed) {
-                seen.fetch_max(descriptors(), Ordering::Relaxed);
+                seen.fetch_max(open_descriptors(), Ordering::Relaxed);
                 thread::sleep(Duration::from_millis(2));
             }
         });
-        Watch { over, thread: Some(thread), most }
+        DescriptorSampler { should_stop, thread: Some(thread), peak }
     }
 
-    fn end(mut self) -> usize {
-        self.over.store(true, Ordering::Relaxed);
+    fn stop(mut self) -> usize {
+        self.should_stop.store(true, Ordering::Relaxed);
         self.thread.take().expect("taken once").join().expect("it only counts");
-        self.most.load(Ordering::Relaxed)
+        self.peak.load(Ordering::Relaxed)
     }
 }
 
@@ -99,7 +99,7 @@ fn batch(tag: u32) -> Bytes {
 
 /// Appends `rounds` batches to each partition of a topic without ever waiting before a refusal, and
 /// tells how many were answered `Busy`. Each of those is offered again.
-fn flood(client: &Client, topic: u32, partitions: u32, rounds: u32) -> usize {
+fn flood_with_appends(client: &Client, topic: u32, partitions: u32, rounds: u32) -> usize {
     let mut busy = 0;
     let mut calls = std::collections::VecDeque::new();
     for round in 0..rounds {
@@ -123,16 +123,16 @@ fn flood(client: &Client, topic: u32, partitions: u32, rounds: u32) -> usize {
 }
 
 /// A poll, again while the places of those that were given up a moment ago are on their way back.
-fn poll(client: &Client, id: PartitionId) -> corelog::Records {
-    let is_taken = |polled: &_| !matches!(polled, Err(PollError::Busy));
+fn poll_with_retry(client: &Client, id: PartitionId) -> corelog::Records {
+    let is_accepted = |polled: &_| !matches!(polled, Err(PollError::Busy));
     let poll = || client.poll_blocking(id, Poll::first());
-    until("room for a poll", poll, is_taken).expect("it is there")
+    until("room for a poll", poll, is_accepted).expect("it is there")
 }
 
 /// Reads everything back.
-fn read(client: &Client, topic: u32, partitions: u32, rounds: u32) {
+fn verify_topic(client: &Client, topic: u32, partitions: u32, rounds: u32) {
     for partition in 0..partitions {
-        let records = poll(client, id(topic, partition));
+        let records = poll_with_retry(client, id(topic, partition));
         assert_eq!((records.first_offset(), records.messages()), (Some(0), rounds), "{partition}");
         for batch in records.batches() {
             batch.expect("whole").verify().expect("as it was sent");
@@ -141,19 +141,19 @@ fn read(client: &Client, topic: u32, partitions: u32, rounds: u32) {
 }
 
 /// More polls that wait than may: the rest is answered `Busy`. All are dropped.
-fn wait_too_many(client: &Client, topic: u32, partitions: u32) -> usize {
-    let ask = |number| {
+fn flood_with_long_polls(client: &Client, topic: u32, partitions: u32) -> usize {
+    let start_poll = |number| {
         let poll = Poll::offset(1 << 40).max_wait(Duration::from_secs(3600));
         client.poll(id(topic, number % partitions), poll)
     };
-    let calls: Vec<_> = (0..4 * (POLLS * SHARDS) as u32).map(ask).collect();
+    let calls: Vec<_> = (0..4 * (POLLS_IN_FLIGHT * SHARDS) as u32).map(start_poll).collect();
     let refused = calls.iter().filter_map(|call| call.refusal()).inspect(|refusal| {
         assert!(matches!(refusal, PollError::Busy), "{refusal}");
     });
     refused.count()
 }
 
-fn topic(client: &Client, name: &str, partitions: u32) {
+fn create_topic(client: &Client, name: &str, partitions: u32) {
     let config = TopicConfig { partitions: partitions.min(1000), ..TopicConfig::default() };
     let (_, topic) = client.catalog().create_topic(0, name, config).wait().expect("created");
     for _ in 1..partitions.div_ceil(1000) {
@@ -162,37 +162,40 @@ fn topic(client: &Client, name: &str, partitions: u32) {
 }
 
 #[test]
-fn two_thousand_partitions_stay_within_the_limits() {
+fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     let parent = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target is writable");
     let dir = parent.path().join("bounds");
     // Handles for appending and reading, and as many more as openings, closings and the runtime use:
     // a file that is opened or closed counts twice for a moment.
-    let others = descriptors() + 64;
-    let most = others + SHARDS * (ACTIVE_FILES + OPEN_FILES + 4 * OPENINGS);
+    let others = open_descriptors() + 64;
+    let most = others + SHARDS * (ACTIVE_FILES + OPEN_FILES + 4 * MAX_CONCURRENT_OPENS);
     let maximum = getrlimit(Resource::Nofile).maximum;
     // So far below the number of partitions that one descriptor for each would be refused.
     let current = Some(most as u64 + 100);
     setrlimit(Resource::Nofile, Rlimit { current, maximum }).expect("lowered");
-    let watch = Watch::begin();
+    let watch = DescriptorSampler::start();
 
     let engine = builder(&dir).open();
     let engine = engine.expect("a fresh directory opens");
     let client = engine.client();
     client.catalog().create_stream("only").wait().expect("it is the first");
-    topic(&client, "few", FEW);
+    create_topic(&client, "few", WARM_UP_PARTITIONS);
     // Buffers, tables, stacks: all that the limits allow is in use once.
     for _ in 0..4 {
-        assert!(flood(&client, 0, FEW, 60) > 0, "the limit of appends in flight was not met");
+        assert!(
+            flood_with_appends(&client, 0, WARM_UP_PARTITIONS, 60) > 0,
+            "the limit of appends in flight was not met"
+        );
     }
-    let before = resident();
-    topic(&client, "many", PARTITIONS);
-    let busy = flood(&client, 1, PARTITIONS, 3);
+    let before = resident_bytes();
+    create_topic(&client, "many", PARTITIONS);
+    let busy = flood_with_appends(&client, 1, PARTITIONS, 3);
     assert!(busy > 0, "the limit of appends in flight was not met");
-    let refused = wait_too_many(&client, 1, PARTITIONS);
-    assert!(refused >= 2 * POLLS * SHARDS, "only {refused} of the polls were refused");
+    let refused = flood_with_long_polls(&client, 1, PARTITIONS);
+    assert!(refused >= 2 * POLLS_IN_FLIGHT * SHARDS, "only {refused} of the polls were refused");
     // Those that were taken are given up, and their places are free again.
-    read(&client, 1, PARTITIONS, 3);
-    let grown = resident().saturating_sub(before);
+    verify_topic(&client, 1, PARTITIONS, 3);
+    let grown = resident_bytes().saturating_sub(before);
     // A tail block each, what it takes to know about it, and as much again: on a machine with other
     // work to do more appends and answers are under way at a time.
     assert!(grown < u64::from(PARTITIONS) * (20 << 10), "{} KiB more", grown >> 10);
@@ -205,10 +208,10 @@ fn two_thousand_partitions_stay_within_the_limits() {
 
     let engine = builder(&dir).open();
     let engine = engine.expect("what was closed opens");
-    assert_eq!(engine.opened().partitions, (PARTITIONS + FEW) as usize);
+    assert_eq!(engine.opened().partitions, (PARTITIONS + WARM_UP_PARTITIONS) as usize);
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened().not_clean);
-    read(&engine.client(), 1, PARTITIONS, 3);
+    verify_topic(&engine.client(), 1, PARTITIONS, 3);
     engine.close_blocking().expect("nothing was in the way");
-    let seen = watch.end();
+    let seen = watch.stop();
     assert!(seen <= most, "{seen} descriptors, {most} allowed");
 }

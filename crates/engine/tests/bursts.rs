@@ -11,7 +11,7 @@ use bytes::Bytes;
 use corelog::{Ack, BatchBuilder, Engine, Limits, Message, PartitionId, TopicConfig};
 
 #[test]
-fn memory_does_not_grow_with_the_partitions_that_once_were_busy() {
+fn partitions_release_their_memory_after_a_burst() {
     let parent = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target is writable");
     let dir = parent.path().join("bursts");
     let limits = Limits { active_files: 4, cache_bytes: 4 << 20, ..Limits::default() };
@@ -30,7 +30,7 @@ fn memory_does_not_grow_with_the_partitions_that_once_were_busy() {
                 call.wait().expect("it fits");
             }
         }
-        process::resident() >> 10
+        process::resident_bytes() >> 10
     };
     let warm = bursts(0..100);
     let grown = bursts(100..500).saturating_sub(warm);

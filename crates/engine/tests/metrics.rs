@@ -19,20 +19,20 @@ type Series = (String, Vec<(String, String)>);
 
 /// Keeps everything.
 #[derive(Default)]
-struct Keeps {
+struct TestRecorder {
     described: Mutex<BTreeMap<String, Option<Unit>>>,
-    values: Mutex<BTreeMap<Series, Arc<Value>>>,
+    values: Mutex<BTreeMap<Series, Arc<SeriesValue>>>,
 }
 
 #[derive(Default)]
-struct Value {
+struct SeriesValue {
     counter: AtomicU64,
     gauge: Mutex<Option<f64>>,
-    times: Mutex<Vec<f64>>,
+    samples: Mutex<Vec<f64>>,
     kind: OnceLock<&'static str>,
 }
 
-impl CounterFn for Value {
+impl CounterFn for SeriesValue {
     fn increment(&self, value: u64) {
         self.counter.fetch_add(value, Ordering::Relaxed);
     }
@@ -42,7 +42,7 @@ impl CounterFn for Value {
     }
 }
 
-impl GaugeFn for Value {
+impl GaugeFn for SeriesValue {
     fn increment(&self, _: f64) {
         panic!("gauges are set");
     }
@@ -56,14 +56,14 @@ impl GaugeFn for Value {
     }
 }
 
-impl HistogramFn for Value {
+impl HistogramFn for SeriesValue {
     fn record(&self, value: f64) {
-        self.times.lock().unwrap().push(value);
+        self.samples.lock().unwrap().push(value);
     }
 }
 
-impl Keeps {
-    fn value(&self, key: &Key, kind: &'static str) -> Arc<Value> {
+impl TestRecorder {
+    fn register(&self, key: &Key, kind: &'static str) -> Arc<SeriesValue> {
         assert!(self.described.lock().unwrap().contains_key(key.name()), "{key:?}");
         let labels = key.labels().map(|label| (label.key().into(), label.value().into())).collect();
         let mut values = self.values.lock().unwrap();
@@ -77,7 +77,7 @@ impl Keeps {
         assert!(before.is_none(), "{key:?} was described before");
     }
 
-    fn of(&self, name: &str, labels: &[(&str, &str)]) -> Arc<Value> {
+    fn series(&self, name: &str, labels: &[(&str, &str)]) -> Arc<SeriesValue> {
         let label = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         let series = (name.to_owned(), labels.iter().map(label).collect());
         let values = self.values.lock().unwrap();
@@ -85,15 +85,15 @@ impl Keeps {
     }
 
     fn counter(&self, name: &str, labels: &[(&str, &str)]) -> u64 {
-        self.of(name, labels).counter.load(Ordering::Relaxed)
+        self.series(name, labels).counter.load(Ordering::Relaxed)
     }
 
     fn gauge(&self, name: &str) -> f64 {
-        self.of(name, &[SHARD]).gauge.lock().unwrap().unwrap()
+        self.series(name, &[SHARD_LABEL]).gauge.lock().unwrap().unwrap()
     }
 }
 
-impl Recorder for Keeps {
+impl Recorder for TestRecorder {
     fn describe_counter(&self, key: KeyName, unit: Option<Unit>, _: SharedString) {
         self.describe(key, unit);
     }
@@ -107,20 +107,20 @@ impl Recorder for Keeps {
     }
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
-        Counter::from_arc(self.value(key, "counter"))
+        Counter::from_arc(self.register(key, "counter"))
     }
 
     fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
-        Gauge::from_arc(self.value(key, "gauge"))
+        Gauge::from_arc(self.register(key, "gauge"))
     }
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
-        Histogram::from_arc(self.value(key, "histogram"))
+        Histogram::from_arc(self.register(key, "histogram"))
     }
 }
 
-const P: PartitionId = PartitionId::new(0, 0, 0);
-const SHARD: (&str, &str) = ("shard", "0");
+const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
+const SHARD_LABEL: (&str, &str) = ("shard", "0");
 
 fn open(name: &str) -> (Engine, Client) {
     open_with(name, false)
@@ -146,12 +146,12 @@ fn append(client: &Client, messages: u32) -> u64 {
     (0..messages).for_each(|_| batch.push(Message::new(b"hello")).unwrap());
     let batch = batch.finish().unwrap();
     let len = batch.len() as u64;
-    client.append_blocking(P, batch, Ack::Durable).unwrap();
+    client.append_blocking(PARTITION, batch, Ack::Durable).unwrap();
     len
 }
 
 /// The document's table: name, kind, labels.
-fn listed() -> BTreeSet<[String; 3]> {
+fn documented_metrics() -> BTreeSet<[String; 3]> {
     let document = include_str!("../../../docs/operations.md");
     let rows = document.lines().filter(|line| line.starts_with("| `corelog_"));
     let cells = rows.map(|row| {
@@ -162,20 +162,20 @@ fn listed() -> BTreeSet<[String; 3]> {
 }
 
 #[test]
-fn the_document_lists_every_metric_and_no_other() {
+fn the_operations_guide_lists_exactly_the_published_metrics() {
     let (engine, client) = open_with("listed", true);
     let _scrubber = corelog::repair::Scrubber::start(&client, Default::default()).unwrap();
     append(&client, 1);
-    let (keeps, mut publisher) = (Keeps::default(), Publisher::new().partitions());
+    let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new().partitions());
     let stats = client.stats_blocking().unwrap();
-    metrics::with_local_recorder(&keeps, || publisher.publish(&stats));
-    let row = |((name, labels), value): (&Series, &Arc<Value>)| {
+    metrics::with_local_recorder(&recorder, || publisher.publish(&stats));
+    let row = |((name, labels), value): (&Series, &Arc<SeriesValue>)| {
         let labels: Vec<_> = labels.iter().map(|(key, _)| key.as_str()).collect();
         [name.clone(), value.kind.get().unwrap().to_string(), labels.join(", ")]
     };
-    let rows: BTreeSet<_> = keeps.values.lock().unwrap().iter().map(row).collect();
-    assert_eq!(rows, listed());
-    let described = keeps.described.lock().unwrap();
+    let rows: BTreeSet<_> = recorder.values.lock().unwrap().iter().map(row).collect();
+    assert_eq!(rows, documented_metrics());
+    let described = recorder.described.lock().unwrap();
     for [name, kind, _] in rows {
         assert_eq!(name.ends_with("_total"), kind == "counter", "{name}");
         let unit = described[&name].unwrap();
@@ -187,64 +187,67 @@ fn the_document_lists_every_metric_and_no_other() {
 }
 
 #[test]
-fn a_recorder_gets_what_is_new() {
+fn publishing_records_only_the_changes_since_the_last_time() {
     let (engine, client) = open("new");
-    let (keeps, mut publisher) = (Keeps::default(), Publisher::new());
+    let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
     let mut publish = || {
         let totals = client.totals_blocking().unwrap();
-        metrics::with_local_recorder(&keeps, || publisher.publish(&totals));
+        metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
     };
     publish();
-    assert_eq!(keeps.counter("corelog_append_messages_total", &[SHARD]), 0, "it is there");
-    assert!(!keeps.values.lock().unwrap().keys().any(|(name, _)| name.contains("_partition_")));
+    assert_eq!(recorder.counter("corelog_append_messages_total", &[SHARD_LABEL]), 0, "it is there");
+    assert!(!recorder.values.lock().unwrap().keys().any(|(name, _)| name.contains("_partition_")));
     let mut bytes = append(&client, 3);
     publish();
     publish();
-    assert_eq!(keeps.counter("corelog_append_messages_total", &[SHARD]), 3);
+    assert_eq!(recorder.counter("corelog_append_messages_total", &[SHARD_LABEL]), 3);
     bytes += append(&client, 2);
-    drop(client.poll_blocking(P, Poll::first()).unwrap());
+    drop(client.poll_blocking(PARTITION, Poll::first()).unwrap());
     publish();
-    assert_eq!(keeps.counter("corelog_append_batches_total", &[SHARD]), 2);
-    assert_eq!(keeps.counter("corelog_append_messages_total", &[SHARD]), 5);
-    assert_eq!(keeps.counter("corelog_append_bytes_total", &[SHARD]), bytes);
-    assert_eq!(keeps.counter("corelog_poll_messages_total", &[SHARD]), 5);
-    assert_eq!(*keeps.of("corelog_partitions", &[SHARD]).gauge.lock().unwrap(), Some(1.0));
-    let times = keeps.of("corelog_append_seconds", &[SHARD, ("ack", "durable")]);
-    let times = times.times.lock().unwrap().clone();
+    assert_eq!(recorder.counter("corelog_append_batches_total", &[SHARD_LABEL]), 2);
+    assert_eq!(recorder.counter("corelog_append_messages_total", &[SHARD_LABEL]), 5);
+    assert_eq!(recorder.counter("corelog_append_bytes_total", &[SHARD_LABEL]), bytes);
+    assert_eq!(recorder.counter("corelog_poll_messages_total", &[SHARD_LABEL]), 5);
+    assert_eq!(
+        *recorder.series("corelog_partitions", &[SHARD_LABEL]).gauge.lock().unwrap(),
+        Some(1.0)
+    );
+    let times = recorder.series("corelog_append_seconds", &[SHARD_LABEL, ("ack", "durable")]);
+    let times = times.samples.lock().unwrap().clone();
     assert_eq!(times.len(), 2, "each time once");
     assert!(times.iter().all(|time| (1e-7..60.0).contains(time)), "{times:?}");
-    assert_eq!(keeps.described.lock().unwrap()["corelog_append_seconds"], Some(Unit::Seconds));
+    assert_eq!(recorder.described.lock().unwrap()["corelog_append_seconds"], Some(Unit::Seconds));
     engine.close_blocking().unwrap();
 }
 
 #[test]
-fn a_journal_shows_its_fill_and_its_drain_lag() {
+fn journal_metrics_show_its_usage_and_drain_lag() {
     let (engine, client) = open_with("journal", true);
-    let (keeps, mut publisher) = (Keeps::default(), Publisher::new());
+    let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
     let mut publish = || {
         let totals = client.totals_blocking().unwrap();
-        metrics::with_local_recorder(&keeps, || publisher.publish(&totals));
+        metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
     };
     publish();
-    assert_eq!(keeps.gauge("corelog_partitions_deferred"), 1.0);
-    assert_eq!(keeps.gauge("corelog_journal_active"), 1.0);
-    assert_eq!(keeps.gauge("corelog_journal_capacity_bytes"), f64::from(1 << 20));
-    assert_eq!(keeps.gauge("corelog_journal_drain_lag_seconds"), 0.0);
+    assert_eq!(recorder.gauge("corelog_partitions_deferred"), 1.0);
+    assert_eq!(recorder.gauge("corelog_journal_active"), 1.0);
+    assert_eq!(recorder.gauge("corelog_journal_capacity_bytes"), f64::from(1 << 20));
+    assert_eq!(recorder.gauge("corelog_journal_drain_lag_seconds"), 0.0);
     let began = Instant::now();
     let bytes = append(&client, 3) + append(&client, 2);
     let lag = || {
         publish();
-        keeps.gauge("corelog_journal_drain_lag_seconds")
+        recorder.gauge("corelog_journal_drain_lag_seconds")
     };
     let lag = until("the lag grows", lag, |lag| *lag >= 0.01);
     publish();
     assert!(lag < began.elapsed().as_secs_f64() + 1.0, "{lag}");
-    assert_eq!(keeps.gauge("corelog_partitions_deferred"), 0.0);
-    assert_eq!(keeps.gauge("corelog_journal_backlog_bytes"), bytes as f64);
-    assert_eq!(keeps.gauge("corelog_journal_backlog_partitions"), 1.0);
-    assert_eq!(keeps.gauge("corelog_journal_used_bytes"), 8192.0);
-    assert_eq!(keeps.counter("corelog_journal_batches_total", &[SHARD]), 2);
-    assert_eq!(keeps.counter("corelog_journal_written_bytes_total", &[SHARD]), 8192);
+    assert_eq!(recorder.gauge("corelog_partitions_deferred"), 0.0);
+    assert_eq!(recorder.gauge("corelog_journal_backlog_bytes"), bytes as f64);
+    assert_eq!(recorder.gauge("corelog_journal_backlog_partitions"), 1.0);
+    assert_eq!(recorder.gauge("corelog_journal_used_bytes"), 8192.0);
+    assert_eq!(recorder.counter("corelog_journal_batches_total", &[SHARD_LABEL]), 2);
+    assert_eq!(recorder.counter("corelog_journal_written_bytes_total", &[SHARD_LABEL]), 8192);
     engine.close_blocking().unwrap();
 }
 
@@ -253,47 +256,47 @@ fn without_a_journal_only_deferred_partitions_add_a_series() {
     let (engine, client) = open("plain");
     let mut totals = client.totals_blocking().unwrap();
     engine.close_blocking().unwrap();
-    let (keeps, mut publisher) = (Keeps::default(), Publisher::new());
+    let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
     let added = || {
-        let values = keeps.values.lock().unwrap();
+        let values = recorder.values.lock().unwrap();
         let is_added = |name: &str| name.contains("journal") || name.contains("deferred");
         values.keys().filter(|(name, _)| is_added(name)).count()
     };
-    metrics::with_local_recorder(&keeps, || publisher.publish(&totals));
+    metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
     assert_eq!(added(), 0);
     for deferred in [3, 0] {
         totals.shards[0].deferred = deferred;
-        metrics::with_local_recorder(&keeps, || publisher.publish(&totals));
-        assert_eq!((added(), keeps.gauge("corelog_partitions_deferred")), (1, deferred as f64));
+        metrics::with_local_recorder(&recorder, || publisher.publish(&totals));
+        assert_eq!((added(), recorder.gauge("corelog_partitions_deferred")), (1, deferred as f64));
     }
 }
 
 #[test]
-fn counters_never_go_back_whatever_comes_and_goes() {
-    let keeps = Keeps::default();
-    for life in 1..=2 {
+fn counters_never_decrease_across_a_purge_or_a_new_engine() {
+    let recorder = TestRecorder::default();
+    for run in 1..=2 {
         let (engine, client) = open("lives");
         let mut publisher = Publisher::new().label("engine", "a").partitions();
         let mut publish = || {
             let stats = client.stats_blocking().unwrap();
-            metrics::with_local_recorder(&keeps, || publisher.publish(&stats));
+            metrics::with_local_recorder(&recorder, || publisher.publish(&stats));
         };
-        let labels = [("engine", "a"), SHARD];
+        let labels = [("engine", "a"), SHARD_LABEL];
         let of_partition = [("engine", "a"), ("stream", "0"), ("topic", "0"), ("partition", "0")];
         append(&client, 4);
         publish();
-        assert_eq!(keeps.counter("corelog_append_messages_total", &labels), 5 * life - 1);
+        assert_eq!(recorder.counter("corelog_append_messages_total", &labels), 5 * run - 1);
         // The partition begins a new life, with counts from 0.
         client.catalog().purge_topic(0, 0).wait().unwrap();
         publish();
         append(&client, 1);
         publish();
-        assert_eq!(keeps.counter("corelog_append_messages_total", &labels), 5 * life);
+        assert_eq!(recorder.counter("corelog_append_messages_total", &labels), 5 * run);
         let name = "corelog_partition_append_messages_total";
-        assert_eq!(keeps.counter(name, &of_partition), 5 * life);
-        let offset = keeps.of("corelog_partition_appended_offset", &of_partition);
+        assert_eq!(recorder.counter(name, &of_partition), 5 * run);
+        let offset = recorder.series("corelog_partition_appended_offset", &of_partition);
         assert_eq!(*offset.gauge.lock().unwrap(), Some(1.0));
         engine.close_blocking().unwrap();
-        keeps.described.lock().unwrap().clear();
+        recorder.described.lock().unwrap().clear();
     }
 }

@@ -14,24 +14,24 @@ use std::time::Duration;
 use corelog_format::{
     Batch, BatchBuilder, FormatError, HeaderValue, Message, UnverifiedBatch, admit, admit_with,
 };
-use timing::{Case, Timed, measure};
+use timing::{Case, Measurement, measure};
 
 /// Bytes of batches that one cold case goes round in.
 const COLD_BYTES: usize = 256 * 1024 * 1024;
 
-struct Shape {
+struct BatchShape {
     name: &'static str,
     messages: u32,
     payload: usize,
     headers: bool,
 }
 
-const SHAPES: [Shape; 5] = [
-    Shape { name: "1000 x 1 KB frames", messages: 1000, payload: 1024 - 48, headers: false },
-    Shape { name: "1000 x 100 B frames", messages: 1000, payload: 52, headers: false },
-    Shape { name: "1000 x 100 B payloads", messages: 1000, payload: 100, headers: false },
-    Shape { name: "1000 x 1 KB + 2 headers", messages: 1000, payload: 1000, headers: true },
-    Shape { name: "1 x 1 KB frame", messages: 1, payload: 1024 - 48, headers: false },
+const SHAPES: [BatchShape; 5] = [
+    BatchShape { name: "1000 x 1 KB frames", messages: 1000, payload: 1024 - 48, headers: false },
+    BatchShape { name: "1000 x 100 B frames", messages: 1000, payload: 52, headers: false },
+    BatchShape { name: "1000 x 100 B payloads", messages: 1000, payload: 100, headers: false },
+    BatchShape { name: "1000 x 1 KB + 2 headers", messages: 1000, payload: 1000, headers: true },
+    BatchShape { name: "1 x 1 KB frame", messages: 1, payload: 1024 - 48, headers: false },
 ];
 
 fn main() {
@@ -45,7 +45,7 @@ fn main() {
     }
 }
 
-fn build(shape: &Shape) -> Vec<u8> {
+fn build(shape: &BatchShape) -> Vec<u8> {
     let payload: Vec<u8> = (0..shape.payload).map(|i| (i * 7) as u8).collect();
     let headers = [("trace", HeaderValue::Uint64(7)), ("source", HeaderValue::String("sensor-17"))];
     let headers = if shape.headers { &headers[..] } else { &[] };
@@ -58,7 +58,7 @@ fn build(shape: &Shape) -> Vec<u8> {
 }
 
 /// Something to do with a batch.
-type Work = Box<dyn FnMut(&[u8])>;
+type BatchOperation = Box<dyn FnMut(&[u8])>;
 
 /// What is measured for one shape, each over the batches in turn.
 fn cases<'a>(batches: &[&'a Vec<u8>]) -> Vec<Case<'a>> {
@@ -67,33 +67,33 @@ fn cases<'a>(batches: &[&'a Vec<u8>]) -> Vec<Case<'a>> {
         let admitted = admit_with(bytes, std::mem::take(&mut scratch)).expect("a good batch");
         scratch = admitted.into_scratch();
     };
-    let works: Vec<(&str, Work)> = vec![
+    let operations: Vec<(&str, BatchOperation)> = vec![
         ("plain read", Box::new(|bytes| _ = black_box(read(bytes)))),
         ("admit", Box::new(|bytes| _ = black_box(admit(bytes).expect("a good batch")))),
         ("admit_with", Box::new(move |bytes| reused(bytes))),
-        ("verify", Box::new(|bytes| check(bytes, UnverifiedBatch::verify))),
-        ("verify_stored", Box::new(|bytes| check(bytes, UnverifiedBatch::verify_stored))),
-        ("verify_layout", Box::new(|bytes| check(bytes, UnverifiedBatch::verify_layout))),
+        ("verify", Box::new(|bytes| verify_batch(bytes, UnverifiedBatch::verify))),
+        ("verify_stored", Box::new(|bytes| verify_batch(bytes, UnverifiedBatch::verify_stored))),
+        ("verify_layout", Box::new(|bytes| verify_batch(bytes, UnverifiedBatch::verify_layout))),
     ];
     // One turn for all cases: each call gets the batch that was touched longest ago, so that no
     // case finds in the cache what the one before it has read.
-    let turn = Rc::new(Cell::new(0));
+    let cursor = Rc::new(Cell::new(0));
     let bytes = batches[0].len();
-    works
+    operations
         .into_iter()
         .map(|(name, mut work)| {
-            let (batches, turn) = (batches.to_vec(), Rc::clone(&turn));
+            let (batches, cursor) = (batches.to_vec(), Rc::clone(&cursor));
             let run = move || {
-                let index = turn.get();
+                let index = cursor.get();
                 work(black_box(batches[index].as_slice()));
-                turn.set((index + 1) % batches.len());
+                cursor.set((index + 1) % batches.len());
             };
             Case { name: name.to_string(), bytes, run: Box::new(run) }
         })
         .collect()
 }
 
-fn check<'a>(
+fn verify_batch<'a>(
     bytes: &'a [u8],
     verify: impl Fn(UnverifiedBatch<'a>) -> Result<Batch<'a>, FormatError>,
 ) {
@@ -106,10 +106,10 @@ fn read(bytes: &[u8]) -> u64 {
     words.iter().fold(0, |all, word| all ^ u64::from_le_bytes(*word))
 }
 
-fn report(shape: &Shape, place: &str, timed: &[Timed]) {
-    println!("{}, {place}, batch of {} bytes", shape.name, timed[0].bytes);
+fn report(shape: &BatchShape, cache_state: &str, timed: &[Measurement]) {
+    println!("{}, {cache_state}, batch of {} bytes", shape.name, timed[0].bytes);
     for case in timed {
         let m_frames_per_s = f64::from(shape.messages) * 1000.0 / case.median_ns;
-        println!("  {:<14} {} {m_frames_per_s:>8.2} M frames/s", case.name, case.cell());
+        println!("  {:<14} {} {m_frames_per_s:>8.2} M frames/s", case.name, case.summary());
     }
 }

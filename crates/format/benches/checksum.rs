@@ -32,7 +32,7 @@ fn main() {
         let cases = IMPLEMENTATIONS.iter().map(|&(name, hash)| case(name, hash, &input, length));
         println!("{length} bytes");
         for timed in measure(cases.collect(), Duration::from_micros(500)) {
-            println!("  {:<14} {}", timed.name, timed.cell());
+            println!("  {:<14} {}", timed.name, timed.summary());
         }
     }
 }

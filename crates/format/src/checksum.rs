@@ -9,12 +9,12 @@
 use xxhash_rust::xxh3::Xxh3;
 
 /// Longest input that xxhash-rust gets.
-const SHORT_MAX: usize = 128;
+const SHORT_INPUT_MAX: usize = 128;
 
 /// XXH3-64 with seed 0 over `bytes`.
 #[inline]
 pub fn xxh3(bytes: &[u8]) -> u64 {
-    if bytes.len() <= SHORT_MAX {
+    if bytes.len() <= SHORT_INPUT_MAX {
         xxhash_rust::xxh3::xxh3_64(bytes)
     } else {
         twox_hash::XxHash3_64::oneshot(bytes)
@@ -43,29 +43,29 @@ pub fn xxh32(bytes: &[u8]) -> u32 {
 }
 
 /// Bytes kept back before the streaming hasher is started: the header's 44 and 58 sums.
-const PIECES_BYTES: usize = 44 + 8 * 58;
+const BUFFER_BYTES: usize = 44 + 8 * 58;
 
 /// XXH3-64 over a run of short pieces, without an allocation.
 ///
 /// Small batches end inside of the buffer and are hashed in one go, without the streaming hasher's
 /// half a KiB of state.
-pub(crate) struct Pieces {
-    buffer: [u8; PIECES_BYTES],
+pub(crate) struct BufferedXxh3 {
+    buffer: [u8; BUFFER_BYTES],
     filled: usize,
     stream: Option<Xxh3>,
 }
 
-impl Pieces {
+impl BufferedXxh3 {
     #[inline]
     pub(crate) fn new() -> Self {
-        Pieces { buffer: [0; PIECES_BYTES], filled: 0, stream: None }
+        BufferedXxh3 { buffer: [0; BUFFER_BYTES], filled: 0, stream: None }
     }
 
     /// Appends a piece.
     #[inline]
     pub(crate) fn push<const N: usize>(&mut self, piece: &[u8; N]) {
-        const { assert!(N <= PIECES_BYTES) };
-        if self.filled + N > PIECES_BYTES {
+        const { assert!(N <= BUFFER_BYTES) };
+        if self.filled + N > BUFFER_BYTES {
             self.spill();
         }
         self.buffer[self.filled..self.filled + N].copy_from_slice(piece);
@@ -94,12 +94,12 @@ mod tests {
     use super::*;
 
     /// Bytes without a pattern that a broken hash could miss.
-    fn noise(len: usize) -> Vec<u8> {
+    fn random_bytes(len: usize) -> Vec<u8> {
         corelog_io::sim::Rng::new(0).bytes(len)
     }
 
     #[test]
-    fn known_hashes() {
+    fn hashes_match_known_test_vectors() {
         assert_eq!(xxh3(b""), 0x2d06_8005_38d3_94c2);
         // The reference server's offset file for offset 41.
         assert_eq!(xxh3(&41_u64.to_le_bytes()), 0xe096_deb7_3c9d_4d58);
@@ -109,8 +109,8 @@ mod tests {
     }
 
     #[test]
-    fn both_crates_agree_at_every_length() {
-        let bytes = noise(4 << 20);
+    fn both_xxh3_crates_agree_at_every_length() {
+        let bytes = random_bytes(4 << 20);
         let larger = [4096, 65_535, 65_536, 65_537, 1 << 20, bytes.len() - 3];
         for len in (0..=2048).chain(larger) {
             // An odd start: frames stand at any address.
@@ -122,12 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn pieces_hash_like_the_whole() {
-        let bytes = noise(44 + 8 * 1000);
+    fn hashing_in_pieces_equals_hashing_the_whole_input() {
+        let bytes = random_bytes(44 + 8 * 1000);
         let (head, sums) = bytes.split_first_chunk::<44>().expect("longer than a header's part");
         let (sums, _) = sums.as_chunks::<8>();
         for count in (0..200).chain([999, 1000]) {
-            let mut pieces = Pieces::new();
+            let mut pieces = BufferedXxh3::new();
             pieces.push(head);
             sums[..count].iter().for_each(|sum| pieces.push(sum));
             assert_eq!(pieces.finish(), xxh3(&bytes[..44 + 8 * count]), "{count} sums");

@@ -1,7 +1,7 @@
 //! The engine's clock record: the time that no shard has stamped beyond.
 
 use crate::layout::{Field, clock_record as at};
-use crate::slots::{self, Record, SLOT_LEN, Slot, SlotError};
+use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};
 
 /// A durable upper bound on the engine's timestamps, raised in advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl ClockRecord {
     }
 }
 
-impl Record for ClockRecord {
+impl SlotRecord for ClockRecord {
     const NAME: &'static str = "clock record";
     const MAGIC: [u8; 8] = *b"CLOGCLCK";
     const RESERVED: Field = at::RESERVED;
@@ -37,11 +37,11 @@ impl Record for ClockRecord {
         self.sequence
     }
 
-    fn put(&self, slot: &mut [u8; SLOT_LEN]) {
+    fn encode_fields(&self, slot: &mut [u8; SLOT_LEN]) {
         at::CEILING_US.put_u64(slot, self.ceiling_us);
     }
 
-    fn get(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
+    fn decode_fields(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
         ClockRecord { sequence, ceiling_us: at::CEILING_US.u64(slot) }
     }
 }

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_and_names_go_both_ways_and_nothing_else_passes() {
+    fn codes_and_names_round_trip_and_unknown_ones_are_rejected() {
         for code in 0..=u8::MAX {
             let algorithm = Compression::from_code(code);
             assert_eq!(algorithm.map(Compression::code), matches!(code, 1 | 2).then_some(code));

@@ -34,12 +34,12 @@ pub struct Consumer<'a> {
 impl<'a> Consumer<'a> {
     /// Decodes a consumer that is the whole of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
-        Reader::whole(bytes, "consumer", Self::read)
+        Reader::decode_exact(bytes, "consumer", Self::read)
     }
 
     /// Decodes the consumer at the front of `bytes`, with the number of bytes it takes.
     pub fn decode_prefix(bytes: &'a [u8]) -> Result<(Self, usize), FormatError> {
-        Reader::prefix(bytes, Self::read)
+        Reader::decode_prefix(bytes, Self::read)
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
@@ -48,7 +48,7 @@ impl<'a> Consumer<'a> {
             2 => ConsumerKind::ConsumerGroup,
             other => {
                 let kind = FormatErrorKind::UnknownCode { found: u64::from(other) };
-                return Err(reader.error_back(1, "consumer kind", kind));
+                return Err(reader.error_before_cursor(1, "consumer kind", kind));
             }
         };
         Ok(Consumer { kind, id: Identifier::read(reader)? })

@@ -60,12 +60,14 @@ impl<'a> HeaderValue<'a> {
     pub fn from_parts(code: u8, bytes: &'a [u8]) -> Self {
         match HeaderKind::from_code(code) {
             None => HeaderValue::Unknown { code, bytes },
-            Some(kind) => Self::typed(kind, bytes).unwrap_or(HeaderValue::Invalid { kind, bytes }),
+            Some(kind) => {
+                Self::decode_as(kind, bytes).unwrap_or(HeaderValue::Invalid { kind, bytes })
+            }
         }
     }
 
     /// The value of a field, or nothing when the data does not fit the kind.
-    fn typed(kind: HeaderKind, bytes: &'a [u8]) -> Option<Self> {
+    fn decode_as(kind: HeaderKind, bytes: &'a [u8]) -> Option<Self> {
         Some(match kind {
             HeaderKind::Raw => HeaderValue::Raw(bytes),
             HeaderKind::String => HeaderValue::String(std::str::from_utf8(bytes).ok()?),
@@ -74,18 +76,18 @@ impl<'a> HeaderValue<'a> {
                 [1] => HeaderValue::Bool(true),
                 _ => return None,
             },
-            HeaderKind::Int8 => HeaderValue::Int8(i8::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Int16 => HeaderValue::Int16(i16::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Int32 => HeaderValue::Int32(i32::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Int64 => HeaderValue::Int64(i64::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Int128 => HeaderValue::Int128(i128::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Uint8 => HeaderValue::Uint8(u8::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Uint16 => HeaderValue::Uint16(u16::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Uint32 => HeaderValue::Uint32(u32::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Uint64 => HeaderValue::Uint64(u64::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Uint128 => HeaderValue::Uint128(u128::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Float32 => HeaderValue::Float32(f32::from_le_bytes(exactly(bytes)?)),
-            HeaderKind::Float64 => HeaderValue::Float64(f64::from_le_bytes(exactly(bytes)?)),
+            HeaderKind::Int8 => HeaderValue::Int8(i8::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Int16 => HeaderValue::Int16(i16::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Int32 => HeaderValue::Int32(i32::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Int64 => HeaderValue::Int64(i64::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Int128 => HeaderValue::Int128(i128::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Uint8 => HeaderValue::Uint8(u8::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Uint16 => HeaderValue::Uint16(u16::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Uint32 => HeaderValue::Uint32(u32::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Uint64 => HeaderValue::Uint64(u64::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Uint128 => HeaderValue::Uint128(u128::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Float32 => HeaderValue::Float32(f32::from_le_bytes(exact_array(bytes)?)),
+            HeaderKind::Float64 => HeaderValue::Float64(f64::from_le_bytes(exact_array(bytes)?)),
         })
     }
 
@@ -153,6 +155,6 @@ impl<'a> HeaderValue<'a> {
 }
 
 /// `bytes` when there are exactly `N` of them.
-fn exactly<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
+fn exact_array<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
     bytes.try_into().ok()
 }

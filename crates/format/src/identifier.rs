@@ -18,24 +18,24 @@ pub enum Identifier<'a> {
 impl<'a> Identifier<'a> {
     /// Decodes an identifier that is the whole of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
-        Reader::whole(bytes, "identifier", Self::read)
+        Reader::decode_exact(bytes, "identifier", Self::read)
     }
 
     /// Decodes the identifier at the front of `bytes`, with the number of bytes it takes.
     pub fn decode_prefix(bytes: &'a [u8]) -> Result<(Self, usize), FormatError> {
-        Reader::prefix(bytes, Self::read)
+        Reader::decode_prefix(bytes, Self::read)
     }
 
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
         match reader.u8("identifier kind")? {
             NUMERIC => {
-                reader.exact_length(4, "identifier length")?;
+                reader.expect_length(4, "identifier length")?;
                 reader.u32("identifier value").map(Identifier::Numeric)
             }
             STRING => Name::read(reader).map(Identifier::String),
             other => {
                 let kind = FormatErrorKind::UnknownCode { found: u64::from(other) };
-                Err(reader.error_back(1, "identifier kind", kind))
+                Err(reader.error_before_cursor(1, "identifier kind", kind))
             }
         }
     }

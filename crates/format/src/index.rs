@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_three_little_endian_numbers() {
+    fn an_index_entry_is_encoded_as_three_little_endian_numbers() {
         let entry = IndexEntry { base_offset: 0x0102, base_timestamp: u64::MAX, position: 1 << 40 };
         let mut expected = [0; 24];
         expected[..2].copy_from_slice(&[2, 1]);

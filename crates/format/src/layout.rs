@@ -134,7 +134,7 @@ pub mod batch_header {
         MESSAGE_COUNT,
         RESERVED,
     ];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// The section that newer producers put into the batch header's reserved bytes. We refuse a batch
@@ -168,7 +168,7 @@ pub mod tagged_field {
     pub const LENGTH: Field = Field::new(1, 4, "length", "u32", "bytes of the data, 1 to 255");
     /// These fields in order.
     pub const FIELDS: [Field; 2] = [KIND, LENGTH];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// The head of a message frame (48 bytes).
@@ -226,7 +226,7 @@ pub mod frame_header {
         PAYLOAD_LENGTH,
         RESERVED,
     ];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// One entry of an `.index` file.
@@ -246,7 +246,7 @@ pub mod index_entry {
         Field::new(16, 8, "position", "u64", "byte of the `.log` file where that batch begins");
     /// The whole record in order.
     pub const FIELDS: [Field; 3] = [BASE_OFFSET, BASE_TIMESTAMP, POSITION];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// A consumer's stored offset.
@@ -262,7 +262,7 @@ pub mod offset_record {
         Field::new(8, 8, "checksum", "u64", "XXH3-64 of bytes 0..8; absent in 8-byte files");
     /// The whole record in order.
     pub const FIELDS: [Field; 2] = [OFFSET, CHECKSUM];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// What every two-slot record starts with; the same in all versions to come.
@@ -291,7 +291,7 @@ pub mod slot_header {
         Field::new(24, 8, "sequence", "u64", "one more with every write; the higher one counts");
     /// These fields in order.
     pub const FIELDS: [Field; 5] = [MAGIC, CHECKSUM, VERSION, RESERVED, SEQUENCE];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// One slot of a partition's manifest, after the slot header.
@@ -337,7 +337,7 @@ pub mod manifest {
     pub const LOG_START: Field =
         Field::new(88, 8, "log_start", "u64", "the first retained offset of either tier");
     /// Zero bytes of version 2.
-    pub(crate) const RESERVED_2: Field = Field::new(96, 4000, "reserved", "bytes", "zero");
+    pub(crate) const RESERVED_V2: Field = Field::new(96, 4000, "reserved", "bytes", "zero");
     /// The whole slot in order.
     pub const FIELDS: [Field; 13] = [
         super::slot_header::MAGIC,
@@ -354,7 +354,7 @@ pub mod manifest {
         ADOPTED_END,
         RESERVED,
     ];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// One slot of the engine's clock record, after the slot header.
@@ -383,7 +383,7 @@ pub mod clock_record {
         CEILING_US,
         RESERVED,
     ];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// One slot of a partition's offset table, after the slot header; its entries follow.
@@ -412,7 +412,7 @@ pub mod offset_table {
         ENTRIES,
         SLOT_BYTES,
     ];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// One entry of an offset table.
@@ -429,7 +429,7 @@ pub mod offset_entry {
     pub const OFFSET: Field = Field::new(8, 8, "offset", "u64", "the offset that was stored");
     /// These fields in order.
     pub const FIELDS: [Field; 3] = [KIND, ID, OFFSET];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// One slot of a journal's head, after the slot header.
@@ -473,7 +473,7 @@ pub mod journal_head {
         CLOSED,
         RESERVED,
     ];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// The header of a group in a journal; its records follow.
@@ -511,7 +511,7 @@ pub mod journal_group {
     );
     /// These fields in order.
     pub const FIELDS: [Field; 4] = [CHECKSUM, POSITION, SYNCED, LENGTH];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// The header of a record in a journal; its batch follows.
@@ -545,11 +545,11 @@ pub mod journal_record {
     /// These fields in order.
     pub const FIELDS: [Field; 7] =
         [CHECKSUM, INCARNATION, BASE_OFFSET, BASE_TIMESTAMP, BATCH_CHECKSUM, MESSAGE_COUNT, LENGTH];
-    const _: () = super::tiles(&FIELDS, LEN);
+    const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
 /// Fails the build when fields leave a gap, overlap, or do not end with the record.
-const fn tiles(fields: &[Field], len: usize) {
+const fn assert_contiguous(fields: &[Field], len: usize) {
     let mut at = 0;
     let mut i = 0;
     while i < fields.len() {

@@ -1,7 +1,7 @@
 //! The partition's manifest: incarnation, first retained offset and the durable mark.
 
 use crate::layout::{Field, manifest as at, slot_header};
-use crate::slots::{self, Record, SLOT_LEN, Slot, SlotError};
+use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};
 
 /// Why no manifest could be read.
 pub type ManifestError = SlotError;
@@ -87,7 +87,7 @@ impl TieredManifest {
     }
 }
 
-impl Record for TieredManifest {
+impl SlotRecord for TieredManifest {
     const NAME: &'static str = "manifest";
     const MAGIC: [u8; 8] = *b"CLOGMANI";
     const RESERVED: Field = at::RESERVED;
@@ -95,7 +95,7 @@ impl Record for TieredManifest {
     fn reserved(version: u32) -> Option<Field> {
         match version {
             slots::VERSION => Some(at::RESERVED),
-            TIERED_VERSION => Some(at::RESERVED_2),
+            TIERED_VERSION => Some(at::RESERVED_V2),
             _ => None,
         }
     }
@@ -108,7 +108,7 @@ impl Record for TieredManifest {
         self.local.sequence
     }
 
-    fn put(&self, slot: &mut [u8; SLOT_LEN]) {
+    fn encode_fields(&self, slot: &mut [u8; SLOT_LEN]) {
         let Manifest { incarnation, first_offset, adopted_end, mark, .. } = self.local;
         at::INCARNATION.put_u64(slot, incarnation);
         at::FIRST_OFFSET.put_u64(slot, first_offset);
@@ -122,7 +122,7 @@ impl Record for TieredManifest {
         }
     }
 
-    fn get(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
+    fn decode_fields(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
         let local = Manifest {
             sequence,
             incarnation: at::INCARNATION.u64(slot),

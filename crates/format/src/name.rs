@@ -23,16 +23,16 @@ impl<'a> Name<'a> {
 
     /// Decodes a name that is the whole of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
-        Reader::whole(bytes, "name", Self::read)
+        Reader::decode_exact(bytes, "name", Self::read)
     }
 
     /// Decodes the name at the front of `bytes`, with the number of bytes it takes.
     pub fn decode_prefix(bytes: &'a [u8]) -> Result<(Self, usize), FormatError> {
-        Reader::prefix(bytes, Self::read)
+        Reader::decode_prefix(bytes, Self::read)
     }
 
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
-        reader.short_text("name length", "name").map(Name)
+        reader.length_prefixed_str("name length", "name").map(Name)
     }
 
     /// Appends the encoding to `out`.

@@ -55,7 +55,7 @@ impl QuarantineKind {
     pub fn parse(name: &str) -> Option<(u64, QuarantineKind)> {
         let (offset, rest) = name.split_at(name.find('.')?);
         let kind = match rest {
-            ALTERED => QuarantineKind::Altered,
+            ALTERED_EXTENSION => QuarantineKind::Altered,
             _ if rest.starts_with(FileKind::Log.extension()) => QuarantineKind::Batches,
             _ => QuarantineKind::Other,
         };
@@ -63,16 +63,16 @@ impl QuarantineKind {
     }
 }
 
-const ALTERED: &str = ".altered";
+const ALTERED_EXTENSION: &str = ".altered";
 
 /// Name of the copy of an altered tail, before which the log ends at `offset`.
 pub fn altered_file_name(offset: u64) -> String {
-    format!("{offset:0DIGITS$}{ALTERED}")
+    format!("{offset:0DIGITS$}{ALTERED_EXTENSION}")
 }
 
 /// The copies of earlier altered tails at `offset` have this name, followed by a dot and a number.
 pub fn earlier_altered_stem(offset: u64) -> String {
-    segment_file_name(offset) + ALTERED
+    segment_file_name(offset) + ALTERED_EXTENSION
 }
 
 /// What a file of a partition holds.
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_go_there_and_back() {
+    fn segment_and_index_file_names_round_trip() {
         for offset in [0, 1, 1_000, u64::from(u32::MAX) + 1, u64::MAX] {
             let log = segment_file_name(offset);
             let index = index_file_name(offset);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_not_ours() {
+    fn malformed_file_names_are_not_parsed() {
         let others = [
             "",
             ".log",

@@ -2,7 +2,7 @@
 //! manifest, but of a length that its entries need.
 
 use crate::layout::{offset_entry as entry, offset_table as at, slot_header as head};
-use crate::slots::{Read, SLOT_LEN, Slot, SlotError, VERSION, newer};
+use crate::slots::{SLOT_LEN, Slot, SlotContents, SlotError, VERSION, choose_newer};
 use crate::{ConsumerKind, FormatError, FormatErrorKind, checksum};
 
 const NAME: &str = "offset table";
@@ -80,7 +80,8 @@ impl OffsetTable {
     /// The errors of `Manifest::pick`. A file that is not two slots long is damaged.
     pub fn pick(file: &[u8]) -> Result<Option<(OffsetTable, Slot, usize)>, SlotError> {
         let (a, b) = file.split_at(file.len() / 2);
-        let newer = newer(NAME, |table: &OffsetTable| table.sequence, read(a)?, read(b)?)?;
+        let newer =
+            choose_newer(NAME, |table: &OffsetTable| table.sequence, read_slot(a)?, read_slot(b)?)?;
         Ok(newer.map(|(table, slot)| (table, slot, a.len())))
     }
 
@@ -88,9 +89,9 @@ impl OffsetTable {
     pub fn is_sound(file: &[u8]) -> bool {
         let (a, b) = file.split_at(file.len() / 2);
         matches!(
-            (read(a), read(b)),
-            (Ok(Read::Valid(_)), Ok(Read::Valid(_) | Read::Absent))
-                | (Ok(Read::Absent), Ok(Read::Valid(_)))
+            (read_slot(a), read_slot(b)),
+            (Ok(SlotContents::Valid(_)), Ok(SlotContents::Valid(_) | SlotContents::Absent))
+                | (Ok(SlotContents::Absent), Ok(SlotContents::Valid(_)))
         )
     }
 }
@@ -100,21 +101,21 @@ fn is_slot_len(len: usize) -> bool {
 }
 
 /// One slot. Only an intact slot can have an unknown version.
-fn read(slot: &[u8]) -> Result<Read<OffsetTable>, SlotError> {
+fn read_slot(slot: &[u8]) -> Result<SlotContents<OffsetTable>, SlotError> {
     if slot.iter().all(|&byte| byte == 0) {
-        return Ok(Read::Absent);
+        return Ok(SlotContents::Absent);
     }
-    let fixed = match intact(slot) {
+    let fixed = match verify_slot(slot) {
         Ok(fixed) => fixed,
-        Err(why) => return Ok(Read::Damaged(why)),
+        Err(why) => return Ok(SlotContents::Damaged(why)),
     };
     let found = head::VERSION.u32(fixed);
     if found != VERSION {
         return Err(SlotError::UnknownVersion { record: NAME, found });
     }
-    Ok(match content(slot, fixed) {
-        Ok(table) => Read::Valid(table),
-        Err(why) => Read::Damaged(why),
+    Ok(match decode_table(slot, fixed) {
+        Ok(table) => SlotContents::Valid(table),
+        Err(why) => SlotContents::Damaged(why),
     })
 }
 
@@ -123,7 +124,7 @@ fn error(at: usize, field: &'static str, kind: FormatErrorKind) -> FormatError {
 }
 
 /// Length, magic and checksum.
-fn intact(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
+fn verify_slot(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
     let Some(fixed) = slot.first_chunk::<{ at::LEN }>().filter(|_| is_slot_len(slot.len())) else {
         let kind = FormatErrorKind::Truncated { needed: SLOT_LEN as u64, have: slot.len() as u64 };
         return Err(error(0, "slot", kind));
@@ -144,7 +145,7 @@ fn intact(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
 
 /// The entries of an intact slot. What a sound writer does not write is damage, whatever the
 /// checksum says.
-fn content(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, FormatError> {
+fn decode_table(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, FormatError> {
     let not_zero = |at: usize, name, found| error(at, name, FormatErrorKind::NotZero { found });
     let reserved = head::RESERVED.u32(fixed);
     if reserved != 0 {
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_as_long_as_their_entries_need() {
+    fn the_slot_length_grows_with_the_number_of_entries() {
         for (entries, len) in [(0, 4096), (253, 4096), (254, 8192), (509, 8192), (510, 16384)] {
             assert_eq!(OffsetTable::slot_len(entries), len, "{entries}");
         }
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_valid_slot_counts() {
+    fn pick_returns_the_newer_valid_slot() {
         let (old, new) = (table(4, 3), table(5, 250));
         for (a, b, picked) in [(&old, &new, Slot::B), (&new, &old, Slot::A)] {
             let file = [slot(a, 4096), slot(b, 4096)].concat();
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_slot_leaves_the_other() {
+    fn a_torn_slot_falls_back_to_the_other_slot() {
         let (old, new) = (slot(&table(4, 200), 4096), slot(&table(5, 201), 4096));
         for cut in (0..4096).step_by(512).skip(1) {
             let torn = [&new[..cut], &old[cut..]].concat();
@@ -247,7 +248,7 @@ mod tests {
 
     /// Bits of everything that is not behind the entries, turned over one by one.
     #[test]
-    fn every_flipped_bit_is_found() {
+    fn every_flipped_bit_is_detected() {
         let good = slot(&table(1, 5), 4096);
         for bit in 0..8 * (at::LEN + 7 * entry::LEN) {
             let mut bad = good.clone();
@@ -260,7 +261,7 @@ mod tests {
 
     /// Damage that a checksum was made for is refused by what it says.
     #[test]
-    fn what_no_writer_writes_is_damage() {
+    fn invalid_contents_are_rejected_despite_a_valid_checksum() {
         let changes: [(usize, u8); 6] = [
             (head::RESERVED.at, 1),
             (at::ENTRIES.at + 3, 1),
@@ -269,13 +270,13 @@ mod tests {
             (at::LEN + entry::LEN + entry::ID.at, 0),
             (4095, 1),
         ];
-        for (place, value) in changes {
+        for (position, value) in changes {
             let mut bad = slot(&table(1, 5), 4096);
-            bad[place] = value;
+            bad[position] = value;
             let sum = checksum::xxh3(&bad[head::CHECKSUM.end()..]);
             bad[8..16].copy_from_slice(&sum.to_le_bytes());
             let error = OffsetTable::pick(&[bad, vec![0; 4096]].concat()).unwrap_err();
-            assert!(matches!(error, SlotError::BothDamaged { .. }), "byte {place}: {error}");
+            assert!(matches!(error, SlotError::BothDamaged { .. }), "byte {position}: {error}");
         }
         let mut newer = slot(&table(1, 5), 4096);
         newer[head::VERSION.at] = 2;

@@ -14,24 +14,24 @@ impl OptionalPartition {
 
     /// Decodes an optional partition id that is the whole of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        Reader::whole(bytes, "optional partition", Self::read)
+        Reader::decode_exact(bytes, "optional partition", Self::read)
     }
 
     /// Decodes the one at the front of `bytes`, with the number of bytes it takes (five).
     pub fn decode_prefix(bytes: &[u8]) -> Result<(Self, usize), FormatError> {
-        Reader::prefix(bytes, Self::read)
+        Reader::decode_prefix(bytes, Self::read)
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
         let flag = reader.u8("optional partition flag")?;
         if flag > 1 {
             let kind = FormatErrorKind::UnknownCode { found: u64::from(flag) };
-            return Err(reader.error_back(1, "optional partition flag", kind));
+            return Err(reader.error_before_cursor(1, "optional partition flag", kind));
         }
         let id = reader.u32("partition_id")?;
         if flag == 0 && id != 0 {
             let kind = FormatErrorKind::Mismatch { expected: 0, found: u64::from(id) };
-            return Err(reader.error_back(4, "partition_id", kind));
+            return Err(reader.error_before_cursor(4, "partition_id", kind));
         }
         Ok(OptionalPartition((flag == 1).then_some(id)))
     }

@@ -25,19 +25,24 @@ impl<'a> OptionsBlock<'a> {
     /// duplicates is bounded by the two limits for any input.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
         if bytes.len() > OPTIONS_BYTES_MAX {
-            return Err(too_many(0, "options length", bytes.len(), OPTIONS_BYTES_MAX));
+            return Err(limit_error(0, "options length", bytes.len(), OPTIONS_BYTES_MAX));
         }
         let mut keys = [("", 0_usize); OPTIONS_ENTRIES_MAX];
         let mut entries = 0;
         for pair in Pairs::new(bytes) {
             let (key, _) = pair?;
             let Some(slot) = keys.get_mut(entries) else {
-                return Err(too_many(key.at, "options entries", entries + 1, OPTIONS_ENTRIES_MAX));
+                return Err(limit_error(
+                    key.at,
+                    "options entries",
+                    entries + 1,
+                    OPTIONS_ENTRIES_MAX,
+                ));
             };
             *slot = (key_text(&key)?, key.data_at());
             entries += 1;
         }
-        match first_repeated(&mut keys[..entries]) {
+        match first_duplicate_position(&mut keys[..entries]) {
             None => Ok(OptionsBlock { bytes, entries }),
             Some(at) => Err(FormatError::new(at as u64, "key", FormatErrorKind::DuplicateKey)),
         }
@@ -79,13 +84,13 @@ impl<'a> OptionsBlock<'a> {
 }
 
 /// Where the first key stands that stood before. Sorts the keys.
-fn first_repeated(keys: &mut [(&str, usize)]) -> Option<usize> {
+fn first_duplicate_position(keys: &mut [(&str, usize)]) -> Option<usize> {
     keys.sort_unstable();
     keys.windows(2).filter_map(|pair| (pair[0].0 == pair[1].0).then_some(pair[1].1)).min()
 }
 
 #[cold]
-fn too_many(at: usize, field: &'static str, found: usize, max: usize) -> FormatError {
+fn limit_error(at: usize, field: &'static str, found: usize, max: usize) -> FormatError {
     let (found, max) = (found as u64, max as u64);
     FormatError::new(at as u64, field, FormatErrorKind::OutOfRange { found, min: 0, max })
 }
@@ -112,7 +117,7 @@ impl OptionsBuilder {
     pub fn push(&mut self, key: &str, value: HeaderValue<'_>) -> Result<(), FormatError> {
         let at = self.block.len();
         if self.entries == OPTIONS_ENTRIES_MAX {
-            return Err(too_many(at, "options entries", self.entries + 1, OPTIONS_ENTRIES_MAX));
+            return Err(limit_error(at, "options entries", self.entries + 1, OPTIONS_ENTRIES_MAX));
         }
         if self.block().get(key).is_some() {
             return Err(FormatError::new(at as u64, "key", FormatErrorKind::DuplicateKey));

@@ -42,31 +42,31 @@ impl<'a> MessagesKey<'a> {
 impl<'a> Partitioning<'a> {
     /// Decodes a partitioning that is the whole of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
-        Reader::whole(bytes, "partitioning", Self::read)
+        Reader::decode_exact(bytes, "partitioning", Self::read)
     }
 
     /// Decodes the partitioning at the front of `bytes`, with the number of bytes it takes.
     pub fn decode_prefix(bytes: &'a [u8]) -> Result<(Self, usize), FormatError> {
-        Reader::prefix(bytes, Self::read)
+        Reader::decode_prefix(bytes, Self::read)
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
         match reader.u8("partitioning kind")? {
             BALANCED => {
-                reader.exact_length(0, "partitioning length")?;
+                reader.expect_length(0, "partitioning length")?;
                 Ok(Partitioning::Balanced)
             }
             PARTITION_ID => {
-                reader.exact_length(4, "partitioning length")?;
+                reader.expect_length(4, "partitioning length")?;
                 reader.u32("partition_id").map(Partitioning::PartitionId)
             }
             MESSAGES_KEY => {
-                let key = reader.short_bytes("partitioning length", "messages key")?;
+                let key = reader.length_prefixed_bytes("partitioning length", "messages key")?;
                 Ok(Partitioning::MessagesKey(MessagesKey(key)))
             }
             other => {
                 let kind = FormatErrorKind::UnknownCode { found: u64::from(other) };
-                Err(reader.error_back(1, "partitioning kind", kind))
+                Err(reader.error_before_cursor(1, "partitioning kind", kind))
             }
         }
     }

@@ -59,19 +59,19 @@ impl PollingStrategy {
 
     /// Decodes a strategy that is the whole of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        Reader::whole(bytes, "polling strategy", Self::read)
+        Reader::decode_exact(bytes, "polling strategy", Self::read)
     }
 
     /// Decodes the strategy at the front of `bytes`, with the number of bytes it takes (nine).
     pub fn decode_prefix(bytes: &[u8]) -> Result<(Self, usize), FormatError> {
-        Reader::prefix(bytes, Self::read)
+        Reader::decode_prefix(bytes, Self::read)
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
         let code = reader.u8("polling strategy kind")?;
         let Some(kind) = PollingKind::from_code(code) else {
             let kind = FormatErrorKind::UnknownCode { found: u64::from(code) };
-            return Err(reader.error_back(1, "polling strategy kind", kind));
+            return Err(reader.error_before_cursor(1, "polling strategy kind", kind));
         };
         Ok(PollingStrategy { kind, value: reader.u64("polling strategy value")? })
     }

@@ -11,12 +11,12 @@ pub(crate) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Runs `read` over `bytes`, which it must use up to the last one.
-    pub(crate) fn whole<T>(
+    pub(crate) fn decode_exact<T>(
         bytes: &'a [u8],
         what: &'static str,
         read: impl FnOnce(&mut Self) -> Result<T, FormatError>,
     ) -> Result<T, FormatError> {
-        let (value, used) = Self::prefix(bytes, read)?;
+        let (value, used) = Self::decode_prefix(bytes, read)?;
         if used < bytes.len() {
             let extra = (bytes.len() - used) as u64;
             return Err(FormatError::new(used as u64, what, FormatErrorKind::Trailing { extra }));
@@ -25,7 +25,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Runs `read` over the front of `bytes`: the value and how many bytes it took.
-    pub(crate) fn prefix<T>(
+    pub(crate) fn decode_prefix<T>(
         bytes: &'a [u8],
         read: impl FnOnce(&mut Self) -> Result<T, FormatError>,
     ) -> Result<(T, usize), FormatError> {
@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
     }
 
     /// A length byte that must be exactly `expected`.
-    pub(crate) fn exact_length(
+    pub(crate) fn expect_length(
         &mut self,
         expected: u8,
         field: &'static str,
@@ -71,13 +71,17 @@ impl<'a> Reader<'a> {
         let found = self.u8(field)?;
         if found != expected {
             let (expected, found) = (u64::from(expected), u64::from(found));
-            return Err(self.error_back(1, field, FormatErrorKind::Mismatch { expected, found }));
+            return Err(self.error_before_cursor(
+                1,
+                field,
+                FormatErrorKind::Mismatch { expected, found },
+            ));
         }
         Ok(())
     }
 
     /// `[length u8][value]` with a length of 1..=255.
-    pub(crate) fn short_bytes(
+    pub(crate) fn length_prefixed_bytes(
         &mut self,
         length_field: &'static str,
         field: &'static str,
@@ -85,30 +89,34 @@ impl<'a> Reader<'a> {
         let length = usize::from(self.u8(length_field)?);
         if length == 0 {
             let kind = FormatErrorKind::OutOfRange { found: 0, min: 1, max: 255 };
-            return Err(self.error_back(1, length_field, kind));
+            return Err(self.error_before_cursor(1, length_field, kind));
         }
         let rest = &self.bytes[self.at..];
         let Some(value) = rest.get(..length) else {
             let (needed, have) = (length as u64, rest.len() as u64);
-            return Err(self.error_back(0, field, FormatErrorKind::Truncated { needed, have }));
+            return Err(self.error_before_cursor(
+                0,
+                field,
+                FormatErrorKind::Truncated { needed, have },
+            ));
         };
         self.at += length;
         Ok(value)
     }
 
     /// `[length u8][value]` with a length of 1..=255 and a value that is UTF-8.
-    pub(crate) fn short_text(
+    pub(crate) fn length_prefixed_str(
         &mut self,
         length_field: &'static str,
         field: &'static str,
     ) -> Result<&'a str, FormatError> {
-        let value = self.short_bytes(length_field, field)?;
+        let value = self.length_prefixed_bytes(length_field, field)?;
         std::str::from_utf8(value)
-            .map_err(|_| self.error_back(value.len(), field, FormatErrorKind::NotUtf8))
+            .map_err(|_| self.error_before_cursor(value.len(), field, FormatErrorKind::NotUtf8))
     }
 
     /// An error about a field that began `back` bytes ago.
-    pub(crate) fn error_back(
+    pub(crate) fn error_before_cursor(
         &self,
         back: usize,
         field: &'static str,

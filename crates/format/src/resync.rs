@@ -12,7 +12,7 @@
 //! | the engine's quarantine | no offset | accepts: the caller proves each run by its last batch |
 //! | `corelog-dump` | perhaps not even the partition | picks the likeliest: it also salvages files with bytes removed or inserted |
 
-use crate::batch::newer::SECTION_END;
+use crate::batch::newer::PRODUCER_SECTION_END;
 use crate::scan::first_nonzero;
 use crate::{BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, FormatError, Frame};
 
@@ -20,22 +20,22 @@ use crate::{BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, Fo
 /// Batches are unaligned, so every position is tried; runs of zeros are skipped in one pass. The
 /// result is only a candidate, and its batch must be verified.
 pub fn next_header(window: &[u8]) -> Option<usize> {
-    find(window, BatchHeader::parse).map(|(at, _)| at)
+    find_header(window, BatchHeader::parse).map(|(at, _)| at)
 }
 
 /// As [`next_header`], for [`BatchHeader::parse_any`]. Returns the header too.
 pub fn next_any_header(window: &[u8]) -> Option<(usize, BatchHeader)> {
-    find(window, BatchHeader::parse_any)
+    find_header(window, BatchHeader::parse_any)
 }
 
-fn find(
+fn find_header(
     window: &[u8],
     parse: impl Fn(&[u8]) -> Result<BatchHeader, FormatError>,
 ) -> Option<(usize, BatchHeader)> {
     let mut at = 0;
     loop {
         let header = window.get(at..at + BATCH_HEADER_LEN)?;
-        at += match header[SECTION_END..].iter().rposition(|byte| *byte != 0) {
+        at += match header[PRODUCER_SECTION_END..].iter().rposition(|byte| *byte != 0) {
             // No header has this byte among its trailing zeros.
             Some(last) => last + 1,
             None if let Ok(header) = parse(header) => return Some((at, header)),
@@ -139,23 +139,23 @@ impl Anchor {
 /// exhausts the budget, the caller must stop the search and report that.
 #[derive(Debug, Clone)]
 pub struct SearchBudget {
-    left: u64,
+    remaining: u64,
 }
 
 impl SearchBudget {
     /// The budget of a file of `len` bytes.
     pub fn of_file(len: u64) -> Self {
-        SearchBudget { left: len.saturating_mul(4).saturating_add(BATCH_BYTES_MAX) }
+        SearchBudget { remaining: len.saturating_mul(4).saturating_add(BATCH_BYTES_MAX) }
     }
 
     /// Charges `bytes` of work, never less than a header's.
     pub fn charge(&mut self, bytes: u64) {
-        self.left = self.left.saturating_sub(bytes.max(BATCH_HEADER_LEN as u64));
+        self.remaining = self.remaining.saturating_sub(bytes.max(BATCH_HEADER_LEN as u64));
     }
 
     /// True if the search has to end.
     pub fn is_used_up(&self) -> bool {
-        self.left == 0
+        self.remaining == 0
     }
 }
 
@@ -165,7 +165,7 @@ mod tests {
     use crate::{BatchBuilder, Message};
 
     #[test]
-    fn a_header_is_found_at_any_byte_and_behind_any_zeros() {
+    fn a_header_is_found_at_any_alignment_and_after_any_filler() {
         let mut builder = BatchBuilder::new();
         builder.push(Message::new(b"x")).unwrap();
         let batch = builder.finish().unwrap();
@@ -176,7 +176,7 @@ mod tests {
                 // Shifted by a zero byte a header can still look like one: candidates, no more.
                 let mut at = 0;
                 while at < before {
-                    let found = next_header(&window[at..]).map(|place| at + place);
+                    let found = next_header(&window[at..]).map(|position| at + position);
                     at = found.expect("the header is there") + usize::from(found != Some(before));
                     assert!(at <= before, "{before} x {filler}: passed over");
                 }
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_holds_one_offset_at_least_and_no_more_than_fit() {
+    fn may_follow_requires_missing_offsets_that_fit_in_the_lost_bytes() {
         let one = (BATCH_HEADER_LEN + FRAME_HEADER_LEN) as u64;
         for (lost, base, may) in [
             (0, 10, true),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn every_candidate_costs_something() {
+    fn zero_length_charges_still_exhaust_the_search_budget() {
         let mut budget = SearchBudget::of_file(0);
         for _ in 0..BATCH_BYTES_MAX / BATCH_HEADER_LEN as u64 {
             assert!(!budget.is_used_up());

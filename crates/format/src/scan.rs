@@ -52,7 +52,7 @@ pub enum Step<'a> {
 }
 
 /// Most bytes asked for at once while zeros are being passed over; shorter windows do as well.
-const ZEROS_WINDOW: u64 = 256 * 1024;
+const ZEROS_WINDOW_BYTES: u64 = 256 * 1024;
 
 /// A scan over a segment's bytes.
 ///
@@ -83,13 +83,13 @@ pub struct Scan {
     file_len: u64,
     durable_to: u64,
     expect: Expect,
-    checks: Checks,
+    checks: VerifyLevel,
     state: State,
 }
 
 /// Which checksums are compared; the layout and the place in the log always are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Checks {
+enum VerifyLevel {
     /// None.
     Layout,
     /// Each batch's, over its header and the checksums that its frames state.
@@ -117,9 +117,9 @@ enum State {
 }
 
 /// Where one look at a window led to.
-enum Look<'a> {
+enum ParseOutcome<'a> {
     Batch(Batch<'a>),
-    Need(u64),
+    NeedBytes(u64),
     Zeros,
     Damage(FormatError),
     End,
@@ -135,7 +135,7 @@ impl Scan {
             file_len,
             durable_to,
             expect,
-            checks: Checks::All,
+            checks: VerifyLevel::All,
             state: State::Batches,
         }
     }
@@ -143,7 +143,7 @@ impl Scan {
     /// Disables checksum verification. Only the layout and the continuity of the log are checked.
     #[must_use]
     pub fn layout_only(mut self) -> Self {
-        self.checks = Checks::Layout;
+        self.checks = VerifyLevel::Layout;
         self
     }
 
@@ -151,7 +151,7 @@ impl Scan {
     /// that its frames state, and none of the frames': their bytes may be anything.
     #[must_use]
     pub fn batch_checksum_only(mut self) -> Self {
-        self.checks = Checks::Batch;
+        self.checks = VerifyLevel::Batch;
         self
     }
 
@@ -173,33 +173,35 @@ impl Scan {
     /// the final result.
     pub fn next<'a>(&mut self, window: &'a [u8]) -> Step<'a> {
         let left = self.file_len.saturating_sub(self.position);
-        let window = clip(window, left);
+        let window = clip_to_file(window, left);
         match self.state {
             State::Batches => self.next_batch(window, left),
-            State::Zeros { from } => self.pass_zeros(window, left, from),
-            State::Damaged { at, why } => self.damage(at, why),
+            State::Zeros { from } => self.skip_zeros(window, left, from),
+            State::Damaged { at, why } => self.stop_at_damage(at, why),
             State::Ended { at } => Step::End { at },
         }
     }
 
     fn next_batch<'a>(&mut self, window: &'a [u8], left: u64) -> Step<'a> {
-        match look(window, left, self.checks) {
-            Look::Need(len) => Step::NeedBytes { len },
-            Look::Zeros => self.pass_zeros(window, left, self.position),
-            Look::End => self.end(self.position),
-            Look::Damage(why) => self.damage(self.position, why.inside(self.position)),
-            Look::Batch(batch) => match self.expect.check(batch.header()) {
-                Ok(time_went_back) => self.found(batch, time_went_back),
-                Err(why) => self.damage(self.position, why.inside(self.position)),
+        match parse_window(window, left, self.checks) {
+            ParseOutcome::NeedBytes(len) => Step::NeedBytes { len },
+            ParseOutcome::Zeros => self.skip_zeros(window, left, self.position),
+            ParseOutcome::End => self.stop_at_end(self.position),
+            ParseOutcome::Damage(why) => {
+                self.stop_at_damage(self.position, why.inside(self.position))
+            }
+            ParseOutcome::Batch(batch) => match self.expect.check(batch.header()) {
+                Ok(time_went_back) => self.accept_batch(batch, time_went_back),
+                Err(why) => self.stop_at_damage(self.position, why.inside(self.position)),
             },
         }
     }
 
-    fn found<'a>(&mut self, batch: Batch<'a>, time_went_back: bool) -> Step<'a> {
+    fn accept_batch<'a>(&mut self, batch: Batch<'a>, time_went_back: bool) -> Step<'a> {
         let at = self.position;
         let header = batch.header();
         self.position += header.batch_length;
-        self.expect.follow(header);
+        self.expect.advance_past(header);
         let findings = Findings {
             deltas_not_index: !batch.deltas_are_index(),
             time_went_back,
@@ -209,87 +211,89 @@ impl Scan {
     }
 
     /// Zeros stand from `from` up to the window. They are the end only if nothing follows.
-    fn pass_zeros<'a>(&mut self, window: &'a [u8], left: u64, from: u64) -> Step<'a> {
-        if let Some(place) = first_nonzero(window) {
-            let kind = FormatErrorKind::NotZero { found: window[place] };
-            let at = self.position + place as u64;
-            return self.damage(from, FormatError::new(at, "zero_tail", kind));
+    fn skip_zeros<'a>(&mut self, window: &'a [u8], left: u64, from: u64) -> Step<'a> {
+        if let Some(index) = first_nonzero(window) {
+            let kind = FormatErrorKind::NotZero { found: window[index] };
+            let at = self.position + index as u64;
+            return self.stop_at_damage(from, FormatError::new(at, "zero_tail", kind));
         }
         self.position += window.len() as u64;
         let left = left - window.len() as u64;
         if left == 0 {
-            return self.end(from);
+            return self.stop_at_end(from);
         }
         self.state = State::Zeros { from };
-        Step::NeedBytes { len: left.min(ZEROS_WINDOW) }
+        Step::NeedBytes { len: left.min(ZEROS_WINDOW_BYTES) }
     }
 
     /// The log ends at `at`, unless more of it was durable.
-    fn end<'a>(&mut self, at: u64) -> Step<'a> {
+    fn stop_at_end<'a>(&mut self, at: u64) -> Step<'a> {
         let durable_to = if self.durable_to == u64::MAX { self.file_len } else { self.durable_to };
         if at < durable_to {
             let kind = FormatErrorKind::Truncated { needed: durable_to - at, have: 0 };
-            return self.damage(at, FormatError::new(at, "batch_header", kind));
+            return self.stop_at_damage(at, FormatError::new(at, "batch_header", kind));
         }
         self.state = State::Ended { at };
         Step::End { at }
     }
 
-    fn damage<'a>(&mut self, at: u64, why: FormatError) -> Step<'a> {
+    fn stop_at_damage<'a>(&mut self, at: u64, why: FormatError) -> Step<'a> {
         self.state = State::Damaged { at, why };
         if at < self.durable_to { Step::Corrupt { at, why } } else { Step::Torn { at, why } }
     }
 }
 
 /// Looks at a window that begins where a batch should, with `left` bytes of the file.
-fn look(window: &[u8], left: u64, checks: Checks) -> Look<'_> {
+fn parse_window(window: &[u8], left: u64, checks: VerifyLevel) -> ParseOutcome<'_> {
     let have = window.len() as u64;
     let header_need = left.min(BATCH_HEADER_LEN as u64);
     if left == 0 {
-        return Look::End;
+        return ParseOutcome::End;
     }
     if have < header_need {
-        return Look::Need(header_need);
+        return ParseOutcome::NeedBytes(header_need);
     }
     // A header of zeros is no batch: its length would be 0. A zero in one field means nothing.
     if first_nonzero(&window[..header_need as usize]).is_none() {
-        return Look::Zeros;
+        return ParseOutcome::Zeros;
     }
     let header = match BatchHeader::parse(window) {
         Ok(header) => header,
-        Err(why) => return refused(window, left, why),
+        Err(why) => return classify_rejected_header(window, left, why),
     };
     if header.batch_length > left {
         let kind = FormatErrorKind::Truncated { needed: header.batch_length, have: left };
         let field = batch_header::BATCH_LENGTH;
-        return Look::Damage(FormatError::new(field.at as u64, field.name, kind));
+        return ParseOutcome::Damage(FormatError::new(field.at as u64, field.name, kind));
     }
     if have < header.batch_length {
-        return Look::Need(header.batch_length);
+        return ParseOutcome::NeedBytes(header.batch_length);
     }
     let verified = UnverifiedBatch::split_first(window).and_then(|(batch, _)| match checks {
-        Checks::Layout => batch.verify_layout(),
-        Checks::Batch => batch.verify_batch_checksum(),
-        Checks::All => batch.verify_stored(),
+        VerifyLevel::Layout => batch.verify_layout(),
+        VerifyLevel::Batch => batch.verify_batch_checksum(),
+        VerifyLevel::All => batch.verify_stored(),
     });
     match verified {
-        Ok(batch) => Look::Batch(batch),
-        Err(why) => Look::Damage(why),
+        Ok(batch) => ParseOutcome::Batch(batch),
+        Err(why) => ParseOutcome::Damage(why),
     }
 }
 
 /// Tells a batch of a newer format from damage, after its header was refused because of `why`.
 #[cold]
-fn refused(window: &[u8], left: u64, why: FormatError) -> Look<'_> {
+fn classify_rejected_header(window: &[u8], left: u64, why: FormatError) -> ParseOutcome<'_> {
     let header = BatchHeader::parse_any(window).ok().filter(|header| header.batch_length <= left);
-    let Some(header) = header else { return Look::Damage(why) };
+    let Some(header) = header else { return ParseOutcome::Damage(why) };
     match window.get(..header.batch_length as usize) {
-        Some(batch) => Look::Damage(newer::recognise(&header, batch).unwrap_or(why)),
-        None => Look::Need(header.batch_length),
+        Some(batch) => {
+            ParseOutcome::Damage(newer::detect_newer_format(&header, batch).unwrap_or(why))
+        }
+        None => ParseOutcome::NeedBytes(header.batch_length),
     }
 }
 
-fn clip(window: &[u8], left: u64) -> &[u8] {
+fn clip_to_file(window: &[u8], left: u64) -> &[u8] {
     match usize::try_from(left) {
         Ok(left) if left < window.len() => &window[..left],
         _ => window,
@@ -312,16 +316,16 @@ pub fn first_nonzero(bytes: &[u8]) -> Option<usize> {
 /// Scans a whole file that is in memory: batches, then exactly one `Torn`, `Corrupt` or `End`.
 pub fn scan(bytes: &[u8], durable_to: u64, expect: Expect) -> impl Iterator<Item = Step<'_>> {
     let mut scan = Scan::new(0, bytes.len() as u64, durable_to, expect);
-    let mut over = false;
+    let mut is_finished = false;
     std::iter::from_fn(move || {
-        while !over {
+        while !is_finished {
             let window = bytes.get(scan.position() as usize..).unwrap_or_default();
             match scan.next(window) {
                 // Only after zeros were passed over: the window always reaches the file's end.
                 Step::NeedBytes { .. } => continue,
                 step @ Step::Batch { .. } => return Some(step),
                 last => {
-                    over = true;
+                    is_finished = true;
                     return Some(last);
                 }
             }

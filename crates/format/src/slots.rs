@@ -73,7 +73,7 @@ pub enum SlotError {
 }
 
 /// A record kept in two slots.
-pub(crate) trait Record: Sized {
+pub(crate) trait SlotRecord: Sized {
     /// What errors call it.
     const NAME: &'static str;
     /// The first eight bytes of its slots.
@@ -93,61 +93,63 @@ pub(crate) trait Record: Sized {
 
     fn sequence(&self) -> u64;
     /// Writes the record's own fields.
-    fn put(&self, slot: &mut [u8; SLOT_LEN]);
+    fn encode_fields(&self, slot: &mut [u8; SLOT_LEN]);
     /// Reads the record's own fields; the slot header was checked.
-    fn get(slot: &[u8; SLOT_LEN], sequence: u64) -> Self;
+    fn decode_fields(slot: &[u8; SLOT_LEN], sequence: u64) -> Self;
 }
 
 /// The bytes of a slot that holds `record`.
-pub(crate) fn encode<R: Record>(record: &R) -> [u8; SLOT_LEN] {
+pub(crate) fn encode<R: SlotRecord>(record: &R) -> [u8; SLOT_LEN] {
     const { assert!(R::RESERVED.at <= 512, "a slot's content stands in its first sector") };
     let mut slot = [0; SLOT_LEN];
     slot[at::MAGIC.at..at::MAGIC.end()].copy_from_slice(&R::MAGIC);
     at::VERSION.put_u32(&mut slot, record.version());
     at::SEQUENCE.put_u64(&mut slot, record.sequence());
-    record.put(&mut slot);
+    record.encode_fields(&mut slot);
     let sum = checksum::xxh3(&slot[at::CHECKSUM.end()..]);
     at::CHECKSUM.put_u64(&mut slot, sum);
     slot
 }
 
 /// The newer valid record of two slots; `None` when neither was ever written.
-pub(crate) fn pick<R: Record>(a: &[u8], b: &[u8]) -> Result<Option<(R, Slot)>, SlotError> {
-    newer(R::NAME, R::sequence, read::<R>(a)?, read::<R>(b)?)
+pub(crate) fn pick<R: SlotRecord>(a: &[u8], b: &[u8]) -> Result<Option<(R, Slot)>, SlotError> {
+    choose_newer(R::NAME, R::sequence, read_slot::<R>(a)?, read_slot::<R>(b)?)
 }
 
 /// Which of two slots counts.
-pub(crate) fn newer<R>(
+pub(crate) fn choose_newer<R>(
     record: &'static str,
     sequence: impl Fn(&R) -> u64,
-    a: Read<R>,
-    b: Read<R>,
+    a: SlotContents<R>,
+    b: SlotContents<R>,
 ) -> Result<Option<(R, Slot)>, SlotError> {
     match (a, b) {
-        (Read::Absent, Read::Absent) => Ok(None),
-        (Read::Valid(a), Read::Valid(b)) if sequence(&b) > sequence(&a) => Ok(Some((b, Slot::B))),
-        (Read::Valid(a), _) => Ok(Some((a, Slot::A))),
-        (_, Read::Valid(b)) => Ok(Some((b, Slot::B))),
+        (SlotContents::Absent, SlotContents::Absent) => Ok(None),
+        (SlotContents::Valid(a), SlotContents::Valid(b)) if sequence(&b) > sequence(&a) => {
+            Ok(Some((b, Slot::B)))
+        }
+        (SlotContents::Valid(a), _) => Ok(Some((a, Slot::A))),
+        (_, SlotContents::Valid(b)) => Ok(Some((b, Slot::B))),
         (a, b) => {
-            let faults = Box::new([a.fault(), b.fault()]);
+            let faults = Box::new([a.into_error(), b.into_error()]);
             Err(SlotError::BothDamaged { record, faults })
         }
     }
 }
 
 /// What one slot says.
-pub(crate) enum Read<R> {
+pub(crate) enum SlotContents<R> {
     /// Never written.
     Absent,
     Valid(R),
     Damaged(FormatError),
 }
 
-impl<R> Read<R> {
-    fn fault(self) -> FormatError {
+impl<R> SlotContents<R> {
+    fn into_error(self) -> FormatError {
         match self {
-            Read::Damaged(why) => why,
-            Read::Absent | Read::Valid(_) => {
+            SlotContents::Damaged(why) => why,
+            SlotContents::Absent | SlotContents::Valid(_) => {
                 let kind = FormatErrorKind::Truncated { needed: SLOT_LEN as u64, have: 0 };
                 FormatError::new(0, "slot", kind)
             }
@@ -156,9 +158,9 @@ impl<R> Read<R> {
 }
 
 /// One slot. Only an intact slot can have an unknown version; the bytes of a torn one say nothing.
-fn read<R: Record>(bytes: &[u8]) -> Result<Read<R>, SlotError> {
+fn read_slot<R: SlotRecord>(bytes: &[u8]) -> Result<SlotContents<R>, SlotError> {
     if bytes.iter().all(|&byte| byte == 0) {
-        return Ok(Read::Absent);
+        return Ok(SlotContents::Absent);
     }
     let Ok(slot) = <&[u8; SLOT_LEN]>::try_from(bytes) else {
         let kind = if bytes.len() < SLOT_LEN {
@@ -166,21 +168,21 @@ fn read<R: Record>(bytes: &[u8]) -> Result<Read<R>, SlotError> {
         } else {
             FormatErrorKind::Trailing { extra: (bytes.len() - SLOT_LEN) as u64 }
         };
-        return Ok(Read::Damaged(FormatError::new(0, "slot", kind)));
+        return Ok(SlotContents::Damaged(FormatError::new(0, "slot", kind)));
     };
-    if let Err(why) = check_sum::<R>(slot) {
-        return Ok(Read::Damaged(why));
+    if let Err(why) = check_magic_and_checksum::<R>(slot) {
+        return Ok(SlotContents::Damaged(why));
     }
     let found = at::VERSION.u32(slot);
     let reserved =
         R::reserved(found).ok_or(SlotError::UnknownVersion { record: R::NAME, found })?;
     if let Err(why) = check_zeros(slot, &at::RESERVED).and_then(|()| check_zeros(slot, &reserved)) {
-        return Ok(Read::Damaged(why));
+        return Ok(SlotContents::Damaged(why));
     }
-    Ok(Read::Valid(R::get(slot, at::SEQUENCE.u64(slot))))
+    Ok(SlotContents::Valid(R::decode_fields(slot, at::SEQUENCE.u64(slot))))
 }
 
-fn check_sum<R: Record>(slot: &[u8; SLOT_LEN]) -> Result<(), FormatError> {
+fn check_magic_and_checksum<R: SlotRecord>(slot: &[u8; SLOT_LEN]) -> Result<(), FormatError> {
     let magic = &slot[at::MAGIC.at..at::MAGIC.end()];
     if magic != R::MAGIC {
         let kind = FormatErrorKind::Mismatch {
@@ -202,9 +204,9 @@ fn check_zeros(slot: &[u8; SLOT_LEN], field: &Field) -> Result<(), FormatError> 
     let bytes = &slot[field.at..field.end()];
     match bytes.iter().position(|&byte| byte != 0) {
         None => Ok(()),
-        Some(place) => {
-            let kind = FormatErrorKind::NotZero { found: bytes[place] };
-            Err(FormatError::new((field.at + place) as u64, field.name, kind))
+        Some(index) => {
+            let kind = FormatErrorKind::NotZero { found: bytes[index] };
+            Err(FormatError::new((field.at + index) as u64, field.name, kind))
         }
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn check_structure(bytes: &[u8]) -> Result<u32, FormatError> {
     {
         return Ok(pairs);
     }
-    Err(explain(bytes, at, fields))
+    Err(structure_error(bytes, at, fields))
 }
 
 /// The pairs of a block in order, each checked when the walk reaches it. After an error it ends.
@@ -83,10 +83,10 @@ impl<'a> Iterator for Pairs<'a> {
         // Where this stands if either field is refused.
         self.at = self.bytes.len();
         let Some(key) = field_at(self.bytes, start) else {
-            return Some(Err(explain(self.bytes, start, 0)));
+            return Some(Err(structure_error(self.bytes, start, 0)));
         };
         let Some(value) = field_at(self.bytes, key.end()) else {
-            return Some(Err(explain(self.bytes, key.end(), 1)));
+            return Some(Err(structure_error(self.bytes, key.end(), 1)));
         };
         self.at = value.end();
         Some(Ok((key, value)))
@@ -137,7 +137,7 @@ fn field_at(bytes: &[u8], at: usize) -> Option<Field<'_>> {
 
 /// The rule that is broken at `at`, after `fields` good ones (their parity says whose turn it is).
 #[cold]
-fn explain(bytes: &[u8], at: usize, fields: usize) -> FormatError {
+fn structure_error(bytes: &[u8], at: usize, fields: usize) -> FormatError {
     let is_key = fields.is_multiple_of(2);
     let field_names = if is_key {
         ["key kind", "key length", "key"]
@@ -185,7 +185,7 @@ mod tests {
     }
 
     /// What both ways of reading a block say about it; they must be of one mind.
-    fn verdict(bytes: &[u8]) -> Result<u32, FormatError> {
+    fn validate_both_ways(bytes: &[u8]) -> Result<u32, FormatError> {
         let checked = check_structure(bytes);
         let walked = Pairs::new(bytes).try_fold(0_u32, |pairs, pair| pair.map(|_| pairs + 1));
         assert_eq!(checked, walked);
@@ -193,15 +193,15 @@ mod tests {
     }
 
     #[test]
-    fn good_blocks_are_counted() {
-        assert_eq!(verdict(&[]), Ok(0));
+    fn valid_blocks_return_their_number_of_pairs() {
+        assert_eq!(validate_both_ways(&[]), Ok(0));
         let pair = [field(2, b"k"), field(200, &[7; 255])].concat();
-        assert_eq!(verdict(&pair), Ok(1));
-        assert_eq!(verdict(&pair.repeat(40)), Ok(40));
+        assert_eq!(validate_both_ways(&pair), Ok(1));
+        assert_eq!(validate_both_ways(&pair.repeat(40)), Ok(40));
     }
 
     #[test]
-    fn every_broken_rule_is_named_where_it_is() {
+    fn each_structural_error_reports_its_field_and_position() {
         use FormatErrorKind::{KeyWithoutValue, OutOfRange, Truncated, UnknownCode};
         let out = |found| OutOfRange { found, min: 1, max: 255 };
         let key = field(2, b"key");
@@ -220,12 +220,16 @@ mod tests {
             (&[&key[..], &[3, 2, 0, 0, 0]].concat(), 13, "value", Truncated { needed: 2, have: 0 }),
         ];
         for (bytes, at, name, kind) in cases {
-            assert_eq!(verdict(bytes), Err(FormatError::new(*at, name, *kind)), "{bytes:?}");
+            assert_eq!(
+                validate_both_ways(bytes),
+                Err(FormatError::new(*at, name, *kind)),
+                "{bytes:?}"
+            );
         }
     }
 
     #[test]
-    fn after_an_error_the_walk_ends() {
+    fn iteration_ends_after_an_error() {
         let bytes = [field(2, b"k"), field(3, b"v"), field(0, b"k"), field(3, b"v")].concat();
         let mut pairs = Pairs::new(&bytes);
         assert!(pairs.next().is_some_and(|pair| pair.is_ok()));

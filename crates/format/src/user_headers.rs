@@ -35,7 +35,7 @@ impl<'a> UserHeaders<'a> {
     }
 
     /// A block out of a frame whose structure was checked when its batch was verified.
-    pub(crate) const fn checked(bytes: &'a [u8]) -> Self {
+    pub(crate) const fn from_verified(bytes: &'a [u8]) -> Self {
         UserHeaders { bytes }
     }
 

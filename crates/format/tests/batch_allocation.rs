@@ -8,7 +8,7 @@ use std::hint::black_box;
 use corelog_format::{
     BatchBuilder, Expect, Message, Scan, Step, UnverifiedBatch, admit, admit_with, scan,
 };
-use counting::asked;
+use counting::measure_allocations;
 
 /// A good batch of `messages` messages of 100 bytes.
 fn batch(messages: u32) -> Vec<u8> {
@@ -24,7 +24,7 @@ fn fill(builder: &mut BatchBuilder, messages: u32) {
 }
 
 /// Headers that claim more than there is: the most that each field can say, and the borders.
-fn liars() -> Vec<Vec<u8>> {
+fn batches_with_false_lengths() -> Vec<Vec<u8>> {
     let lengths = [0, 255, 1 << 20, 64 << 20, 0x7fff_ffff, 0xffff_ffff, 1 << 63, u64::MAX];
     let counts = [0, 1, 10, 0x7fff_ffff, u32::MAX];
     let mut all = Vec::new();
@@ -47,12 +47,12 @@ fn liars() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn claimed_lengths_and_counts_get_no_memory() {
-    for bytes in liars() {
-        let admitting = asked(|| assert!(admit(black_box(&bytes)).is_err()));
+fn false_lengths_and_counts_cause_no_large_allocation() {
+    for bytes in batches_with_false_lengths() {
+        let admitting = measure_allocations(|| assert!(admit(black_box(&bytes)).is_err()));
         // The one allocation that may happen is bounded by the bytes that are there.
         assert!(admitting.count <= 1 && admitting.bytes <= bytes.len() as u64, "{admitting:?}");
-        let reading = asked(|| {
+        let reading = measure_allocations(|| {
             let verified = UnverifiedBatch::split_first(black_box(&bytes))
                 .and_then(|(batch, _)| batch.verify());
             assert!(verified.is_err());
@@ -68,7 +68,7 @@ fn claimed_lengths_and_counts_get_no_memory() {
 #[test]
 fn reading_a_batch_allocates_nothing() {
     let bytes = batch(500);
-    let reading = asked(|| {
+    let reading = measure_allocations(|| {
         for _ in 0..3 {
             let batch = UnverifiedBatch::new(&bytes).and_then(UnverifiedBatch::verify);
             let batch = batch.expect("a good batch");
@@ -80,17 +80,17 @@ fn reading_a_batch_allocates_nothing() {
 }
 
 #[test]
-fn admission_allocates_once_and_with_scratch_not_at_all() {
+fn admit_allocates_once_and_not_at_all_with_a_reused_buffer() {
     let bytes = batch(500);
     let mut scratch = Vec::new();
-    let fresh = asked(|| {
+    let fresh = measure_allocations(|| {
         let mut admitted = admit(&bytes).expect("a good batch");
         black_box(admitted.stamp(1, 2, 3));
         scratch = admitted.into_scratch();
     });
     assert_eq!(fresh.count, 1);
     assert_eq!(fresh.bytes, 44 + 8 * 500, "the header's part and a checksum a message");
-    let again = asked(|| {
+    let again = measure_allocations(|| {
         let admitted = admit_with(&bytes, std::mem::take(&mut scratch)).expect("a good batch");
         scratch = admitted.into_scratch();
     });
@@ -98,11 +98,11 @@ fn admission_allocates_once_and_with_scratch_not_at_all() {
 }
 
 #[test]
-fn a_builder_allocates_once_a_batch_and_with_two_buffers_not_at_all() {
+fn a_builder_allocates_once_per_batch_and_never_with_finish_into() {
     let mut builder = BatchBuilder::new();
     fill(&mut builder, 300);
     black_box(builder.finish().expect("not empty"));
-    let second = asked(|| {
+    let second = measure_allocations(|| {
         fill(&mut builder, 300);
         black_box(builder.finish().expect("not empty"));
     });
@@ -110,7 +110,7 @@ fn a_builder_allocates_once_a_batch_and_with_two_buffers_not_at_all() {
 
     let mut out = Vec::new();
     for round in 0..3 {
-        let swapped = asked(|| {
+        let swapped = measure_allocations(|| {
             fill(&mut builder, 300);
             builder.finish_into(&mut out).expect("not empty");
         });
@@ -121,7 +121,7 @@ fn a_builder_allocates_once_a_batch_and_with_two_buffers_not_at_all() {
 
 #[test]
 fn a_builder_that_is_used_once_allocates_only_its_batch() {
-    let once = asked(|| {
+    let once = measure_allocations(|| {
         let mut builder = BatchBuilder::new();
         fill(&mut builder, 1);
         black_box(builder.finish().expect("not empty"));

@@ -19,7 +19,7 @@ const TABLES: [(&str, &[Field]); 11] = [
     ("journal_record", &layout::journal_record::FIELDS),
 ];
 
-fn rendered(fields: &[Field]) -> String {
+fn render_table(fields: &[Field]) -> String {
     let head = "| Offset | Size | Field | Type | Meaning |\n| --- | --- | --- | --- | --- |\n";
     let row = |field: &Field| {
         let Field { at, size, name, kind, meaning } = field;
@@ -29,7 +29,7 @@ fn rendered(fields: &[Field]) -> String {
 }
 
 /// The table behind the line `<!-- fields: NAME -->`: all lines up to the next blank one.
-fn documented(name: &str) -> String {
+fn documented_table(name: &str) -> String {
     let marker = format!("<!-- fields: {name} -->\n");
     let mut parts = DOCUMENT.split(&marker);
     let (_, Some(after), None) = (parts.next(), parts.next(), parts.next()) else {
@@ -39,15 +39,15 @@ fn documented(name: &str) -> String {
 }
 
 #[test]
-fn the_document_shows_the_tables_of_the_code() {
+fn documented_field_tables_match_the_code() {
     for (name, fields) in TABLES {
-        let (expected, found) = (rendered(fields), documented(name));
+        let (expected, found) = (render_table(fields), documented_table(name));
         assert!(found == expected, "docs/format.md, {name}: make the table this:\n{expected}");
     }
 }
 
 #[test]
-fn the_document_marks_no_table_that_is_not_checked() {
+fn every_marked_table_in_the_document_is_checked() {
     for line in DOCUMENT.lines().filter(|line| line.starts_with("<!-- fields:")) {
         let checked = TABLES.iter().any(|(name, _)| line == format!("<!-- fields: {name} -->"));
         assert!(checked, "{line} names no table of layout.rs");

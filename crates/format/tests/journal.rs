@@ -9,12 +9,12 @@ use corelog_format::{
 };
 use corelog_io::sim::Rng;
 
-use crate::batches::make::stamped;
+use crate::batches::fixtures::stamped;
 
-const SIZE: u64 = 256 << 10;
+const RING_SIZE: u64 = 256 << 10;
 const BLOCK: u64 = 4096;
-const GROUP: u64 = 28;
-const RECORD: u64 = 48;
+const GROUP_HEADER_LEN: u64 = 28;
+const RECORD_HEADER_LEN: u64 = 48;
 
 /// A batch of one message, whose offset identifies it in a scan.
 fn batch(offset: u64, payload: &[u8]) -> Vec<u8> {
@@ -31,16 +31,23 @@ struct Ring {
 
 impl Ring {
     /// An empty ring that is needed from `start` on.
-    fn at(start: u64) -> Ring {
+    fn starting_at(start: u64) -> Ring {
         let (sequence, salt, shards, is_closed) = (1, 0x1234_5678_9abc_def0, 1, false);
-        let head =
-            JournalHead { sequence, salt, size: SIZE, start, synced: start, shards, is_closed };
-        Ring { head, bytes: vec![0; SIZE as usize], end: start, next_offset: 0 }
+        let head = JournalHead {
+            sequence,
+            salt,
+            size: RING_SIZE,
+            start,
+            synced: start,
+            shards,
+            is_closed,
+        };
+        Ring { head, bytes: vec![0; RING_SIZE as usize], end: start, next_offset: 0 }
     }
 
     /// Three groups of one block with two records each; the head says that `synced` of them are.
-    fn three(synced: u64) -> Ring {
-        let mut ring = Ring::at(0);
+    fn with_three_groups(synced: u64) -> Ring {
+        let mut ring = Ring::starting_at(0);
         (0..3).for_each(|_| ring.push(&[b"first", b"other"], 0));
         ring.head.synced = synced * BLOCK;
         ring
@@ -48,7 +55,7 @@ impl Ring {
 
     /// Writes a group that states `synced`.
     fn push(&mut self, payloads: &[&[u8]], synced: u64) {
-        let mut group = vec![0; GROUP as usize];
+        let mut group = vec![0; GROUP_HEADER_LEN as usize];
         for payload in payloads {
             let batch = batch(self.next_offset, payload);
             let header = BatchHeader::parse(&batch).unwrap();
@@ -57,7 +64,7 @@ impl Ring {
             self.next_offset += 1;
         }
         let len = group.len();
-        group[..GROUP as usize]
+        group[..GROUP_HEADER_LEN as usize]
             .copy_from_slice(&self.head.group_header(self.end, len as u32, synced));
         group.resize(len.next_multiple_of(BLOCK as usize), 0);
         self.put(self.end, &group);
@@ -65,11 +72,11 @@ impl Ring {
     }
 
     fn put(&mut self, position: u64, bytes: &[u8]) {
-        self.bytes[(position % SIZE) as usize..][..bytes.len()].copy_from_slice(bytes);
+        self.bytes[(position % RING_SIZE) as usize..][..bytes.len()].copy_from_slice(bytes);
     }
 
-    fn flipped(mut self, position: u64) -> Ring {
-        self.bytes[(position % SIZE) as usize] ^= 1;
+    fn with_flipped_bit(mut self, position: u64) -> Ring {
+        self.bytes[(position % RING_SIZE) as usize] ^= 1;
         self
     }
 
@@ -84,152 +91,170 @@ fn offsets(scan: &JournalScan) -> (Vec<u64>, Vec<u64>) {
     (of(true).map(|r| r.base_offset).collect(), of(false).map(|r| r.base_offset).collect())
 }
 
-fn lost(scan: &JournalScan) -> Vec<(u64, u64)> {
+fn lost_ranges(scan: &JournalScan) -> Vec<(u64, u64)> {
     scan.lost.iter().map(|&Range { start, end }| (start, end)).collect()
 }
 
 /// Bytes of each record of [`Ring::three`].
-const EACH: u64 = RECORD + 256 + 48 + 5;
+const RECORD_LEN: u64 = RECORD_HEADER_LEN + 256 + 48 + 5;
 
 #[test]
 fn every_record_is_found_with_its_batch() {
-    let ring = Ring::three(3);
+    let ring = Ring::with_three_groups(3);
     let scan = ring.scan();
     assert_eq!(offsets(&scan), (vec![0, 1, 2, 3, 4, 5], vec![]));
-    assert_eq!((lost(&scan), scan.synced, scan.end), (vec![], 3 * BLOCK, 3 * BLOCK));
+    assert_eq!((lost_ranges(&scan), scan.synced, scan.end), (vec![], 3 * BLOCK, 3 * BLOCK));
     let record = &scan.records[3];
-    assert_eq!((record.position, record.incarnation), (BLOCK + GROUP + EACH, 7));
+    assert_eq!((record.position, record.incarnation), (BLOCK + GROUP_HEADER_LEN + RECORD_LEN, 7));
     assert_eq!((record.base_timestamp, record.message_count), (4, 1));
     assert_eq!(ring.bytes[record.batch.clone()], batch(3, b"other"));
-    assert_eq!(Ring::at(0).scan(), JournalScan::default());
+    assert_eq!(Ring::starting_at(0).scan(), JournalScan::default());
 }
 
 #[test]
-fn a_torn_write_is_no_loss() {
+fn a_torn_write_is_not_reported_as_lost() {
     // Writes land in any order: the last group is there and the one before it is not.
-    let mut ring = Ring::three(1);
+    let mut ring = Ring::with_three_groups(1);
     ring.put(BLOCK, &[0; BLOCK as usize]);
     let scan = ring.scan();
     assert_eq!(
-        (offsets(&scan), lost(&scan), scan.synced),
+        (offsets(&scan), lost_ranges(&scan), scan.synced),
         ((vec![0, 1, 4, 5], vec![]), vec![], BLOCK)
     );
-    assert_eq!((scan.torn_from, Ring::three(1).scan().torn_from), (BLOCK, 3 * BLOCK));
-    let mut ring = Ring::three(2);
+    assert_eq!((scan.torn_from, Ring::with_three_groups(1).scan().torn_from), (BLOCK, 3 * BLOCK));
+    let mut ring = Ring::with_three_groups(2);
     ring.put(2 * BLOCK + 512, &[0; 512]);
     let scan = ring.scan();
-    assert_eq!((offsets(&scan), lost(&scan)), ((vec![0, 1, 2, 3, 4], vec![5]), vec![]));
+    assert_eq!((offsets(&scan), lost_ranges(&scan)), ((vec![0, 1, 2, 3, 4], vec![5]), vec![]));
     assert!(scan.records[5].position >= scan.synced);
     assert_eq!(scan.torn_from, scan.records[5].position);
 }
 
 #[test]
-fn rot_in_any_synced_byte_is_noticed_and_spares_the_other_groups() {
-    let (ring, len) = (Ring::three(3), GROUP + 2 * EACH);
+fn a_flipped_synced_byte_is_detected_and_other_groups_survive() {
+    let (ring, len) = (Ring::with_three_groups(3), GROUP_HEADER_LEN + 2 * RECORD_LEN);
     for at in 0..len {
-        let scan = ring.clone().flipped(BLOCK + at).scan();
-        let expected = match at.checked_sub(GROUP).map(|at| (at / EACH, at % EACH < RECORD)) {
+        let scan = ring.clone().with_flipped_bit(BLOCK + at).scan();
+        let expected = match at
+            .checked_sub(GROUP_HEADER_LEN)
+            .map(|at| (at / RECORD_LEN, at % RECORD_LEN < RECORD_HEADER_LEN))
+        {
             None => ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK, 2 * BLOCK)]),
-            Some((0, true)) => ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK + GROUP, BLOCK + len)]),
-            Some((0, false)) => ((vec![0, 1, 3, 4, 5], vec![2]), vec![]),
-            Some((_, true)) => {
-                ((vec![0, 1, 2, 4, 5], vec![]), vec![(BLOCK + GROUP + EACH, BLOCK + len)])
+            Some((0, true)) => {
+                ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK + GROUP_HEADER_LEN, BLOCK + len)])
             }
+            Some((0, false)) => ((vec![0, 1, 3, 4, 5], vec![2]), vec![]),
+            Some((_, true)) => (
+                (vec![0, 1, 2, 4, 5], vec![]),
+                vec![(BLOCK + GROUP_HEADER_LEN + RECORD_LEN, BLOCK + len)],
+            ),
             Some((_, false)) => ((vec![0, 1, 2, 4, 5], vec![3]), vec![]),
         };
-        assert_eq!((offsets(&scan), lost(&scan)), expected, "byte {at}");
+        assert_eq!((offsets(&scan), lost_ranges(&scan)), expected, "byte {at}");
     }
-    assert_eq!(ring.clone().flipped(BLOCK + len).scan(), ring.scan(), "padding is not data");
+    assert_eq!(
+        ring.clone().with_flipped_bit(BLOCK + len).scan(),
+        ring.scan(),
+        "padding is not data"
+    );
 }
 
 #[test]
-fn a_later_group_proves_what_the_head_has_not_recorded() {
-    let mut ring = Ring::three(0).flipped(BLOCK);
-    assert_eq!(lost(&ring.scan()), []);
+fn a_later_group_advances_the_synced_position_beyond_the_head() {
+    let mut ring = Ring::with_three_groups(0).with_flipped_bit(BLOCK);
+    assert_eq!(lost_ranges(&ring.scan()), []);
     ring.push(&[b"late"], 3 * BLOCK);
     let scan = ring.scan();
-    assert_eq!((lost(&scan), scan.synced), (vec![(BLOCK, 2 * BLOCK)], 3 * BLOCK));
+    assert_eq!((lost_ranges(&scan), scan.synced), (vec![(BLOCK, 2 * BLOCK)], 3 * BLOCK));
 }
 
 #[test]
-fn a_lost_last_group_is_missed() {
-    let scan = Ring::three(3).flipped(2 * BLOCK).scan();
-    assert_eq!((lost(&scan), scan.end), (vec![(2 * BLOCK, 3 * BLOCK)], 2 * BLOCK));
+fn a_damaged_last_group_is_reported_as_lost() {
+    let scan = Ring::with_three_groups(3).with_flipped_bit(2 * BLOCK).scan();
+    assert_eq!((lost_ranges(&scan), scan.end), (vec![(2 * BLOCK, 3 * BLOCK)], 2 * BLOCK));
 }
 
 #[test]
-fn an_earlier_lap_and_another_journal_hold_no_records() {
-    let mut ring = Ring { bytes: Ring::three(3).bytes, next_offset: 100, ..Ring::at(SIZE) };
+fn records_from_before_a_wrap_around_or_another_journal_are_ignored() {
+    let mut ring = Ring {
+        bytes: Ring::with_three_groups(3).bytes,
+        next_offset: 100,
+        ..Ring::starting_at(RING_SIZE)
+    };
     assert_eq!(ring.scan().records, []);
-    ring.push(&[b"first"], SIZE);
+    ring.push(&[b"first"], RING_SIZE);
     let scan = ring.scan();
     assert_eq!(
-        (offsets(&scan), lost(&scan), scan.end),
-        ((vec![100], vec![]), vec![], SIZE + BLOCK)
+        (offsets(&scan), lost_ranges(&scan), scan.end),
+        ((vec![100], vec![]), vec![], RING_SIZE + BLOCK)
     );
     // Only the headers landed, in front of a valid batch of the same length.
-    ring.put(SIZE + GROUP + RECORD, &batch(0, b"first"));
+    ring.put(RING_SIZE + GROUP_HEADER_LEN + RECORD_HEADER_LEN, &batch(0, b"first"));
     assert_eq!(offsets(&ring.scan()), (vec![], vec![100]));
 
-    let mut other = Ring::three(0);
+    let mut other = Ring::with_three_groups(0);
     other.head.salt += 1;
     assert_eq!(other.scan().records, []);
 }
 
 #[test]
-fn a_payload_that_imitates_a_group_is_not_one() {
+fn a_group_embedded_in_a_payload_is_ignored() {
     // The payload puts a whole group, with the right position, on the second block.
     let with_imitation = |salt: u64| {
-        let mut inner = Ring { next_offset: 666, ..Ring::at(BLOCK) };
+        let mut inner = Ring { next_offset: 666, ..Ring::starting_at(BLOCK) };
         inner.head.salt = salt;
         inner.push(&[b"forged"], BLOCK);
-        let begins = (GROUP + RECORD + 256 + 48) as usize;
-        let mut ring = Ring::at(0);
+        let begins = (GROUP_HEADER_LEN + RECORD_HEADER_LEN + 256 + 48) as usize;
+        let mut ring = Ring::starting_at(0);
         ring.push(&[&inner.bytes[begins..2 * BLOCK as usize - 100]], 0);
         ring
     };
-    let salt = Ring::at(0).head.salt;
+    let salt = Ring::starting_at(0).head.salt;
     assert_eq!(offsets(&with_imitation(salt).scan()), (vec![0], vec![]));
-    assert_eq!(with_imitation(0).flipped(0).scan().records, []);
+    assert_eq!(with_imitation(0).with_flipped_bit(0).scan().records, []);
     // The control: with the outer header gone, only the salt tells them apart.
-    assert_eq!(offsets(&with_imitation(salt).flipped(0).scan()), (vec![666], vec![]));
+    assert_eq!(offsets(&with_imitation(salt).with_flipped_bit(0).scan()), (vec![666], vec![]));
 }
 
 #[test]
-fn groups_continue_around_the_end_of_the_ring() {
+fn the_scan_wraps_around_the_end_of_the_ring() {
     // The last 16 blocks of a lap could not hold every record, and are skipped.
-    let start = 3 * SIZE - 18 * BLOCK;
-    let mut ring = Ring::at(start);
+    let start = 3 * RING_SIZE - 18 * BLOCK;
+    let mut ring = Ring::starting_at(start);
     (0..4).for_each(|_| ring.push(&[b"first"], start));
     ring.head.synced = ring.end;
     let scan = ring.scan();
-    let groups: Vec<_> = scan.records.iter().map(|record| record.position - GROUP).collect();
-    assert_eq!(groups, [start, start + BLOCK, 3 * SIZE, 3 * SIZE + BLOCK]);
-    assert_eq!((offsets(&scan), lost(&scan)), ((vec![0, 1, 2, 3], vec![]), vec![]));
-    let scan = ring.flipped(start + BLOCK).scan();
-    assert_eq!((offsets(&scan).0, lost(&scan)), (vec![0, 2, 3], vec![(start + BLOCK, 3 * SIZE)]));
+    let groups: Vec<_> =
+        scan.records.iter().map(|record| record.position - GROUP_HEADER_LEN).collect();
+    assert_eq!(groups, [start, start + BLOCK, 3 * RING_SIZE, 3 * RING_SIZE + BLOCK]);
+    assert_eq!((offsets(&scan), lost_ranges(&scan)), ((vec![0, 1, 2, 3], vec![]), vec![]));
+    let scan = ring.with_flipped_bit(start + BLOCK).scan();
+    assert_eq!(
+        (offsets(&scan).0, lost_ranges(&scan)),
+        (vec![0, 2, 3], vec![(start + BLOCK, 3 * RING_SIZE)])
+    );
 }
 
 #[test]
-fn only_groups_from_the_start_to_a_closed_end_count() {
-    let mut ring = Ring::three(2);
+fn a_closed_journal_is_scanned_only_from_start_to_synced() {
+    let mut ring = Ring::with_three_groups(2);
     (ring.head.start, ring.head.is_closed) = (BLOCK, true);
     assert_eq!(offsets(&ring.scan()), (vec![2, 3], vec![]));
     assert!(!ring.head.is_empty() && JournalHead { start: 2 * BLOCK, ..ring.head }.is_empty());
 }
 
 #[test]
-fn an_unreadable_block_is_a_loss_wherever_a_group_may_be() {
+fn an_unreadable_block_is_lost_if_it_could_hold_a_group() {
     let scan_without = |block: u64| {
-        let mut ring = Ring::three(0);
+        let mut ring = Ring::with_three_groups(0);
         ring.put(block * BLOCK, &[0xff; BLOCK as usize]);
-        lost(&scan_journal(&ring.head, &ring.bytes, &[block * BLOCK]))
+        lost_ranges(&scan_journal(&ring.head, &ring.bytes, &[block * BLOCK]))
     };
     assert_eq!(scan_without(1), [(BLOCK, 2 * BLOCK)]);
     assert_eq!(scan_without(3), [(3 * BLOCK, 4 * BLOCK)], "the next group's place");
     assert_eq!(scan_without(9), [], "beyond a readable end");
 
-    let mut ring = Ring::at(0);
+    let mut ring = Ring::starting_at(0);
     ring.push(&[&[1; 9000]], 0);
     ring.put(BLOCK, &[0xff; BLOCK as usize]);
     let scan = scan_journal(&ring.head, &ring.bytes, &[BLOCK]);
@@ -238,8 +263,8 @@ fn an_unreadable_block_is_a_loss_wherever_a_group_may_be() {
 }
 
 #[test]
-fn a_truncated_file_is_a_loss() {
-    let ring = Ring::three(0);
+fn groups_missing_from_a_truncated_file_are_reported_as_lost() {
+    let ring = Ring::with_three_groups(0);
     let scan = scan_journal(&ring.head, &ring.bytes[..BLOCK as usize], &[]);
     assert_eq!((offsets(&scan).0, scan.lost[0].start), (vec![0, 1], BLOCK));
 }
@@ -247,28 +272,31 @@ fn a_truncated_file_is_a_loss() {
 #[test]
 fn arbitrary_bytes_and_lengths_never_panic() {
     let mut random = Rng::new(27);
-    let noise = random.bytes(SIZE as usize);
+    let noise = random.bytes(RING_SIZE as usize);
     for round in 0..500 {
         let start = random.below(1 << 40) * BLOCK;
-        let mut ring = Ring::at(start);
+        let mut ring = Ring::starting_at(start);
         if round % 2 == 0 {
             ring.bytes.clone_from(&noise);
         }
-        ring.head.synced += random.below(2 * SIZE / BLOCK) * BLOCK;
+        ring.head.synced += random.below(2 * RING_SIZE / BLOCK) * BLOCK;
         ring.head.is_closed = random.below(4) == 0;
         assert!(ring.head.is_plausible());
         // Headers with a right checksum and any content.
         for _ in 0..20 {
-            let position = start + random.below(SIZE / BLOCK) * BLOCK;
+            let position = start + random.below(RING_SIZE / BLOCK) * BLOCK;
             let mut any = || random.next_u64() >> random.below(64);
             ring.put(position, &ring.head.group_header(position, any() as u32, any()));
             let mut header = BatchHeader::parse(&batch(0, b"")).unwrap();
             (header.batch_length, header.base_offset) = (any(), !any());
             header.message_count = any() as u32;
-            ring.put(position + GROUP, &ring.head.record_header(position + GROUP, 1, &header));
+            ring.put(
+                position + GROUP_HEADER_LEN,
+                &ring.head.record_header(position + GROUP_HEADER_LEN, 1, &header),
+            );
         }
-        let len = if round % 3 == 0 { random.below(SIZE) } else { SIZE } as usize;
-        let unreadable = [random.below(SIZE / BLOCK) * BLOCK];
+        let len = if round % 3 == 0 { random.below(RING_SIZE) } else { RING_SIZE } as usize;
+        let unreadable = [random.below(RING_SIZE / BLOCK) * BLOCK];
         let scan = scan_journal(&ring.head, &ring.bytes[..len], &unreadable);
         assert!(scan.records.is_sorted_by(|a, b| a.position < b.position));
         assert!(scan.records.iter().all(|record| !record.is_intact));
@@ -278,17 +306,17 @@ fn arbitrary_bytes_and_lengths_never_panic() {
 }
 
 #[test]
-fn the_newer_valid_head_counts_and_odd_values_are_implausible() {
-    let old = Ring::three(2).head;
+fn the_newer_valid_head_is_picked_and_impossible_values_are_implausible() {
+    let old = Ring::with_three_groups(2).head;
     let new = JournalHead { sequence: 2, start: BLOCK, shards: 3, is_closed: true, ..old };
     let picked = |b: &[u8]| JournalHead::pick(&old.encode(), b).unwrap().unwrap().0;
     assert_eq!((picked(&new.encode()), picked(&[7; 4096])), (new, old));
     for odd in [
         JournalHead { size: 0, ..old },
-        JournalHead { size: SIZE + 1, ..old },
+        JournalHead { size: RING_SIZE + 1, ..old },
         JournalHead { size: 8 << 30, ..old },
         JournalHead { start: 3 * BLOCK, ..old },
-        JournalHead { synced: 3 * SIZE, ..old },
+        JournalHead { synced: 3 * RING_SIZE, ..old },
         JournalHead { start: 1 << 63, synced: 1 << 63, ..old },
         JournalHead { shards: 0, ..old },
     ] {
@@ -297,7 +325,7 @@ fn the_newer_valid_head_counts_and_odd_values_are_implausible() {
 }
 
 #[test]
-fn a_journal_has_one_name() {
+fn only_canonical_journal_file_names_are_parsed() {
     assert_eq!(journal_file_name(12), "12.journal");
     assert_eq!(parse_journal_file_name("12.journal"), Some(12));
     for name in ["012.journal", "+1.journal", ".journal", "1.journal.5", "4294967296.journal"] {

@@ -25,11 +25,11 @@ fn manifest(sequence: u64) -> Manifest {
 /// Version `version` of a slot: what a release to come might have written.
 fn with_version(mut slot: [u8; SLOT_LEN], version: u32) -> [u8; SLOT_LEN] {
     slot[16..20].copy_from_slice(&version.to_le_bytes());
-    reseal(&mut slot);
+    recompute_checksum(&mut slot);
     slot
 }
 
-fn reseal(slot: &mut [u8; SLOT_LEN]) {
+fn recompute_checksum(slot: &mut [u8; SLOT_LEN]) {
     let sum = xxh3(&slot[16..]);
     slot[8..16].copy_from_slice(&sum.to_le_bytes());
 }
@@ -40,7 +40,7 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Version 1, byte for byte: releases to come must read this.
 #[test]
-fn version_1_of_the_manifest_is_fixed() {
+fn the_version_1_manifest_encoding_is_stable() {
     let slot = manifest(3).encode();
     let expected = [
         "434c4f474d414e49",
@@ -65,7 +65,7 @@ fn version_1_of_the_manifest_is_fixed() {
 
 /// Version 1, byte for byte: releases to come must read this.
 #[test]
-fn version_1_of_the_clock_record_is_fixed() {
+fn the_version_1_clock_record_encoding_is_stable() {
     let record = ClockRecord { sequence: 258, ceiling_us: 1_700_000_000_000_500 };
     let slot = record.encode();
     let expected = [
@@ -81,7 +81,7 @@ fn version_1_of_the_clock_record_is_fixed() {
 }
 
 #[test]
-fn never_written_is_no_record() {
+fn pick_returns_none_if_neither_slot_was_written() {
     for a in [&[][..], &ZEROS, &ZEROS[..100]] {
         for b in [&[][..], &ZEROS] {
             assert_eq!(Manifest::pick(a, b), Ok(None));
@@ -91,7 +91,7 @@ fn never_written_is_no_record() {
 }
 
 #[test]
-fn the_higher_sequence_counts_and_the_other_slot_is_next() {
+fn pick_returns_the_slot_with_the_higher_sequence() {
     for (a, b, slot) in [
         (1, 2, Slot::B),
         (2, 1, Slot::A),
@@ -129,7 +129,7 @@ fn a_torn_slot_falls_back_to_the_other() {
 }
 
 #[test]
-fn every_flipped_bit_of_a_slot_is_seen() {
+fn every_flipped_bit_of_a_slot_is_detected() {
     let (good, older) = (manifest(9).encode(), manifest(8).encode());
     for bit in 0..SLOT_LEN * 8 {
         let mut bad = good;
@@ -140,7 +140,7 @@ fn every_flipped_bit_of_a_slot_is_seen() {
 }
 
 #[track_caller]
-fn both_damaged(a: &[u8], b: &[u8]) -> [(u64, &'static str, Kind); 2] {
+fn expect_both_damaged(a: &[u8], b: &[u8]) -> [(u64, &'static str, Kind); 2] {
     match Manifest::pick(a, b) {
         Err(SlotError::BothDamaged { record: "manifest", faults }) => {
             faults.map(|fault| (fault.at, fault.field, fault.kind))
@@ -150,25 +150,25 @@ fn both_damaged(a: &[u8], b: &[u8]) -> [(u64, &'static str, Kind); 2] {
 }
 
 #[test]
-fn damage_of_both_slots_is_an_error_that_says_what_is_wrong() {
+fn two_damaged_slots_give_an_error_with_both_causes() {
     let good = manifest(9).encode();
     let (mut magic, mut sum, mut tail) = (good, good, good);
     magic[0] = b'X';
     sum[40] ^= 1;
     tail[100] = 5;
-    reseal(&mut tail);
-    let faults = both_damaged(&magic, &sum);
+    recompute_checksum(&mut tail);
+    let faults = expect_both_damaged(&magic, &sum);
     assert_eq!((faults[0].0, faults[0].1), (0, "magic"));
     assert_eq!((faults[1].0, faults[1].1), (8, "checksum"));
     assert!(matches!(faults[1].2, Kind::Checksum { .. }));
 
     let long = [&good[..], &[0]].concat();
-    let faults = both_damaged(&long, &tail);
+    let faults = expect_both_damaged(&long, &tail);
     assert_eq!(faults[0].2, Kind::Trailing { extra: 1 });
     assert_eq!(faults[1], (100, "reserved", Kind::NotZero { found: 5 }));
 
     // One slot was never written and the other cannot be read: what was known is lost.
-    let faults = both_damaged(&good[..100], &ZEROS);
+    let faults = expect_both_damaged(&good[..100], &ZEROS);
     assert_eq!(faults[0].2, Kind::Truncated { needed: 4096, have: 100 });
     assert_eq!(faults[1].2, Kind::Truncated { needed: 4096, have: 0 });
     let message = Manifest::pick(&magic, &sum).expect_err("both damaged").to_string();
@@ -176,16 +176,16 @@ fn damage_of_both_slots_is_an_error_that_says_what_is_wrong() {
 }
 
 #[test]
-fn one_record_is_not_the_other() {
+fn a_record_of_another_type_is_rejected_by_its_magic() {
     let clock = ClockRecord { sequence: 1, ceiling_us: 5 }.encode();
-    assert_eq!(both_damaged(&clock, &clock)[0].1, "magic");
+    assert_eq!(expect_both_damaged(&clock, &clock)[0].1, "magic");
     let error = ClockRecord::pick(&manifest(1).encode(), &[]).expect_err("a manifest");
     assert!(error.to_string().contains("clock record"), "{error}");
 }
 
 /// A newer release wrote one of the slots: the other one is not the newest truth any more.
 #[test]
-fn an_unknown_version_is_refused_whatever_the_other_slot_says() {
+fn an_unknown_version_is_rejected_even_if_the_other_slot_is_valid() {
     let (old, new) = (manifest(8).encode(), manifest(9).encode());
     for version in [0, 3, 77, u32::MAX] {
         let unknown = with_version(new, version);

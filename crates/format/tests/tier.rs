@@ -28,7 +28,7 @@ fn manifest() -> RemoteManifest {
     }
 }
 
-fn resealed(mut bytes: Vec<u8>, at: usize, value: u64) -> Vec<u8> {
+fn patch_with_valid_checksum(mut bytes: Vec<u8>, at: usize, value: u64) -> Vec<u8> {
     bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
     let sum = checksum::xxh3(&bytes[16..]);
     bytes[8..16].copy_from_slice(&sum.to_le_bytes());
@@ -36,7 +36,7 @@ fn resealed(mut bytes: Vec<u8>, at: usize, value: u64) -> Vec<u8> {
 }
 
 #[test]
-fn records_round_trip_and_no_changed_or_missing_byte_passes() {
+fn records_round_trip_and_reject_changed_or_missing_bytes() {
     let partitions = vec![RemotePartition { stream: 1, topic: 2, partition: 3, incarnation: 4 }];
     let files = vec![("users".to_owned(), vec![1, 2, 3])];
     let catalog = RemoteCatalog {
@@ -48,15 +48,18 @@ fn records_round_trip_and_no_changed_or_missing_byte_passes() {
         ..Default::default()
     };
     let owner = Owner { id: 7, sequence: 8, is_claimed: true };
-    type Same<'a> = &'a dyn Fn(&[u8]) -> Result<bool, ObjectError>;
-    let records: [(Vec<u8>, Same<'_>); 3] = [
+    type DecodeAndCompare<'a> = &'a dyn Fn(&[u8]) -> Result<bool, ObjectError>;
+    let records: [(Vec<u8>, DecodeAndCompare<'_>); 3] = [
         (manifest().encode(), &|bytes| Ok(RemoteManifest::decode(bytes, 3)? == manifest())),
         (catalog.encode(), &|bytes| Ok(RemoteCatalog::decode(bytes)? == catalog)),
         (owner.encode(), &|bytes| Ok(Owner::decode(bytes)? == owner)),
     ];
     for (bytes, is_same) in records {
         assert_eq!(is_same(&bytes), Ok(true));
-        assert_eq!(is_same(&resealed(bytes.clone(), 16, 2)), Err(ObjectError::Newer(2)));
+        assert_eq!(
+            is_same(&patch_with_valid_checksum(bytes.clone(), 16, 2)),
+            Err(ObjectError::Newer(2))
+        );
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();
             flipped[at] ^= 4;
@@ -64,7 +67,11 @@ fn records_round_trip_and_no_changed_or_missing_byte_passes() {
         }
         // Counts and offsets that a sound checksum vouches for are still bounded.
         for at in 24..bytes.len() - 7 {
-            assert_ne!(is_same(&resealed(bytes.clone(), at, u64::MAX)), Ok(true), "byte {at}");
+            assert_ne!(
+                is_same(&patch_with_valid_checksum(bytes.clone(), at, u64::MAX)),
+                Ok(true),
+                "byte {at}"
+            );
         }
     }
 }
@@ -78,7 +85,7 @@ fn a_manifest_of_another_partition_or_with_overlapping_segments_is_refused() {
 }
 
 #[test]
-fn only_keys_of_segments_have_a_generation() {
+fn only_segment_keys_have_a_generation() {
     let key = manifest().segments[0].key(3, FileKind::Index);
     assert_eq!((&*key, generation_of_key(&key)), ("3/00000000000000000005-9-2.index", Some(9)));
     for other in
@@ -121,7 +128,7 @@ fn segment() -> (Vec<u8>, Vec<IndexEntry>) {
 }
 
 /// The offsets of the verified batches. Together with the lost ones they must tile the segment.
-fn walked(log: &[u8], len: usize, index: &[IndexEntry], piece: usize) -> Vec<u64> {
+fn verified_offsets(log: &[u8], len: usize, index: &[IndexEntry], piece: usize) -> Vec<u64> {
     let (mut verified, mut next) = (Vec::new(), 0);
     let mut note = |found| {
         let offsets = match found {
@@ -142,17 +149,17 @@ fn walked(log: &[u8], len: usize, index: &[IndexEntry], piece: usize) -> Vec<u64
 }
 
 #[test]
-fn a_walk_loses_one_batch_to_a_flipped_bit_however_it_is_fed() {
+fn a_flipped_bit_loses_exactly_one_batch_for_any_chunk_size() {
     let (log, index) = segment();
     for at in 0..log.len() {
         let mut damaged = log.clone();
         damaged[at] ^= 1 << (at % 8);
-        let whole = walked(&damaged, log.len(), &index, log.len());
+        let whole = verified_offsets(&damaged, log.len(), &index, log.len());
         assert_eq!(whole.len(), 7, "byte {at}: {whole:?}");
-        assert_eq!(walked(&damaged, log.len(), &index, 1 + at % 700), whole, "byte {at}");
-        assert_eq!(walked(&damaged, log.len(), &[], 1 + at % 700), whole, "byte {at}");
-        assert!(walked(&log[..at], log.len(), &index, 100).len() < 8);
-        assert_eq!(walked(&log, log.len(), &index, 1 + at).len(), 8);
+        assert_eq!(verified_offsets(&damaged, log.len(), &index, 1 + at % 700), whole, "byte {at}");
+        assert_eq!(verified_offsets(&damaged, log.len(), &[], 1 + at % 700), whole, "byte {at}");
+        assert!(verified_offsets(&log[..at], log.len(), &index, 100).len() < 8);
+        assert_eq!(verified_offsets(&log, log.len(), &index, 1 + at).len(), 8);
     }
 }
 
@@ -162,16 +169,16 @@ fn a_walk_resumes_after_zeroed_bytes_at_a_batch_that_leads_to_the_next_entry() {
     let (at, next) = (index[2].position as usize, index[3].position as usize);
     let header_of_5 = at + 256 + 48 + 200;
     log[at..header_of_5].fill(0);
-    assert_eq!(walked(&log, log.len(), &index, 100), [0, 1, 2, 3, 5, 6, 7]);
+    assert_eq!(verified_offsets(&log, log.len(), &index, 100), [0, 1, 2, 3, 5, 6, 7]);
 
     // A valid batch that does not lead to the next index entry.
     log.copy_within(header_of_5..next, header_of_5 - 10);
     log[next - 10..next].fill(0);
-    assert_eq!(walked(&log, log.len(), &index, 100), [0, 1, 2, 3, 6, 7]);
+    assert_eq!(verified_offsets(&log, log.len(), &index, 100), [0, 1, 2, 3, 6, 7]);
 }
 
 #[test]
-fn a_walk_does_not_resume_inside_a_sound_message() {
+fn a_walk_does_not_resume_inside_an_intact_message() {
     let stamped = |offset, payloads: &[&[u8]]| {
         let batch = BatchBuilder::build(payloads.iter().map(|it| Message::new(it))).unwrap();
         [&admit(&batch).unwrap().stamp(1, offset, offset + 1)[..], &batch[256..]].concat()
@@ -179,7 +186,7 @@ fn a_walk_does_not_resume_inside_a_sound_message() {
     let mut log = stamped(0, &[b"real", &stamped(1, &[b"embedded"])]);
     log.extend((2..8).flat_map(|offset| stamped(offset, &[b"real"])));
     log[8] ^= 1;
-    assert_eq!(walked(&log, log.len(), &[], 100), [2, 3, 4, 5, 6, 7]);
+    assert_eq!(verified_offsets(&log, log.len(), &[], 100), [2, 3, 4, 5, 6, 7]);
 }
 
 #[test]

@@ -8,9 +8,9 @@ use corelog_format::{
 };
 
 /// The headers of a batch and of its first frame. Without both, only a search finds the next batch.
-const HEADERS: usize = BATCH_HEADER_LEN + FRAME_HEADER_LEN;
+const BOTH_HEADERS_LEN: usize = BATCH_HEADER_LEN + FRAME_HEADER_LEN;
 
-fn stamped(offset: u64, payload: &[u8]) -> Vec<u8> {
+fn stamped_batch(offset: u64, payload: &[u8]) -> Vec<u8> {
     let mut batch = BatchBuilder::build([Message::new(payload)]).unwrap();
     let header = admit(&batch).unwrap().stamp(1, offset, offset + 1);
     batch[..BATCH_HEADER_LEN].copy_from_slice(&header);
@@ -18,7 +18,7 @@ fn stamped(offset: u64, payload: &[u8]) -> Vec<u8> {
 }
 
 fn batches(offsets: Range<u64>) -> Vec<u8> {
-    offsets.flat_map(|offset| stamped(offset, &vec![7; 90 * offset as usize])).collect()
+    offsets.flat_map(|offset| stamped_batch(offset, &vec![7; 90 * offset as usize])).collect()
 }
 
 /// Walks the offsets below `end`. The result must cover them, and be the same for every size of chunks.
@@ -42,7 +42,7 @@ fn walk(log: &[u8], end: u64, hints: &[IndexEntry], chunks: &[usize]) -> Vec<Fou
     whole
 }
 
-fn lost(found: &[Found]) -> Vec<(u64, u64)> {
+fn lost_ranges(found: &[Found]) -> Vec<(u64, u64)> {
     let offsets = |found: &Found| match found {
         Found::Lost(lost) => Some((lost.offsets.start, lost.offsets.end)),
         Found::Batch(..) => None,
@@ -51,12 +51,12 @@ fn lost(found: &[Found]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn the_result_is_the_same_for_any_chunking() {
+fn a_walk_gives_the_same_result_for_any_chunk_size() {
     let sound = batches(0..12);
     let hint =
         IndexEntry { base_offset: 6, base_timestamp: 7, position: batches(0..6).len() as u64 };
     for at in (0..sound.len()).step_by(61) {
-        for (len, byte) in [(1, 0xff), (HEADERS, 0), (700, 0xa5), (5_000, 0)] {
+        for (len, byte) in [(1, 0xff), (BOTH_HEADERS_LEN, 0), (700, 0xa5), (5_000, 0)] {
             let mut log = sound.clone();
             log[at..sound.len().min(at + len)].fill(byte);
             log[at * 7 % sound.len()] ^= 1;
@@ -72,11 +72,11 @@ fn the_result_is_the_same_for_any_chunking() {
 #[test]
 fn a_search_without_an_index_reaches_the_end_of_a_long_segment() {
     let (payload, end) = (vec![7; 1 << 20], (BATCH_BYTES_MAX >> 20) + 8);
-    for zeroed in [BATCH_HEADER_LEN, HEADERS] {
-        let len = end * (HEADERS + payload.len()) as u64;
+    for zeroed in [BATCH_HEADER_LEN, BOTH_HEADERS_LEN] {
+        let len = end * (BOTH_HEADERS_LEN + payload.len()) as u64;
         let (mut walk, mut found) = (Walk::new(1, 0..end, 0..len, Vec::new()), Vec::new());
         for offset in 0..end {
-            let mut batch = stamped(offset, &payload);
+            let mut batch = stamped_batch(offset, &payload);
             if offset == 1 {
                 batch[..zeroed].fill(0);
             }
@@ -90,19 +90,19 @@ fn a_search_without_an_index_reaches_the_end_of_a_long_segment() {
             batch.chunks(300_000).for_each(|chunk| walk.feed(chunk, &mut |it| found.push(it)));
         }
         walk.finish(&mut |it| found.push(it));
-        assert_eq!((lost(&found), found.len() as u64), (vec![(1, 2)], end));
+        assert_eq!((lost_ranges(&found), found.len() as u64), (vec![(1, 2)], end));
     }
 }
 
 /// Zeroes the headers of batch 1, whose payload has batches with the `embedded` offsets and then `padding`.
-fn assert_skips(embedded: Range<u64>, padding: &[u8]) {
+fn assert_embedded_batches_are_skipped(embedded: Range<u64>, padding: &[u8]) {
     let payload = [&[7; 2_000][..], &batches(embedded.clone()), padding].concat();
-    let sound = [batches(0..1), stamped(1, &payload), batches(2..6)].concat();
-    for zeroed in [BATCH_HEADER_LEN, HEADERS] {
+    let sound = [batches(0..1), stamped_batch(1, &payload), batches(2..6)].concat();
+    for zeroed in [BATCH_HEADER_LEN, BOTH_HEADERS_LEN] {
         let mut log = sound.clone();
         log[batches(0..1).len()..][..zeroed].fill(0);
         let found = walk(&log, 6, &[], &[1, 300]);
-        assert_eq!(lost(&found), [(1, 2)], "{embedded:?}");
+        assert_eq!(lost_ranges(&found), [(1, 2)], "{embedded:?}");
         assert_eq!(found[2..], walk(&sound, 6, &[], &[])[2..], "{embedded:?}");
     }
 }
@@ -110,19 +110,19 @@ fn assert_skips(embedded: Range<u64>, padding: &[u8]) {
 #[test]
 fn a_batch_inside_a_payload_is_not_reported() {
     for embedded in [0..1, 1..2, 2..3, 2..5, 2..6, 5..6, 9..10] {
-        assert_skips(embedded.clone(), &[]);
-        assert_skips(embedded, &[7; 300]);
+        assert_embedded_batches_are_skipped(embedded.clone(), &[]);
+        assert_embedded_batches_are_skipped(embedded, &[7; 300]);
     }
 }
 
 #[test]
-fn zeros_inside_a_payload_are_not_taken_for_the_end_of_the_segment() {
-    assert_skips(5..6, &[0; 300]);
+fn zeros_inside_a_payload_are_not_mistaken_for_the_segment_end() {
+    assert_embedded_batches_are_skipped(5..6, &[0; 300]);
 }
 
 #[test]
-fn batches_inside_a_payload_that_pass_the_last_offset_do_not_end_the_search() {
-    assert_skips(4..8, &[]);
+fn embedded_batches_beyond_the_last_offset_do_not_end_the_search() {
+    assert_embedded_batches_are_skipped(4..8, &[]);
 }
 
 /// The time that this thread has computed. Unlike elapsed time, it does not depend on other processes.
@@ -135,11 +135,11 @@ fn cpu_seconds() -> u64 {
 /// Each false batch has a frame of 8 MiB to hash. Checking all of them would hash half a tebibyte.
 #[test]
 fn many_false_headers_do_not_stall_the_search() {
-    let mut log = stamped(1, &vec![7; 8 << 20])[..HEADERS].repeat(100_000);
+    let mut log = stamped_batch(1, &vec![7; 8 << 20])[..BOTH_HEADERS_LEN].repeat(100_000);
     let hint = IndexEntry { base_offset: 2, base_timestamp: 3, position: log.len() as u64 };
     log.extend(batches(2..6));
     let before = cpu_seconds();
-    assert_eq!(lost(&walk(&log, 6, &[hint], &[4_096])), [(0, 2)]);
+    assert_eq!(lost_ranges(&walk(&log, 6, &[hint], &[4_096])), [(0, 2)]);
     walk(&log, 6, &[], &[]);
     let used = cpu_seconds() - before;
     assert!(used < 30, "{used} s of CPU time");

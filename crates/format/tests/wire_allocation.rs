@@ -8,7 +8,7 @@ use corelog_format::{
     Consumer, HeaderValue, Identifier, Name, OptionalPartition, OptionsBlock, OptionsBuilder,
     Partitioning, PollingStrategy, UserHeaders, UserHeadersBuilder,
 };
-use counting::asked;
+use counting::measure_allocations;
 
 /// Reads `bytes` as everything, and every header and option in it.
 fn decode_all(bytes: &[u8]) {
@@ -49,13 +49,13 @@ fn decoding_allocates_nothing() {
         &[3, 255, 1],
     ];
     for bytes in inputs {
-        let count = asked(|| decode_all(bytes)).count;
+        let count = measure_allocations(|| decode_all(bytes)).count;
         assert_eq!(count, 0, "{} bytes: {:?}", bytes.len(), &bytes[..bytes.len().min(16)]);
     }
 }
 
 #[test]
-fn a_builder_keeps_its_memory() {
+fn a_cleared_builder_reuses_its_allocation() {
     let mut builder = UserHeadersBuilder::new();
     let mut fill = || {
         builder.clear();
@@ -64,5 +64,5 @@ fn a_builder_keeps_its_memory() {
         }
     };
     fill();
-    assert_eq!(asked(fill).count, 0);
+    assert_eq!(measure_allocations(fill).count, 0);
 }

@@ -54,7 +54,7 @@ impl BufPool {
         }
         self.budget.used.set(used);
         self.budget.peak.set(self.budget.peak.get().max(used));
-        Some(AlignedBuf { memory: Memory::new(len, byte, Some(Rc::clone(&self.budget))) })
+        Some(AlignedBuf { memory: AlignedMemory::new(len, byte, Some(Rc::clone(&self.budget))) })
     }
 
     /// Changes the limit; what is lent already stays lent.
@@ -74,14 +74,14 @@ impl BufPool {
 }
 
 /// The allocation and the window in it.
-struct Memory {
+struct AlignedMemory {
     bytes: Vec<u8>,
     start: usize,
     len: usize,
     budget: Option<Rc<Budget>>,
 }
 
-impl Memory {
+impl AlignedMemory {
     fn new(len: usize, byte: u8, budget: Option<Rc<Budget>>) -> Self {
         assert!(
             len != 0 && len.is_multiple_of(BLOCK),
@@ -90,7 +90,7 @@ impl Memory {
         let bytes = vec![byte; len + BLOCK];
         // The vector is never grown, so its memory, and with it the alignment, stays where it is.
         let start = bytes.as_ptr().addr().next_multiple_of(BLOCK) - bytes.as_ptr().addr();
-        Memory { bytes, start, len, budget }
+        AlignedMemory { bytes, start, len, budget }
     }
 
     fn window(&self) -> &[u8] {
@@ -98,7 +98,7 @@ impl Memory {
     }
 }
 
-impl Drop for Memory {
+impl Drop for AlignedMemory {
     fn drop(&mut self) {
         if let Some(budget) = &self.budget {
             budget.used.set(budget.used.get() - self.len);
@@ -108,7 +108,7 @@ impl Drop for Memory {
 
 /// A writable buffer whose memory begins at a multiple of [`BLOCK`].
 pub struct AlignedBuf {
-    memory: Memory,
+    memory: AlignedMemory,
 }
 
 impl AlignedBuf {
@@ -117,7 +117,7 @@ impl AlignedBuf {
     /// # Panics
     /// Where `len` is zero or no multiple of [`BLOCK`].
     pub fn new(len: usize) -> Self {
-        AlignedBuf { memory: Memory::new(len, 0, None) }
+        AlignedBuf { memory: AlignedMemory::new(len, 0, None) }
     }
 }
 
@@ -129,7 +129,7 @@ impl AsRef<[u8]> for AlignedBuf {
 
 impl AsMut<[u8]> for AlignedBuf {
     fn as_mut(&mut self) -> &mut [u8] {
-        let Memory { bytes, start, len, .. } = &mut self.memory;
+        let AlignedMemory { bytes, start, len, .. } = &mut self.memory;
         &mut bytes[*start..*start + *len]
     }
 }
@@ -157,7 +157,7 @@ impl fmt::Debug for AlignedBuf {
 /// Immutable bytes of an [`AlignedBuf`]; clones share the memory.
 #[derive(Clone)]
 pub struct AlignedBytes {
-    memory: Rc<Memory>,
+    memory: Rc<AlignedMemory>,
     len: usize,
 }
 
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_aligned_and_frozen_bytes_stay_where_they_were() {
+    fn buffers_are_aligned_and_freezing_does_not_copy() {
         for blocks in [1, 2, 3, 64] {
             let mut buf = AlignedBuf::new(blocks * BLOCK);
             assert!(buf.as_ref().as_ptr().addr().is_multiple_of(BLOCK));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_counts_until_the_last_clone_is_gone() {
+    fn a_buffer_counts_against_the_budget_until_its_last_clone_is_dropped() {
         let pool = BufPool::new(3 * BLOCK);
         let a = pool.alloc(2 * BLOCK).expect("within the limit");
         assert!(pool.alloc(2 * BLOCK).is_none(), "four blocks out of three");
@@ -225,19 +225,19 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "freeze(4097)")]
-    fn freeze_refuses_a_partial_block() {
+    fn freeze_panics_on_a_partial_block() {
         let _ = AlignedBuf::new(2 * BLOCK).freeze(BLOCK + 1);
     }
 
     #[test]
     #[should_panic(expected = "at most the capacity 4096")]
-    fn freeze_refuses_more_than_there_is() {
+    fn freeze_panics_on_a_length_above_the_capacity() {
         let _ = AlignedBuf::new(BLOCK).freeze(2 * BLOCK);
     }
 
     #[test]
     #[should_panic(expected = "non-zero multiple")]
-    fn an_empty_buffer_is_a_bug() {
+    fn allocating_an_empty_buffer_panics() {
         let _ = AlignedBuf::new(0);
     }
 }

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_remedy_is_for_what_the_system_said() {
+    fn the_remedy_matches_the_error_code() {
         for (errno, remedy) in [
             (5, "check the disk"),
             (12, "free memory"),

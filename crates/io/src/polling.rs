@@ -11,16 +11,16 @@ use std::cell::Cell;
 use std::time::Duration;
 
 /// How long either side polls for a response, and how long the shard then polls for the next request.
-const RESPONSE_NS: u64 = 400_000;
-const REQUEST_NS: u64 = 50_000;
+const RESPONSE_POLL_NS: u64 = 400_000;
+const REQUEST_POLL_NS: u64 = 50_000;
 /// The time between two yields.
 const SPIN_NS: u64 = 2_000;
 /// The assumed cost of a sleep and a wake-up.
-const SAVED_NS: i64 = 30_000;
+const WAKE_UP_COST_NS: i64 = 30_000;
 /// A longer pause between two checks means that another thread has had the CPU.
-const PREEMPTED_NS: u64 = 200_000;
+const PREEMPTION_GAP_NS: u64 = 200_000;
 /// The credit with which a thread tries polling, and the most that it can save up.
-const TRIAL_NS: i64 = 300_000;
+const TRIAL_CREDIT_NS: i64 = 300_000;
 const CREDIT_MAX_NS: i64 = 10_000_000;
 /// How long a thread does not poll after its credit is used up. This doubles with every failed trial.
 const PAUSE_MIN_NS: u64 = 8_000_000;
@@ -29,24 +29,27 @@ const PAUSE_MAX_NS: u64 = 2_000_000_000;
 const PAUSE_PER_DEBT: u64 = 100;
 
 thread_local! {
-    static ACCOUNT: Cell<Account> = const { Cell::new(Account::NEW) };
+    static POLLING_ACCOUNT: Cell<PollingAccount> = const { Cell::new(PollingAccount::NEW) };
 }
 
 #[derive(Clone, Copy)]
-struct Account {
+struct PollingAccount {
     credit_ns: i64,
     paused_until_ns: u64,
     next_pause_ns: u64,
 }
 
-impl Account {
-    const NEW: Account =
-        Account { credit_ns: TRIAL_NS, paused_until_ns: 0, next_pause_ns: PAUSE_MIN_NS };
+impl PollingAccount {
+    const NEW: PollingAccount = PollingAccount {
+        credit_ns: TRIAL_CREDIT_NS,
+        paused_until_ns: 0,
+        next_pause_ns: PAUSE_MIN_NS,
+    };
 
-    fn after(self, gain_ns: i64, now_ns: u64) -> Account {
+    fn with_gain(self, gain_ns: i64, now_ns: u64) -> PollingAccount {
         match self.credit_ns.saturating_add(gain_ns) {
-            debt_ns @ ..=0 => Account {
-                credit_ns: TRIAL_NS,
+            debt_ns @ ..=0 => PollingAccount {
+                credit_ns: TRIAL_CREDIT_NS,
                 paused_until_ns: now_ns
                     + debt_ns
                         .unsigned_abs()
@@ -54,8 +57,8 @@ impl Account {
                         .clamp(self.next_pause_ns, PAUSE_MAX_NS),
                 next_pause_ns: (2 * self.next_pause_ns).min(PAUSE_MAX_NS),
             },
-            CREDIT_MAX_NS.. => Account { credit_ns: CREDIT_MAX_NS, ..Account::NEW },
-            credit_ns => Account { credit_ns, ..self },
+            CREDIT_MAX_NS.. => PollingAccount { credit_ns: CREDIT_MAX_NS, ..PollingAccount::NEW },
+            credit_ns => PollingAccount { credit_ns, ..self },
         }
     }
 }
@@ -90,41 +93,41 @@ impl Scheduler {
     }
 
     /// Begins a period of polling, unless this thread is pausing.
-    pub fn begin(&self, expected: Expected) -> Option<Wait<'_>> {
+    pub fn begin(&self, expected: Expected) -> Option<PollingPeriod<'_>> {
         let (limit_ns, is_forced) = match expected {
-            Expected::Response => (RESPONSE_NS, false),
-            Expected::Request => (REQUEST_NS, false),
+            Expected::Response => (RESPONSE_POLL_NS, false),
+            Expected::Request => (REQUEST_POLL_NS, false),
             Expected::Anything(time) => (time.as_nanos().try_into().unwrap_or(u64::MAX), true),
         };
         let now_ns = (self.ticks)();
-        let wait = Wait {
+        let wait = PollingPeriod {
             scheduler: self,
             limit_ns,
             is_forced,
-            is_charged: false,
+            counts_polling_time: false,
             began_ns: now_ns,
-            checked_ns: now_ns,
+            last_check_ns: now_ns,
         };
-        (is_forced || now_ns >= ACCOUNT.get().paused_until_ns).then_some(wait)
+        (is_forced || now_ns >= POLLING_ACCOUNT.get().paused_until_ns).then_some(wait)
     }
 }
 
 /// One period of polling.
-pub struct Wait<'a> {
+pub struct PollingPeriod<'a> {
     scheduler: &'a Scheduler,
     limit_ns: u64,
     /// It neither yields nor counts towards the account.
     is_forced: bool,
     /// It pays off only if it is shorter than a sleep and a wake-up.
-    is_charged: bool,
+    counts_polling_time: bool,
     began_ns: u64,
-    checked_ns: u64,
+    last_check_ns: u64,
 }
 
-impl Wait<'_> {
+impl PollingPeriod<'_> {
     /// Charges the thread's account for all the time that this wait takes.
     pub fn charged(self) -> Self {
-        Wait { is_charged: true, ..self }
+        PollingPeriod { counts_polling_time: true, ..self }
     }
 
     /// Polls until the wait is over, and returns whether it has paid off.
@@ -141,12 +144,17 @@ impl Wait<'_> {
         let mut yield_ns = None;
         loop {
             let now_ns = (self.scheduler.ticks)();
-            let pause_ns = now_ns.saturating_sub(std::mem::replace(&mut self.checked_ns, now_ns));
+            let pause_ns =
+                now_ns.saturating_sub(std::mem::replace(&mut self.last_check_ns, now_ns));
             let polled_ns = now_ns.saturating_sub(self.began_ns);
-            let gain_ns = if pause_ns > PREEMPTED_NS && !self.is_forced {
+            let gain_ns = if pause_ns > PREEMPTION_GAP_NS && !self.is_forced {
                 -(pause_ns as i64)
             } else if is_done() {
-                if self.is_charged { SAVED_NS - polled_ns as i64 } else { SAVED_NS }
+                if self.counts_polling_time {
+                    WAKE_UP_COST_NS - polled_ns as i64
+                } else {
+                    WAKE_UP_COST_NS
+                }
             } else if polled_ns >= self.limit_ns {
                 // This cost CPU time, but delayed nothing.
                 -(self.limit_ns as i64 / 4)
@@ -158,7 +166,7 @@ impl Wait<'_> {
                 return None;
             };
             if !self.is_forced {
-                ACCOUNT.set(ACCOUNT.get().after(gain_ns, now_ns));
+                POLLING_ACCOUNT.set(POLLING_ACCOUNT.get().with_gain(gain_ns, now_ns));
             }
             return Some(gain_ns > 0);
         }

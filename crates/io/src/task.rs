@@ -37,7 +37,7 @@ impl<F: Future, G: FnOnce(F::Output)> Future for Then<F, G> {
         // Held here meanwhile: a panic of the task drops it as it unwinds.
         let then = this.then.take().expect("polled after it was ready");
         match this.task.poll(cx) {
-            Poll::Ready(ended) => then(ended),
+            Poll::Ready(result) => then(result),
             Poll::Pending => {
                 *this.then = Some(then);
                 return Poll::Pending;
@@ -105,15 +105,15 @@ impl<F: Future, E, M: Fn(Panic) -> E> Future for Caught<F, M> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.as_mut().project();
         let task = this.task.as_pin_mut().expect("polled after it was ready");
-        let ended = match catch_unwind(AssertUnwindSafe(|| task.poll(cx))) {
+        let result = match catch_unwind(AssertUnwindSafe(|| task.poll(cx))) {
             Ok(Poll::Pending) => return Poll::Pending,
-            Ok(Poll::Ready(ended)) => Ok(ended),
+            Ok(Poll::Ready(result)) => Ok(result),
             Err(panic) => Err((this.message)(panic)),
         };
         Poll::Ready(match self.give_up() {
-            Ok(()) => ended,
+            Ok(()) => result,
             // Of two panics the first one is told.
-            Err(dropped) => Err(ended.err().unwrap_or(dropped)),
+            Err(dropped) => Err(result.err().unwrap_or(dropped)),
         })
     }
 }
@@ -129,11 +129,11 @@ mod tests {
 
     use super::*;
 
-    fn turn<F: Future>(task: Pin<&mut F>) -> Poll<F::Output> {
+    fn poll_once<F: Future>(task: Pin<&mut F>) -> Poll<F::Output> {
         task.poll(&mut Context::from_waker(Waker::noop()))
     }
 
-    fn text(panic: Panic) -> String {
+    fn panic_message(panic: Panic) -> String {
         (*panic.downcast_ref::<&str>().expect("a text")).to_owned()
     }
 
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrapper_has_one_place_for_the_task() {
+    fn wrappers_store_the_task_only_once() {
         let big = || async {
             let buf = [0_u8; 10_000];
             pending::<()>().await;
@@ -154,20 +154,20 @@ mod tests {
         };
         let alone = size_of_val(&big());
         assert!(alone >= 10_000);
-        let wrapped = then(caught(then(big(), |()| ()), text), |_| ());
+        let wrapped = then(caught(then(big(), |()| ()), panic_message), |_| ());
         assert!(size_of_val(&wrapped) <= alone + 64, "{} of {alone}", size_of_val(&wrapped));
     }
 
     #[test]
-    fn what_comes_then_is_told_the_end() {
-        let told = Rc::new(Cell::new(0));
-        let tell = Rc::clone(&told);
-        assert_eq!(turn(pin!(then(async { 7 }, move |end| tell.set(end)))), Poll::Ready(()));
-        assert_eq!(told.get(), 7);
+    fn then_passes_the_output_to_the_callback() {
+        let received = Rc::new(Cell::new(0));
+        let sink = Rc::clone(&received);
+        assert_eq!(poll_once(pin!(then(async { 7 }, move |end| sink.set(end)))), Poll::Ready(()));
+        assert_eq!(received.get(), 7);
     }
 
     #[test]
-    fn what_comes_then_is_dropped_where_there_is_no_end() {
+    fn dropping_an_unfinished_task_drops_its_callback() {
         let held = Rc::new(());
         let hold = Rc::clone(&held);
         let task = then(pending::<()>(), move |()| drop(hold));
@@ -177,26 +177,29 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_then_knows_a_panic() {
-        struct Asks(Rc<Cell<bool>>);
-        impl Drop for Asks {
+    fn a_panic_drops_the_callback_during_unwinding() {
+        struct UnwindDetector(Rc<Cell<bool>>);
+        impl Drop for UnwindDetector {
             fn drop(&mut self) {
                 self.0.set(std::thread::panicking());
             }
         }
         let unwound = Rc::new(Cell::new(false));
-        let asks = Asks(Rc::clone(&unwound));
-        let mut task = pin!(caught(then(async { panic!("here") }, move |(): ()| drop(asks)), text));
-        assert_eq!(turn(task.as_mut()), Poll::Ready(Err("here".to_owned())));
+        let detector = UnwindDetector(Rc::clone(&unwound));
+        let mut task = pin!(caught(
+            then(async { panic!("here") }, move |(): ()| drop(detector)),
+            panic_message
+        ));
+        assert_eq!(poll_once(task.as_mut()), Poll::Ready(Err("here".to_owned())));
         assert!(unwound.get());
     }
 
     #[test]
-    fn a_panic_becomes_its_message() {
-        assert_eq!(turn(pin!(caught(async { 7 }, text))), Poll::Ready(Ok(7)));
-        let panics = caught(async { panic!("in the task") }, text);
-        let ended: Poll<Result<(), String>> = turn(pin!(panics));
-        assert_eq!(ended, Poll::Ready(Err("in the task".to_owned())));
+    fn caught_returns_a_panic_as_an_error() {
+        assert_eq!(poll_once(pin!(caught(async { 7 }, panic_message))), Poll::Ready(Ok(7)));
+        let panics = caught(async { panic!("in the task") }, panic_message);
+        let result: Poll<Result<(), String>> = poll_once(pin!(panics));
+        assert_eq!(result, Poll::Ready(Err("in the task".to_owned())));
     }
 
     #[test]
@@ -208,14 +211,14 @@ mod tests {
                 Poll::Ready(())
             })
         };
-        let ended = turn(pin!(caught(holds(PanicsOnDrop), text)));
-        assert_eq!(ended, Poll::Ready(Err("from drop".to_owned())));
-        let mut given_up = pin!(caught(holds(PanicsOnDrop), text));
-        assert_eq!(given_up.as_mut().give_up(), Err("from drop".to_owned()));
+        let result = poll_once(pin!(caught(holds(PanicsOnDrop), panic_message)));
+        assert_eq!(result, Poll::Ready(Err("from drop".to_owned())));
+        let mut cancelled = pin!(caught(holds(PanicsOnDrop), panic_message));
+        assert_eq!(cancelled.as_mut().give_up(), Err("from drop".to_owned()));
     }
 
     #[test]
-    fn the_task_is_dropped_at_its_end_and_not_with_what_is_around_it() {
+    fn caught_drops_the_task_as_soon_as_it_completes() {
         let held = Rc::new(());
         let hold = Rc::clone(&held);
         let mut task = pin!(caught(
@@ -223,9 +226,9 @@ mod tests {
                 let _captured = &hold;
                 Poll::Ready(())
             }),
-            text
+            panic_message
         ));
-        assert_eq!(turn(task.as_mut()), Poll::Ready(Ok(())));
+        assert_eq!(poll_once(task.as_mut()), Poll::Ready(Ok(())));
         assert_eq!(Rc::strong_count(&held), 1);
     }
 }

@@ -42,18 +42,20 @@ impl Runtime {
     /// The runtimes that use io_uring.
     pub const ALL: [Runtime; 2] = [Runtime::Glommio, Runtime::Ring];
 
-    pub(crate) const EVERY: [Runtime; 3] = [Runtime::Glommio, Runtime::Ring, Runtime::Epoll];
+    pub(crate) const ALL_WITH_EPOLL: [Runtime; 3] =
+        [Runtime::Glommio, Runtime::Ring, Runtime::Epoll];
 
     /// The fastest runtime that works here: [`Runtime::Ring`], [`Runtime::Glommio`] if the kernel is
     /// too old for that, or [`Runtime::Epoll`] if io_uring is denied or missing.
     ///
     /// A shortage of memory or descriptors causes no fallback; opening the engine reports it.
     pub fn best_available() -> Runtime {
-        Runtime::best_of(uring::check)
+        Runtime::best_supported(uring::check)
     }
 
-    fn best_of(check: impl Fn(Runtime) -> Result<(), UringError>) -> Runtime {
-        let Some(why) = check(Runtime::Ring).err().and_then(|error| error.unavailability()) else {
+    fn best_supported(check: impl Fn(Runtime) -> Result<(), UringError>) -> Runtime {
+        let Some(why) = check(Runtime::Ring).err().and_then(|error| error.unavailability_reason())
+        else {
             return Runtime::Ring;
         };
         if check(Runtime::Glommio).is_ok() {
@@ -95,7 +97,7 @@ impl FromStr for Runtime {
     type Err = UnknownRuntime;
 
     fn from_str(word: &str) -> Result<Runtime, UnknownRuntime> {
-        let named = Runtime::EVERY.into_iter().find(|runtime| runtime.name() == word);
+        let named = Runtime::ALL_WITH_EPOLL.into_iter().find(|runtime| runtime.name() == word);
         named.ok_or_else(|| UnknownRuntime { word: word.to_owned() })
     }
 }
@@ -105,17 +107,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_kernel_gets_the_runtime_that_it_can_drive() {
+    fn the_best_runtime_that_the_kernel_supports_is_chosen() {
         let old = |runtime| Err(UringError::Missing { runtime, operations: vec!["POLL_ADD"] });
         let before_ring = |runtime| if runtime == Runtime::Ring { old(runtime) } else { Ok(()) };
-        assert_eq!(Runtime::best_of(before_ring), Runtime::Glommio);
-        assert_eq!(Runtime::best_of(old), Runtime::Epoll);
-        assert_eq!(Runtime::best_of(|_| Err(UringError::Memlock { limit: 0 })), Runtime::Ring);
+        assert_eq!(Runtime::best_supported(before_ring), Runtime::Glommio);
+        assert_eq!(Runtime::best_supported(old), Runtime::Epoll);
+        assert_eq!(
+            Runtime::best_supported(|_| Err(UringError::Memlock { limit: 0 })),
+            Runtime::Ring
+        );
     }
 
     #[test]
-    fn names_go_there_and_back() {
-        for runtime in Runtime::EVERY {
+    fn runtime_names_round_trip_and_unknown_names_are_rejected() {
+        for runtime in Runtime::ALL_WITH_EPOLL {
             assert_eq!(runtime.to_string().parse(), Ok(runtime));
         }
         let unknown = "tokio".parse::<Runtime>().unwrap_err().to_string();

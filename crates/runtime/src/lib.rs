@@ -30,10 +30,10 @@ mod tests;
 
 pub use choice::{Runtime, UnknownRuntime};
 pub use executor::clock::{RealClock, ticks};
-pub use executor::placement::{Pinning, Place};
+pub use executor::placement::{CpuPlacement, Pinning};
 pub use executor::spawn::{PanicHook, RealSpawn};
 pub use executor::threads::{
-    RuntimeFacts, RuntimeOptions, ShardEnd, ShardFacts, ShardMain, ShardThreads, usable_cpus,
+    RuntimeFacts, RuntimeOptions, ShardExit, ShardFacts, ShardMain, ShardThreads, usable_cpus,
 };
 pub use executor::uring::{Facts as UringFacts, URING_OPERATIONS, UringError};
 pub use fs::direct::{DirectIo, DirectIoError, ProbeFallback};

@@ -13,7 +13,7 @@ use corelog_io::IoOp;
 use corelog_io::task::then;
 
 use crate::choice::Runtime;
-use crate::executor::spawn::contained;
+use crate::executor::spawn::catch_panic;
 
 /// Observes the file operations of one shard, on its thread.
 pub trait IoObserver: Any {
@@ -82,7 +82,7 @@ impl IoMonitor {
     ) -> Operation {
         let operation = Operation::begin(Rc::clone(&self.observer), op, path, position);
         if !self.is_stopped.get() && !self.is_checking.replace(true) {
-            runtime.queue(then(contained(Rc::clone(self).check_for_hangs(runtime)), drop));
+            runtime.queue_task(then(catch_panic(Rc::clone(self).check_for_hangs(runtime)), drop));
         }
         operation
     }

@@ -13,7 +13,7 @@ pub struct RealPlatform {
     clock: RealClock,
     spawn: RealSpawn,
     /// The shard may poll briefly for work that it expects.
-    pub anticipates: bool,
+    pub uses_hybrid_polling: bool,
 }
 
 impl RealPlatform {
@@ -21,9 +21,9 @@ impl RealPlatform {
         disk: RealDisk,
         clock: RealClock,
         spawn: RealSpawn,
-        anticipates: bool,
+        uses_hybrid_polling: bool,
     ) -> RealPlatform {
-        RealPlatform { disk, clock, spawn, anticipates }
+        RealPlatform { disk, clock, spawn, uses_hybrid_polling }
     }
 }
 

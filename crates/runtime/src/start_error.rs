@@ -25,11 +25,11 @@ pub enum StartError {
     /// An executor could not be created.
     #[error(
         "cannot start a shard's executor: {error}{advice}",
-        error = .0, advice = advice(&.0.to_string())
+        error = .0, advice = descriptor_limit_advice(&.0.to_string())
     )]
     Executor(#[source] io::Error),
     /// A shard's thread ended before it was ready.
-    #[error("the thread of shard {shard} exited during startup: {why}{}", advice(.why))]
+    #[error("the thread of shard {shard} exited during startup: {why}{}", descriptor_limit_advice(.why))]
     Lost {
         /// The shard's index.
         shard: usize,
@@ -64,7 +64,7 @@ impl From<DirectIoError> for StartError {
 
 /// What helps where descriptors ran out. By the text: where it happens inside of glommio, a panic with
 /// this text is all there is.
-fn advice(cause: &str) -> &'static str {
+fn descriptor_limit_advice(cause: &str) -> &'static str {
     match cause.contains("(os error 24)") || cause.contains("(os error 23)") {
         true => "; raise RLIMIT_NOFILE (ulimit -n), or start fewer shards",
         false => "",

@@ -8,21 +8,21 @@ use std::sync::Arc;
 use corelog_io::task;
 
 /// Runs `task` to its end or to its panic, whose message is the error.
-pub(crate) fn caught<T>(
+pub(crate) fn catch_panic_async<T>(
     task: impl Future<Output = T>,
 ) -> impl Future<Output = Result<T, Arc<str>>> {
-    task::caught(task, |panic| message(panic.as_ref()))
+    task::caught(task, |panic| panic_message(panic.as_ref()))
 }
 
 /// Calls `work`; the message of its panic is the error.
 ///
 /// Unwind safety: whoever catches takes the partition that panicked out of service, so that nobody
 /// sees what it left half done.
-pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> Result<T, Arc<str>> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| message(panic.as_ref()))
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, Arc<str>> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| panic_message(panic.as_ref()))
 }
 
-fn message(panic: &(dyn Any + Send)) -> Arc<str> {
+fn panic_message(panic: &(dyn Any + Send)) -> Arc<str> {
     if let Some(text) = panic.downcast_ref::<&str>() {
         Arc::from(*text)
     } else if let Some(text) = panic.downcast_ref::<String>() {

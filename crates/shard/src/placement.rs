@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_of_a_topic_go_round_the_shards() {
+    fn partitions_of_a_topic_are_assigned_round_robin() {
         for shards in [1, 2, 3, 8, 64] {
             let first = PartitionId::new(3, 9, 0).owner(shards);
             for partition in 0..200 {
@@ -83,7 +83,7 @@ mod tests {
     /// Topics with one partition each, as many users have them, load all shards alike: none has
     /// more than a fifth above its share (a fair coin gives 6 % at 3 sigma here).
     #[test]
-    fn topics_of_one_partition_spread() {
+    fn single_partition_topics_spread_evenly_over_shards() {
         for shards in [2, 3, 8, 16] {
             let mut load = vec![0_usize; shards];
             let topics = 40_u32;

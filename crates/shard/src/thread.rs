@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
 thread_local! {
-    static SHARDS: Cell<usize> = const { Cell::new(0) };
-    static UNPARK: Waker = Waker::from(Arc::new(Unpark(thread::current())));
+    static SHARD_GUARD_COUNT: Cell<usize> = const { Cell::new(0) };
+    static UNPARK_WAKER: Waker = Waker::from(Arc::new(ThreadUnparker(thread::current())));
 }
 
 /// While it lives, its thread counts as a shard's own: blocking calls on it answer `OnShard`
@@ -27,25 +27,25 @@ impl ShardThread {
     /// Marks the calling thread.
     #[must_use = "the mark ends when this is dropped"]
     pub fn enter() -> Self {
-        SHARDS.with(|shards| shards.set(shards.get() + 1));
+        SHARD_GUARD_COUNT.with(|shards| shards.set(shards.get() + 1));
         ShardThread { _local: PhantomData }
     }
 
     /// True on a shard's own thread.
     pub fn is_current() -> bool {
-        SHARDS.with(|shards| shards.get() > 0)
+        SHARD_GUARD_COUNT.with(|shards| shards.get() > 0)
     }
 }
 
 impl Drop for ShardThread {
     fn drop(&mut self) {
-        SHARDS.with(|shards| shards.set(shards.get() - 1));
+        SHARD_GUARD_COUNT.with(|shards| shards.set(shards.get() - 1));
     }
 }
 
-struct Unpark(Thread);
+struct ThreadUnparker(Thread);
 
-impl Wake for Unpark {
+impl Wake for ThreadUnparker {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
@@ -57,7 +57,7 @@ impl Wake for Unpark {
 
 /// Waits for `future` on this thread. The waker is made once a thread.
 pub(crate) fn block_on<F: Future + Unpin>(mut future: F) -> F::Output {
-    let waker = UNPARK.with(Waker::clone);
+    let waker = UNPARK_WAKER.with(Waker::clone);
     let mut cx = Context::from_waker(&waker);
     loop {
         match std::pin::Pin::new(&mut future).poll(&mut cx) {
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_is_a_shards_own_while_a_mark_lives() {
+    fn a_thread_counts_as_a_shard_thread_until_its_last_guard_is_dropped() {
         assert!(!ShardThread::is_current());
         let outer = ShardThread::enter();
         let inner = ShardThread::enter();

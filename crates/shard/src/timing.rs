@@ -15,9 +15,9 @@ use crate::error::PartitionFailure;
 use crate::placement::PartitionId;
 
 /// Of a busy thread's requests one in so many is timed.
-const ONE_IN: u32 = 8;
+const SAMPLE_EVERY: u32 = 8;
 /// A thread with so many nanoseconds between two requests is not busy.
-const RARE_NS: u64 = 20_000;
+const BUSY_GAP_NS: u64 = 20_000;
 
 /// Nanoseconds that never go back, from any moment on. Called on all threads.
 pub type Ticks = fn() -> u64;
@@ -78,78 +78,85 @@ pub trait Observer: 'static {
 
 /// When a request was made that is timed. The lowest bit is set if it stands for [`ONE_IN`] requests.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Asked(NonZeroU64);
+pub(crate) struct SampledStart(NonZeroU64);
 
-impl Asked {
-    fn at(self) -> u64 {
+impl SampledStart {
+    fn time_ns(self) -> u64 {
         self.0.get() >> 1
     }
 
     fn weight(self) -> u32 {
-        if self.0.get() & 1 == 1 { ONE_IN } else { 1 }
+        if self.0.get() & 1 == 1 { SAMPLE_EVERY } else { 1 }
     }
 }
 
 /// The clock and who is told; neither costs anything where nobody is.
 #[derive(Clone)]
-pub(crate) struct Watch {
+pub(crate) struct EventReporter {
     ticks: Option<Ticks>,
     observer: Option<Rc<dyn Observer>>,
 }
 
 /// A request that is timed, on its shard.
-pub(crate) struct Timed {
-    asked: Asked,
-    watch: Watch,
+pub(crate) struct RequestTimer {
+    sampled_start: SampledStart,
+    reporter: EventReporter,
 }
 
-impl Watch {
+impl EventReporter {
     pub(crate) fn new(ticks: Option<Ticks>, observer: Option<Rc<dyn Observer>>) -> Self {
-        Watch { ticks, observer }
+        EventReporter { ticks, observer }
     }
 
     /// A request that was `asked` then; `None` where it is not timed.
-    pub(crate) fn timed(&self, asked: Option<Asked>) -> Option<Timed> {
-        asked.map(|asked| Timed { asked, watch: self.clone() })
+    pub(crate) fn timer(&self, sampled_start: Option<SampledStart>) -> Option<RequestTimer> {
+        sampled_start.map(|sampled_start| RequestTimer { sampled_start, reporter: self.clone() })
     }
 
     /// Tells how long it is since `asked`.
-    pub(crate) fn took(&self, what: Took, asked: Asked) {
+    pub(crate) fn report_latency(&self, what: Took, sampled_start: SampledStart) {
         if let (Some(ticks), Some(observer)) = (self.ticks, &self.observer) {
-            observer.took_weighted(what, ticks().saturating_sub(asked.at()), asked.weight());
+            observer.took_weighted(
+                what,
+                ticks().saturating_sub(sampled_start.time_ns()),
+                sampled_start.weight(),
+            );
         }
     }
 
-    pub(crate) fn notice(&self, partition: PartitionId, notice: &ShardNotice<'_>) {
+    pub(crate) fn report_event(&self, partition: PartitionId, notice: &ShardNotice<'_>) {
         if let Some(observer) = &self.observer {
             observer.notice(partition, notice);
         }
     }
 
-    pub(crate) fn journal(&self, notice: &JournalNotice<'_>) {
+    pub(crate) fn report_journal_event(&self, notice: &JournalNotice<'_>) {
         self.observer.iter().for_each(|observer| observer.journal(notice));
     }
 
     /// Who is told what happens to the log of `partition`.
-    pub(crate) fn of_log(&self, partition: PartitionId) -> Option<Rc<OfLog>> {
+    pub(crate) fn partition_observer(
+        &self,
+        partition: PartitionId,
+    ) -> Option<Rc<PartitionObserver>> {
         let observer = Rc::clone(self.observer.as_ref()?);
-        Some(Rc::new(OfLog { partition, observer }))
+        Some(Rc::new(PartitionObserver { partition, observer }))
     }
 }
 
-impl Timed {
-    pub(crate) fn took(self, what: Took) {
-        self.watch.took(what, self.asked);
+impl RequestTimer {
+    pub(crate) fn report_latency(self, what: Took) {
+        self.reporter.report_latency(what, self.sampled_start);
     }
 }
 
 /// Tells an [`Observer`] which partition it is.
-pub(crate) struct OfLog {
+pub(crate) struct PartitionObserver {
     partition: PartitionId,
     observer: Rc<dyn Observer>,
 }
 
-impl corelog_storage::Observer for OfLog {
+impl corelog_storage::Observer for PartitionObserver {
     fn notice(&self, notice: &corelog_storage::Notice<'_>) {
         self.observer.notice(self.partition, &ShardNotice::Log(notice));
     }
@@ -159,39 +166,39 @@ impl corelog_storage::Observer for OfLog {
 #[derive(Debug, Clone, Copy)]
 struct Sampler {
     /// When one was timed last.
-    last: u64,
+    last_sample_ns: u64,
     /// So many were not timed behind that one.
-    skipped: u32,
+    skips_total: u32,
     /// So many are not timed now.
-    left: u32,
+    skips_left: u32,
 }
 
 thread_local! {
-    static SAMPLER: Cell<Sampler> = const { Cell::new(Sampler { last: 0, skipped: 0, left: 0 }) };
+    static SAMPLER: Cell<Sampler> = const { Cell::new(Sampler { last_sample_ns: 0, skips_total: 0, skips_left: 0 }) };
 }
 
 /// The present, where the request that this thread makes now is to be timed.
-pub(crate) fn asked(ticks: Option<Ticks>) -> Option<Asked> {
+pub(crate) fn sampled_start(ticks: Option<Ticks>) -> Option<SampledStart> {
     let ticks = ticks?;
     SAMPLER.with(|cell| {
         let mut sampler = cell.get();
-        let asked = sampler.next(ticks);
+        let sampled_start = sampler.sample(ticks);
         cell.set(sampler);
-        asked.map(Asked)
+        sampled_start.map(SampledStart)
     })
 }
 
 impl Sampler {
-    fn next(&mut self, ticks: impl FnOnce() -> u64) -> Option<NonZeroU64> {
-        if self.left > 0 {
-            self.left -= 1;
+    fn sample(&mut self, ticks: impl FnOnce() -> u64) -> Option<NonZeroU64> {
+        if self.skips_left > 0 {
+            self.skips_left -= 1;
             return None;
         }
         let now = ticks();
-        let apart = now.saturating_sub(self.last) / u64::from(self.skipped + 1);
-        let skipped = if apart < RARE_NS { ONE_IN - 1 } else { 0 };
-        *self = Sampler { last: now, skipped, left: skipped };
-        NonZeroU64::new(now << 1 | u64::from(skipped > 0))
+        let apart = now.saturating_sub(self.last_sample_ns) / u64::from(self.skips_total + 1);
+        let skips_total = if apart < BUSY_GAP_NS { SAMPLE_EVERY - 1 } else { 0 };
+        *self = Sampler { last_sample_ns: now, skips_total, skips_left: skips_total };
+        NonZeroU64::new(now << 1 | u64::from(skips_total > 0))
     }
 }
 
@@ -200,43 +207,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn weights_add_up_to_the_requests_of_busy_and_calm_phases() {
-        let (mut now, mut sampler) = (1 << 40, Sampler { last: 0, skipped: 0, left: 0 });
-        for apart in [10, 10 * RARE_NS, 10] {
+    fn sample_weights_add_up_to_the_request_count_at_high_and_low_rates() {
+        let (mut now, mut sampler) =
+            (1 << 40, Sampler { last_sample_ns: 0, skips_total: 0, skips_left: 0 });
+        for apart in [10, 10 * BUSY_GAP_NS, 10] {
             let samples = (0..8000).filter_map(|_| {
                 now += apart;
-                sampler.next(|| now)
+                sampler.sample(|| now)
             });
-            let total: u32 = samples.map(|sample| Asked(sample).weight()).sum();
-            assert!(total.abs_diff(8000) < ONE_IN, "{total}");
+            let total: u32 = samples.map(|sample| SampledStart(sample).weight()).sum();
+            assert!(total.abs_diff(8000) < SAMPLE_EVERY, "{total}");
         }
     }
 
     /// How many of `requests` that are `apart` nanoseconds from each other are timed.
-    fn timed(sampler: &mut Sampler, now: &mut u64, requests: u64, apart: u64) -> u64 {
+    fn count_samples(sampler: &mut Sampler, now: &mut u64, requests: u64, apart: u64) -> u64 {
         let mut timed = 0;
         for _ in 0..requests {
             *now += apart;
-            timed += u64::from(sampler.next(|| *now).is_some());
+            timed += u64::from(sampler.sample(|| *now).is_some());
         }
         timed
     }
 
     #[test]
-    fn rare_requests_are_all_timed_and_of_frequent_ones_one_in_eight() {
-        let (mut now, mut sampler) = (1 << 40, Sampler { last: 0, skipped: 0, left: 0 });
-        assert_eq!(timed(&mut sampler, &mut now, 1000, RARE_NS), 1000);
-        let busy = timed(&mut sampler, &mut now, 8000, RARE_NS - 1);
+    fn all_requests_are_timed_at_a_low_rate_and_one_in_eight_at_a_high_rate() {
+        let (mut now, mut sampler) =
+            (1 << 40, Sampler { last_sample_ns: 0, skips_total: 0, skips_left: 0 });
+        assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS), 1000);
+        let busy = count_samples(&mut sampler, &mut now, 8000, BUSY_GAP_NS - 1);
         assert!((1000..=1001).contains(&busy), "{busy}");
         // It takes a sample to see that the rush is over.
-        let calm = timed(&mut sampler, &mut now, 1000, RARE_NS);
+        let calm = count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS);
         assert!((1000 - 7..=1000).contains(&calm), "{calm}");
-        assert_eq!(timed(&mut sampler, &mut now, 1000, RARE_NS), 1000);
+        assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS), 1000);
     }
 
     #[test]
     fn without_a_clock_nothing_is_timed() {
-        assert!(asked(None).is_none());
-        assert!(asked(Some(|| 7)).is_some());
+        assert!(sampled_start(None).is_none());
+        assert!(sampled_start(Some(|| 7)).is_some());
     }
 }

@@ -104,7 +104,7 @@ mod sync {
     }
 }
 mod panics {
-    pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
+    pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
         Ok(work())
     }
 }
@@ -130,12 +130,12 @@ impl Wake for Parker {
 /// the order that the protocol needs must come from its own fences.
 struct Mailbox {
     waiting: AtomicUsize,
-    sleep: wake::Sleep,
+    sleep: wake::SleepState,
 }
 
 impl Mailbox {
     fn new() -> Self {
-        Mailbox { waiting: AtomicUsize::new(0), sleep: wake::Sleep::new() }
+        Mailbox { waiting: AtomicUsize::new(0), sleep: wake::SleepState::new() }
     }
 
     fn send(&self) -> bool {
@@ -154,20 +154,20 @@ impl Mailbox {
         let mut seen = 0;
         while seen < wanted {
             if self.is_empty() {
-                self.sleep.announce(&waker);
+                self.sleep.prepare_to_sleep(&waker);
                 if self.is_empty() {
                     parker.0.wait();
                     continue;
                 }
             }
-            self.sleep.awake();
+            self.sleep.mark_awake();
             seen += self.waiting.swap(0, Ordering::Acquire);
         }
     }
 }
 
 /// `preemptions` bounds how often a thread is interrupted (`None`: all interleavings).
-fn senders(count: usize, messages: usize, preemptions: Option<usize>) {
+fn check_senders(count: usize, messages: usize, preemptions: Option<usize>) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = preemptions;
     model.check(move || {
@@ -191,20 +191,20 @@ fn senders(count: usize, messages: usize, preemptions: Option<usize>) {
 
 #[test]
 fn no_wake_is_lost_with_one_sender() {
-    senders(1, 2, Some(4));
+    check_senders(1, 2, Some(4));
 }
 
 #[test]
 fn no_wake_is_lost_with_two_senders() {
-    senders(2, 1, Some(3));
+    check_senders(2, 1, Some(3));
 }
 
 /// A sleeping receiver is woken by one sender, not by each.
 #[test]
-fn at_most_one_sender_wakes_a_sleep() {
+fn exactly_one_sender_wakes_a_sleeping_receiver() {
     loom::model(|| {
         let mailbox = loom::sync::Arc::new(Mailbox::new());
-        mailbox.sleep.announce(Waker::noop());
+        mailbox.sleep.prepare_to_sleep(Waker::noop());
         let other = loom::sync::Arc::clone(&mailbox);
         let thread = loom::thread::spawn(move || other.send());
         let here = mailbox.send();
@@ -224,53 +224,54 @@ impl Wake for Task {
 
 /// Another thread answers tasks of a shard that looks into its queue, and ends after `looks` of them:
 /// whoever is answered is woken, by the shard or by the thread. `depth` wakes find room.
-fn answers(tasks: usize, looks: usize, depth: usize) {
+fn check_remote_wakes(tasks: usize, drains: usize, depth: usize) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(3);
     model.check(move || {
-        let sleep = Arc::new(wake::Sleep::new());
-        let home = loom::sync::Arc::new(remote_wake::Home::new(depth, Arc::clone(&sleep)));
+        let sleep = Arc::new(wake::SleepState::new());
+        let wake_queue =
+            loom::sync::Arc::new(remote_wake::RemoteWakeQueue::new(depth, Arc::clone(&sleep)));
         let tasks: Vec<_> = (0..tasks).map(|_| Arc::new(Task(Notify::new()))).collect();
         let wakers: Vec<_> = tasks.iter().map(|task| Waker::from(Arc::clone(task))).collect();
-        let other = loom::sync::Arc::clone(&home);
+        let other = loom::sync::Arc::clone(&wake_queue);
         let thread = loom::thread::spawn(move || {
             wakers.into_iter().for_each(|waker| other.send(waker));
         });
         let parker = Arc::new(Parker(Notify::new()));
         let waker = Waker::from(Arc::clone(&parker));
-        for _ in 0..looks {
+        for _ in 0..drains {
             // As the shard's loop and an executor do it.
-            while home.is_empty() {
-                sleep.announce(&waker);
-                if home.is_empty() {
+            while wake_queue.is_empty() {
+                sleep.prepare_to_sleep(&waker);
+                if wake_queue.is_empty() {
                     parker.0.wait();
                 } else {
-                    sleep.awake();
+                    sleep.mark_awake();
                 }
             }
-            sleep.awake();
-            home.deliver();
+            sleep.mark_awake();
+            wake_queue.wake_queued();
         }
-        home.end();
+        wake_queue.close();
         tasks.iter().for_each(|task| task.0.wait());
         thread.join().unwrap();
     });
 }
 
 #[test]
-fn an_answer_reaches_a_shard_that_sleeps() {
-    answers(1, 1, 4);
+fn a_response_wakes_a_task_on_a_sleeping_shard() {
+    check_remote_wakes(1, 1, 4);
 }
 
 #[test]
-fn an_answer_reaches_a_shard_that_ends() {
-    answers(1, 0, 4);
-    answers(2, 1, 4);
+fn a_response_wakes_a_task_on_a_stopping_shard() {
+    check_remote_wakes(1, 0, 4);
+    check_remote_wakes(2, 1, 4);
 }
 
 #[test]
-fn an_answer_that_finds_no_room_is_given_by_its_thread() {
-    answers(2, 0, 1);
+fn the_responding_thread_wakes_the_task_if_the_wake_queue_is_full() {
+    check_remote_wakes(2, 0, 1);
 }
 
 /// The free stack over plain slots, each with a flag that says who must not take it.
@@ -298,7 +299,7 @@ impl Slots {
         Some(slot)
     }
 
-    fn give(&self, slot: u32) {
+    fn release(&self, slot: u32) {
         self.held[slot as usize].store(false, Ordering::Relaxed);
         self.stack.push(slot, |n| &self.links[n as usize]);
     }
@@ -308,7 +309,7 @@ impl Slots {
 /// gives the first back while it holds the second: a taker that saw the first on top before all
 /// that must not put the second on top.
 #[test]
-fn a_slot_has_one_holder() {
+fn a_slot_is_never_held_by_two_threads_or_lost() {
     const SLOTS: u32 = 2;
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(3);
@@ -317,11 +318,11 @@ fn a_slot_has_one_holder() {
         let other = loom::sync::Arc::clone(&slots);
         let thread = loom::thread::spawn(move || {
             let (first, second) = (other.take(), other.take());
-            first.into_iter().for_each(|slot| other.give(slot));
-            second.into_iter().for_each(|slot| other.give(slot));
+            first.into_iter().for_each(|slot| other.release(slot));
+            second.into_iter().for_each(|slot| other.release(slot));
         });
         let (first, second) = (slots.take(), slots.take());
-        first.into_iter().chain(second).for_each(|slot| slots.give(slot));
+        first.into_iter().chain(second).for_each(|slot| slots.release(slot));
         thread.join().unwrap();
         let left = std::iter::from_fn(|| slots.take()).count();
         assert_eq!(left, SLOTS as usize, "a slot was lost");

@@ -12,7 +12,7 @@ use corelog_io::{Clock, Platform};
 use corelog_shard::ClientLimits;
 use corelog_storage::PollQuery;
 
-const AT_A_TIME: u32 = 500;
+const POLLS_PER_ROUND: u32 = 500;
 const ROUNDS: u32 = 800;
 
 /// Resident memory of this process, KiB.
@@ -23,10 +23,10 @@ fn resident_kib() -> u64 {
 }
 
 #[test]
-fn many_waits_leave_nothing_behind() {
+fn expired_and_cancelled_long_polls_leak_no_memory_or_tasks() {
     let sim = Sim::new(1);
     sim.run(async {
-        let shards = opened(&sim, 1, 10).await;
+        let shards = start_with_partitions(&sim, 1, 10).await;
         let client = shards.client(&ClientLimits::default());
         let mut settled = 0;
         for round in 0..ROUNDS {
@@ -34,8 +34,9 @@ fn many_waits_leave_nothing_behind() {
                 0 => Duration::from_millis(1),
                 _ => Duration::from_secs(3600),
             };
-            let query = PollQuery { max_wait, ..from(0) };
-            let calls: Vec<_> = (0..AT_A_TIME).map(|n| client.poll(id(n % 10), query)).collect();
+            let query = PollQuery { max_wait, ..query_from(0) };
+            let calls: Vec<_> =
+                (0..POLLS_PER_ROUND).map(|n| client.poll(id(n % 10), query)).collect();
             if round % 2 == 0 {
                 for call in calls {
                     assert!(call.await.unwrap().is_empty(), "its time was over");
@@ -56,7 +57,11 @@ fn many_waits_leave_nothing_behind() {
         assert_eq!((stats.polls_in_flight, stats.tasks, client.in_flight()), (0, 0, (0, 0)));
         let grown = resident_kib().saturating_sub(settled);
         // A leak of 16 bytes a poll would be 4.6 MiB.
-        assert!(grown < 3 << 10, "{grown} KiB more after {} polls", AT_A_TIME * ROUNDS / 4 * 3);
-        close(&shards).await;
+        assert!(
+            grown < 3 << 10,
+            "{grown} KiB more after {} polls",
+            POLLS_PER_ROUND * ROUNDS / 4 * 3
+        );
+        close_shards(&shards).await;
     });
 }

@@ -6,11 +6,11 @@ use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Rng;
 
 /// Bytes before the first frame of a batch.
-const HEADER: usize = 256;
+const HEADER_LEN: usize = 256;
 
 /// How large a run's batches are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Sizes {
+pub(crate) struct BatchSizes {
     /// Messages of a batch: 1 to this many.
     pub(crate) messages: u64,
     /// Payload bytes of a batch, about, at most.
@@ -23,20 +23,20 @@ pub(crate) struct Sizes {
 pub(crate) struct ProducerBatch {
     pub(crate) bytes: Bytes,
     /// Where each frame ends, counted from the first frame's start.
-    pub(crate) ends: Vec<usize>,
+    pub(crate) frame_ends: Vec<usize>,
 }
 
 impl ProducerBatch {
     /// The batch with this number, its content drawn from `rng`. The number stands in the id of
     /// each message, with the message's place in the batch.
-    pub(crate) fn draw(number: u64, sizes: Sizes, rng: &mut Rng) -> Self {
+    pub(crate) fn random(number: u64, sizes: BatchSizes, rng: &mut Rng) -> Self {
         let count = rng.between(1, sizes.messages) as usize;
         let most = if rng.chance(1, sizes.giant_in) { sizes.bytes * 16 } else { sizes.bytes };
         let each = (most / count as u64).max(1);
-        let mut builder = BatchBuilder::with_capacity(HEADER);
+        let mut builder = BatchBuilder::with_capacity(HEADER_LEN);
         let mut payload = Vec::new();
-        let mut ends = Vec::with_capacity(count);
-        for place in 0..count {
+        let mut frame_ends = Vec::with_capacity(count);
+        for index in 0..count {
             payload.clear();
             let len = rng.below(each + 1) as usize;
             // Runs of zeros look like the unwritten end of a log, and must not pass for it.
@@ -46,36 +46,36 @@ impl ProducerBatch {
                 rng.fill(&mut payload);
             }
             let message = Message::new(&payload)
-                .id(message_id(number, place))
+                .id(message_id(number, index))
                 .origin_timestamp(1_000 + rng.below(1_000));
             builder.push(message).expect("far below the limits of a batch");
-            ends.push(builder.batch_length() - HEADER);
+            frame_ends.push(builder.batch_length() - HEADER_LEN);
         }
         let bytes = builder.finish().expect("at least one message").into();
-        ProducerBatch { bytes, ends }
+        ProducerBatch { bytes, frame_ends }
     }
 
-    pub(crate) fn messages(&self) -> usize {
-        self.ends.len()
+    pub(crate) fn message_count(&self) -> usize {
+        self.frame_ends.len()
     }
 
     /// The bytes of these frames as they were sent.
     pub(crate) fn frames(&self, from: usize, to: usize) -> &[u8] {
-        let start = if from == 0 { 0 } else { self.ends[from - 1] };
-        &self.bytes[HEADER + start..HEADER + self.ends[to - 1]]
+        let start = if from == 0 { 0 } else { self.frame_ends[from - 1] };
+        &self.bytes[HEADER_LEN + start..HEADER_LEN + self.frame_ends[to - 1]]
     }
 
     /// The header as it was sent.
     pub(crate) fn header(&self) -> &[u8] {
-        &self.bytes[..HEADER]
+        &self.bytes[..HEADER_LEN]
     }
 }
 
-pub(crate) fn message_id(number: u64, place: usize) -> u128 {
-    u128::from(number) << 32 | place as u128
+pub(crate) fn message_id(number: u64, index: usize) -> u128 {
+    u128::from(number) << 32 | index as u128
 }
 
 /// The batch's number and the message's place in it.
-pub(crate) fn origin_of(message_id: u128) -> (u64, usize) {
+pub(crate) fn parse_message_id(message_id: u128) -> (u64, usize) {
     ((message_id >> 32) as u64, (message_id & 0xffff_ffff) as usize)
 }

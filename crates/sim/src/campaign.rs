@@ -23,7 +23,7 @@ pub struct Campaign {
 
 /// What came of it.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct CampaignResult {
     /// Seeds that ended.
     pub seeds: u64,
     /// What they reached.
@@ -34,15 +34,18 @@ pub struct Outcome {
 
 impl Campaign {
     /// Runs the seeds in order, each on one thread; begins none after the first failure.
-    pub fn run(&self) -> Outcome {
+    pub fn run(&self) -> CampaignResult {
         self.run_scenario(Scenario::Storage)
     }
 
     /// [`Campaign::run`] for any scenario.
-    pub fn run_scenario(&self, scenario: Scenario) -> Outcome {
+    pub fn run_scenario(&self, scenario: Scenario) -> CampaignResult {
         let next = AtomicU64::new(self.from);
         let stop = AtomicBool::new(false);
-        let outcome = Mutex::new(Outcome { probes: Probes::of(scenario), ..Outcome::default() });
+        let outcome = Mutex::new(CampaignResult {
+            probes: Probes::new(scenario),
+            ..CampaignResult::default()
+        });
         let end = self.from.saturating_add(self.count);
         std::thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
@@ -58,7 +61,7 @@ impl Campaign {
                         let mut outcome = outcome.lock().expect("nobody panics with it");
                         outcome.seeds += 1;
                         match result {
-                            Ok(report) => outcome.probes.add(&report.probes),
+                            Ok(report) => outcome.probes.merge(&report.probes),
                             Err(failure) => {
                                 stop.store(true, Ordering::Relaxed);
                                 if outcome.failure.as_ref().is_none_or(|f| failure.seed < f.seed) {

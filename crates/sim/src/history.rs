@@ -7,31 +7,31 @@ use corelog_io::sim::Event;
 
 /// The events of one run.
 pub(crate) struct History {
-    last: VecDeque<String>,
-    shown: usize,
+    recent: VecDeque<String>,
+    recent_max: usize,
     hash: u64,
     count: u64,
 }
 
 impl History {
     /// Keeps the last `shown` events in words.
-    pub(crate) fn new(shown: usize) -> Self {
-        History { last: VecDeque::new(), shown, hash: 0xcbf2_9ce4_8422_2325, count: 0 }
+    pub(crate) fn new(recent_max: usize) -> Self {
+        History { recent: VecDeque::new(), recent_max, hash: 0xcbf2_9ce4_8422_2325, count: 0 }
     }
 
     /// Notes one event; `at_us` is virtual time.
-    pub(crate) fn note(&mut self, at_us: u64, event: &str) {
+    pub(crate) fn record(&mut self, at_us: u64, event: &str) {
         let line = format!("{:>11.3} ms  {event}", at_us as f64 / 1_000.0);
         self.hash_bytes(line.as_bytes());
         self.count += 1;
-        if self.last.len() >= self.shown.max(1) {
-            self.last.pop_front();
+        if self.recent.len() >= self.recent_max.max(1) {
+            self.recent.pop_front();
         }
-        self.last.push_back(line);
+        self.recent.push_back(line);
     }
 
     /// Takes what the disk was asked into the hash.
-    pub(crate) fn hash_disk(&mut self, events: &[Event]) {
+    pub(crate) fn hash_disk_events(&mut self, events: &[Event]) {
         for event in events {
             self.hash_bytes(event.path.as_os_str().as_encoded_bytes());
             let numbers = [
@@ -62,9 +62,9 @@ impl History {
     }
 
     /// The last events, one a line.
-    pub(crate) fn tail(&self) -> String {
+    pub(crate) fn format_recent(&self) -> String {
         let mut out = String::new();
-        for line in &self.last {
+        for line in &self.recent {
             let _ = writeln!(out, "{line}");
         }
         out

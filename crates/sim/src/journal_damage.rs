@@ -7,33 +7,33 @@ use corelog_format::{
 };
 use corelog_io::sim::Rng;
 
+use crate::engine::incarnation;
 use crate::journals::path;
-use crate::opening::incarnation;
 use crate::probes::Probe;
 use crate::world::World;
 
 /// The records that damage has taken, by journal.
-pub(crate) type Harm = BTreeMap<u32, Vec<JournalRecord>>;
+pub(crate) type LostRecords = BTreeMap<u32, Vec<JournalRecord>>;
 
-fn head(bytes: &[u8]) -> Option<JournalHead> {
+fn parse_head(bytes: &[u8]) -> Option<JournalHead> {
     let (a, b) = bytes.get(..JOURNAL_RING_AT as usize)?.split_at(SLOT_LEN);
     JournalHead::pick(a, b).ok()?.map(|(head, _)| head).filter(JournalHead::is_plausible)
 }
 
 fn scan(world: &World, number: u32) -> Option<JournalScan> {
     let bytes = world.sim.disk().contents(path(number)).ok()?;
-    Some(scan_journal(&head(&bytes)?, &bytes[JOURNAL_RING_AT as usize..], &[]))
+    Some(scan_journal(&parse_head(&bytes)?, &bytes[JOURNAL_RING_AT as usize..], &[]))
 }
 
 /// True if the journal was closed and needs no replay.
 pub(crate) fn is_empty(world: &World, number: u32) -> bool {
     let bytes = world.sim.disk().contents(path(number)).unwrap_or_default();
-    head(&bytes).is_some_and(|head| head.is_empty())
+    parse_head(&bytes).is_some_and(|head| head.is_empty())
 }
 
 /// Flips a bit in a record or in the head of a journal that holds batches, or deletes the file.
-pub(crate) fn rot(world: &World, rng: &mut Rng) {
-    let catalog = world.ledger.catalog.borrow().clone();
+pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
+    let catalog = world.journal_ledger.catalog.borrow().clone();
     let scans = catalog.into_iter().filter_map(|number| Some((number, scan(world, number)?)));
     let scans: Vec<_> = scans.filter(|(_, scan)| !scan.records.is_empty()).collect();
     if scans.is_empty() {
@@ -51,7 +51,7 @@ pub(crate) fn rot(world: &World, rng: &mut Rng) {
         3..6 => vec![start - rng.between(1, 72)],
         _ => vec![rng.between(start, end - 1)],
     };
-    world.note(&format!("journal {number} is damaged at {bytes:?}"));
+    world.log_event(&format!("journal {number} is damaged at {bytes:?}"));
     world.hit(Probe::JournalRotted);
     let disk = world.sim.disk();
     if bytes.is_empty() {
@@ -61,19 +61,26 @@ pub(crate) fn rot(world: &World, rng: &mut Rng) {
         disk.flip_bit(path(*number), byte, rng.below(8) as u8).expect("it was read");
     }
     let after = scan(world, *number).unwrap_or_default();
-    let taken = before.records.iter().filter(|old| old.is_intact && !after.records.contains(old));
-    world.ledger.harm.borrow_mut().entry(*number).or_default().extend(taken.cloned());
+    let lost_records =
+        before.records.iter().filter(|old| old.is_intact && !after.records.contains(old));
+    world
+        .journal_ledger
+        .lost_records
+        .borrow_mut()
+        .entry(*number)
+        .or_default()
+        .extend(lost_records.cloned());
 }
 
 /// Before a journal is replayed: tells the oracles what it cannot deliver. True if it was damaged.
-pub(crate) fn review(world: &World, number: u32) -> bool {
+pub(crate) fn report_losses(world: &World, number: u32) -> bool {
     let now = scan(world, number);
     let (has_head, now) = (now.is_some(), now.unwrap_or_default());
-    let harm = world.ledger.harm.borrow();
-    let taken = harm.get(&number);
-    for (partition, part) in world.parts.iter().enumerate() {
-        let life = incarnation(world, partition);
-        let is_own = |record: &&JournalRecord| record.incarnation == life;
+    let harm = world.journal_ledger.lost_records.borrow();
+    let lost_records = harm.get(&number);
+    for (partition, part) in world.partitions.iter().enumerate() {
+        let incarnation_id = incarnation(world, partition);
+        let is_own = |record: &&JournalRecord| record.incarnation == incarnation_id;
         let end_of = |record: &JournalRecord| record.base_offset + u64::from(record.message_count);
         let own: Vec<_> = now.records.iter().filter(is_own).collect();
         let ends: BTreeSet<u64> = own.iter().map(|record| end_of(record)).collect();
@@ -81,21 +88,21 @@ pub(crate) fn review(world: &World, number: u32) -> bool {
             .iter()
             .skip(1)
             .any(|record| record.position < now.synced && !ends.contains(&record.base_offset));
-        world.hit_if(has_gap && taken.is_none(), Probe::PathSwitched);
-        let Some(taken) = taken else { continue };
+        world.hit_if(has_gap && lost_records.is_none(), Probe::PathSwitched);
+        let Some(lost_records) = lost_records else { continue };
         let mut oracle = part.oracle.borrow_mut();
-        oracle.life_is(world.parts[partition].incarnation.get());
-        for record in taken.iter().filter(is_own) {
-            oracle.journal_lost(record.base_offset..end_of(record));
+        oracle.set_incarnation(world.partitions[partition].incarnation.get());
+        for record in lost_records.iter().filter(is_own) {
+            oracle.record_journal_loss(record.base_offset..end_of(record));
             // Rot in the last sync before a crash looks like a torn write.
             if record.position >= now.torn_from && has_head {
-                oracle.may_end_at_journal_loss();
+                oracle.allow_end_at_journal_loss();
             }
         }
         // Beside a loss, the gap that a torn write has left cannot be told from it.
         if let Some(end) = ends.last().filter(|_| !now.lost.is_empty()) {
-            oracle.journal_may_be_torn_below(*end);
+            oracle.allow_torn_journal_below(*end);
         }
     }
-    taken.is_some()
+    lost_records.is_some()
 }

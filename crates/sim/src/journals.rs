@@ -17,35 +17,35 @@ use corelog_io::{Disk, IoError, IoOp, Platform};
 use corelog_shard::{ControlError, Shards, Unavailable};
 use corelog_storage::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Shared};
 
-use crate::actors::right_again;
-use crate::door::{Control, not_opened, refused};
-use crate::journal_damage::{self, Harm};
-use crate::opening::{id, incarnation, judge};
-use crate::params::{Setup, Way};
+use crate::actors::lift_faults;
+use crate::engine::{check_control_failure, incarnation, partition_id};
+use crate::handle::{ControlFailure, classify_control_error, classify_open_error};
+use crate::journal_damage::{self, LostRecords};
+use crate::params::{AccessPath, ProcessSetup};
 use crate::probes::Probe;
 use crate::world::World;
 
 const DIR: &str = "/journal";
 /// The number of the journal of the partitions without a shard.
-const DIRECT: u32 = 9;
+const DIRECT_JOURNAL: u32 = 9;
 /// Virtual time in which the journals take batches again once nothing is wrong any more.
-const ACTIVE_WITHIN: Duration = Duration::from_secs(30);
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What outlives a process.
 #[derive(Default)]
-pub(crate) struct Ledger {
+pub(crate) struct JournalLedger {
     /// The journals that are in use.
     pub(crate) catalog: RefCell<BTreeSet<u32>>,
     /// The shard count of the life that created them.
-    shards: Cell<usize>,
+    shard_count: Cell<usize>,
     /// What was done to them.
-    pub(crate) harm: RefCell<Harm>,
+    pub(crate) lost_records: RefCell<LostRecords>,
     /// The old files are being replaced.
     pub(crate) is_replacing: Cell<bool>,
 }
 
 pub(crate) struct Journals {
-    setup: Setup,
+    setup: ProcessSetup,
     shards: Shards,
     /// `None` in a life that has no journals and finds none.
     pub(crate) direct: Option<Journal<SimPlatform>>,
@@ -63,100 +63,102 @@ pub(crate) fn files(world: &World) -> BTreeSet<u32> {
 }
 
 /// The journal that a partition uses if there are so many shards.
-fn owner(world: &World, partition: usize, shards: usize) -> u32 {
+fn journal_of(world: &World, partition: usize, shards: usize) -> u32 {
     match world.params.partition(partition).way {
-        Way::Direct => DIRECT,
-        _ => id(partition).owner(shards) as u32,
+        AccessPath::Direct => DIRECT_JOURNAL,
+        _ => partition_id(partition).owner(shards) as u32,
     }
 }
 
 /// Repeats a request until the shard accepts it.
-async fn patiently<T, F>(world: &World, call: impl Fn() -> F) -> Result<T, Control>
+async fn retry_while_busy<T, F>(world: &World, call: impl Fn() -> F) -> Result<T, ControlFailure>
 where
     F: Future<Output = Result<T, ControlError>>,
 {
     loop {
-        match call().await.map_err(|error| refused(&error)) {
-            Err(Control::Busy) => world.sleep_us(500).await,
+        match call().await.map_err(|error| classify_control_error(&error)) {
+            Err(ControlFailure::Busy) => world.sleep_us(500).await,
             result => return result,
         }
     }
 }
 
-fn failed(error: IoError) -> Control {
-    Control::Io((&error).into())
+fn io_failure(error: IoError) -> ControlFailure {
+    ControlFailure::Io((&error).into())
 }
 
 impl Journals {
     pub(crate) fn new(
         world: &Rc<World>,
-        setup: Setup,
+        setup: ProcessSetup,
         shared: &Shared<SimPlatform>,
         shards: Shards,
     ) -> Self {
         let weak = Rc::downgrade(world);
         let observer = move |notice: &JournalNotice<'_>| {
-            weak.upgrade().inspect(|world| world.note(&format!("journal {DIRECT}: {notice:?}")));
+            weak.upgrade()
+                .inspect(|world| world.log_event(&format!("journal {DIRECT_JOURNAL}: {notice:?}")));
         };
         let is_used = setup.journal_bytes.is_some()
             || !files(world).is_empty()
-            || !world.ledger.catalog.borrow().is_empty();
+            || !world.journal_ledger.catalog.borrow().is_empty();
         let direct = is_used.then(|| Journal::new(shared.clone(), observer));
         Journals { setup, shards, direct, is_replaced: Cell::new(!is_used) }
     }
 
     /// The journals that this life creates.
     fn numbers(&self) -> impl Iterator<Item = u32> + use<> {
-        (0..self.setup.shards as u32).chain([DIRECT])
+        (0..self.setup.shards as u32).chain([DIRECT_JOURNAL])
     }
 
     /// Reads the old files and gives their batches to the owners. Unless the operator `accepts` it, a
     /// loss puts its possible victims in doubt.
-    pub(crate) async fn restore(&self, world: &World, accepts: bool) {
+    pub(crate) async fn restore(&self, world: &World, accepts_loss: bool) {
         let Some(direct) = &self.direct else { return };
-        let catalog = world.ledger.catalog.borrow().clone();
+        let catalog = world.journal_ledger.catalog.borrow().clone();
         let mut replays = vec![Vec::new(); self.setup.shards];
         for number in &files(world) | &catalog {
             let Some(mut recovered) = self.read(world, direct, number).await else { return };
             let is_lost = recovered.loss.is_some() || recovered.is_absent;
-            let is_harmed = journal_damage::review(world, number);
+            let was_damaged = journal_damage::report_losses(world, number);
             let is_lost = is_lost && catalog.contains(&number);
-            world.note(&format!(
+            world.log_event(&format!(
                 "journal {number}: absent {}, {} damaged, loss {:?}",
                 recovered.is_absent, recovered.damaged_batches, recovered.loss
             ));
-            if (is_lost || recovered.damaged_batches > 0) && !is_harmed {
+            if (is_lost || recovered.damaged_batches > 0) && !was_damaged {
                 return world.fail(format!("journal {number} is damaged, but no disk lied"));
             }
-            for (partition, part) in world.parts.iter().enumerate() {
-                let life = incarnation(world, partition);
-                let is_victim = is_lost
-                    && owner(world, partition, world.ledger.shards.get()) == number
-                    && (recovered.is_absent || recovered.may_have_lost(life));
-                let mut replay = recovered.replays.remove(&life).unwrap_or_default();
-                if is_victim {
-                    part.oracle.borrow_mut().may_end_at_journal_loss();
+            for (partition, part) in world.partitions.iter().enumerate() {
+                let incarnation_id = incarnation(world, partition);
+                let is_affected = is_lost
+                    && journal_of(world, partition, world.journal_ledger.shard_count.get())
+                        == number
+                    && (recovered.is_absent || recovered.may_have_lost(incarnation_id));
+                let mut replay = recovered.replays.remove(&incarnation_id).unwrap_or_default();
+                if is_affected {
+                    part.oracle.borrow_mut().allow_end_at_journal_loss();
                 }
-                if is_victim && !accepts {
+                if is_affected && !accepts_loss {
                     let why = IoError::new(IoOp::Read, path(number), io::Error::other("in doubt"));
                     replay = replay.in_doubt(Arc::new(why));
                     part.in_doubt.set(true);
                 }
-                let now = owner(world, partition, self.setup.shards);
+                let now = journal_of(world, partition, self.setup.shards);
                 if replay.batches() > 0 {
-                    world.note(&format!("p{partition} has {} to replay", replay.batches()));
+                    world.log_event(&format!("p{partition} has {} to replay", replay.batches()));
                     world.hit_if(now != number, Probe::ReplayedElsewhere);
                     world.hit_if(self.setup.journal_bytes.is_none(), Probe::ReplayedWithout);
                 }
                 match now {
-                    DIRECT => direct.restore(life, replay),
-                    shard => replays[shard as usize].push((life, replay)),
+                    DIRECT_JOURNAL => direct.restore(incarnation_id, replay),
+                    shard => replays[shard as usize].push((incarnation_id, replay)),
                 }
             }
         }
         for (shard, replays) in replays.iter().enumerate() {
             let restore = || self.shards.restore_journal(shard, replays.clone());
-            patiently(world, restore).await.expect("a running shard takes its batches");
+            retry_while_busy(world, restore).await.expect("a running shard takes its batches");
         }
     }
 
@@ -171,8 +173,12 @@ impl Journals {
             let failures = world.sim.disk().failures(IoOp::Read);
             let shard = number as usize % self.setup.shards;
             let read = match number {
-                DIRECT => direct.read(&path(number)).await.map_err(|error| not_opened(&error)),
-                _ => patiently(world, || self.shards.read_journal(shard, path(number))).await,
+                DIRECT_JOURNAL => {
+                    direct.read(&path(number)).await.map_err(|error| classify_open_error(&error))
+                }
+                _ => {
+                    retry_while_busy(world, || self.shards.read_journal(shard, path(number))).await
+                }
             };
             match read {
                 // A block that could not be read must not pass for a torn write.
@@ -183,23 +189,26 @@ impl Journals {
                     world.hit(Probe::JournalUnreadable);
                 }
                 Ok(read) => return Some(read),
-                Err(error) if judge(world, 0, "reading a journal", &error) => {}
+                Err(error) if check_control_failure(world, 0, "reading a journal", &error) => {}
                 Err(_) => break,
             }
             if tries == 3 {
-                right_again(world);
+                lift_faults(world);
             }
         }
         None
     }
 
     /// Gives up the batches of a partition that is closed and purged.
-    pub(crate) async fn forget(&self, world: &World, partition: usize, life: u64) {
+    pub(crate) async fn forget(&self, world: &World, partition: usize, incarnation_id: u64) {
         let Some(direct) = &self.direct else { return };
-        if owner(world, partition, self.setup.shards) == DIRECT {
-            return direct.forget(life);
+        if journal_of(world, partition, self.setup.shards) == DIRECT_JOURNAL {
+            return direct.forget(incarnation_id);
         }
-        while matches!(self.shards.forget_journaled(id(partition), life), Err(Unavailable::Busy)) {
+        while matches!(
+            self.shards.forget_journaled(partition_id(partition), incarnation_id),
+            Err(Unavailable::Busy)
+        ) {
             world.sleep_us(500).await;
         }
     }
@@ -207,7 +216,7 @@ impl Journals {
     async fn stats(&self, world: &World) -> Vec<JournalStats> {
         let mut all = Vec::from_iter(self.direct.as_ref().map(Journal::stats));
         for shard in 0..self.setup.shards {
-            let totals = patiently(world, || self.shards.totals(shard)).await;
+            let totals = retry_while_busy(world, || self.shards.totals(shard)).await;
             all.extend(totals.ok().and_then(|totals| totals.journal));
         }
         all
@@ -218,35 +227,35 @@ impl Journals {
     }
 
     /// Replaces the old files once their batches are in the segments. Appends go on meanwhile.
-    pub(crate) async fn tend(&self, world: &World, mut rng: Rng) {
+    pub(crate) async fn replace_when_drained(&self, world: &World, mut rng: Rng) {
         while !self.is_replaced() && !world.has_failed() {
             if self.stats(world).await.iter().any(|stats| stats.replays > 0) {
                 world.hit(Probe::ReplayPending);
             } else {
-                world.ledger.is_replacing.set(true);
+                world.journal_ledger.is_replacing.set(true);
                 let replaced = self.replace(world, &mut rng).await;
-                world.ledger.is_replacing.set(false);
-                world.note(&format!("the journals are replaced: {replaced:?}"));
+                world.journal_ledger.is_replacing.set(false);
+                world.log_event(&format!("the journals are replaced: {replaced:?}"));
                 let Err(error) = replaced else { return self.is_replaced.set(true) };
-                judge(world, 0, "replacing the journals", &error);
+                check_control_failure(world, 0, "replacing the journals", &error);
             }
             world.sleep_us(20_000).await;
         }
     }
 
-    async fn replace(&self, world: &World, rng: &mut Rng) -> Result<(), Control> {
+    async fn replace(&self, world: &World, rng: &mut Rng) -> Result<(), ControlFailure> {
         let (disk, dir) = (world.platform().disk(), Path::new(DIR));
-        world.ledger.catalog.borrow_mut().clear();
-        disk.create_dir(dir).await.map_err(failed)?;
+        world.journal_ledger.catalog.borrow_mut().clear();
+        disk.create_dir(dir).await.map_err(io_failure)?;
         if let Err(error) = disk.sync_dir(Path::new("/")).await {
             let _ = disk.remove_dir(dir).await;
-            return Err(failed(error));
+            return Err(io_failure(error));
         }
         for number in files(world) {
-            disk.remove(&path(number)).await.map_err(failed)?;
+            disk.remove(&path(number)).await.map_err(io_failure)?;
         }
-        disk.sync_dir(dir).await.map_err(failed)?;
-        world.ledger.harm.take();
+        disk.sync_dir(dir).await.map_err(io_failure)?;
+        world.journal_ledger.lost_records.take();
         let (Some(bytes), Some(direct)) = (self.setup.journal_bytes, &self.direct) else {
             return Ok(());
         };
@@ -256,24 +265,24 @@ impl Journals {
             config.direct_partitions = self.setup.direct_partitions;
             let create = || self.shards.create_journal(number as usize, config.clone());
             match number {
-                DIRECT => direct.create(&config).await.map_err(failed)?,
-                _ => patiently(world, create).await?,
+                DIRECT_JOURNAL => direct.create(&config).await.map_err(io_failure)?,
+                _ => retry_while_busy(world, create).await?,
             }
         }
-        world.ledger.catalog.replace(self.numbers().collect());
-        world.ledger.shards.set(self.setup.shards);
+        world.journal_ledger.catalog.replace(self.numbers().collect());
+        world.journal_ledger.shard_count.set(self.setup.shards);
         direct.start();
         if self.setup.is_automatic {
             direct.automate(|| {});
         }
         for shard in 0..self.setup.shards {
             if self.setup.is_automatic {
-                patiently(world, || {
+                retry_while_busy(world, || {
                     self.shards.automate_journal(shard, std::sync::Arc::new(|| {}))
                 })
                 .await?;
             }
-            patiently(world, || self.shards.start_journal(shard)).await?;
+            retry_while_busy(world, || self.shards.start_journal(shard)).await?;
         }
         Ok(())
     }
@@ -288,22 +297,24 @@ impl Journals {
 
     /// Nothing is wrong any more, and no partition is poisoned: the old files go, and every journal
     /// takes batches, in bounded time.
-    pub(crate) async fn come_to_rest(&self, world: &World) {
+    pub(crate) async fn check_recovered(&self, world: &World) {
         if self.direct.is_none() {
             return;
         }
         let is_on = self.setup.journal_bytes.is_some();
-        let is_well =
+        let is_healthy =
             |stats: &JournalStats| stats.is_active == is_on && stats.waiting_partitions == 0;
-        let rested = async {
-            while !self.is_replaced() || !self.stats(world).await.iter().all(is_well) {
+        let recovery = async {
+            while !self.is_replaced() || !self.stats(world).await.iter().all(is_healthy) {
                 world.sleep_us(100_000).await;
             }
         };
-        let is_rested = world.within(ACTIVE_WITHIN, rested).await.is_some();
+        let has_recovered = world.timeout(ACTIVATION_TIMEOUT, recovery).await.is_some();
         for stats in self.stats(world).await {
-            if !is_rested && (stats.replays > 0 || !is_well(&stats)) {
-                world.fail(format!("a journal has not recovered in {ACTIVE_WITHIN:?}: {stats:?}"));
+            if !has_recovered && (stats.replays > 0 || !is_healthy(&stats)) {
+                world.fail(format!(
+                    "a journal has not recovered in {ACTIVATION_TIMEOUT:?}: {stats:?}"
+                ));
             }
             if stats.backlog_bytes > stats.capacity_bytes {
                 world.fail(format!("the backlogs exceed their journal: {stats:?}"));
@@ -312,8 +323,8 @@ impl Journals {
             world.hit_if(stats.faults > 0, Probe::JournalRepaired);
             world.hit_if(stats.waits > 0, Probe::JournalFull);
         }
-        if !is_rested {
-            world.fail(format!("the old journals are not replaced in {ACTIVE_WITHIN:?}"));
+        if !has_recovered {
+            world.fail(format!("the old journals are not replaced in {ACTIVATION_TIMEOUT:?}"));
         }
     }
 
@@ -322,7 +333,7 @@ impl Journals {
         if let Some(direct) = &self.direct
             && let Err(error) = direct.close().await
         {
-            judge(world, 0, "closing a journal", &failed(error));
+            check_control_failure(world, 0, "closing a journal", &io_failure(error));
         }
     }
 }

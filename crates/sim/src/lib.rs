@@ -24,17 +24,18 @@
 #![forbid(unsafe_code)]
 
 mod actors;
-mod allowed;
 mod batches;
 mod campaign;
-mod door;
-mod features;
+mod engine;
+mod feature_setup;
+mod file_damage;
+mod handle;
 mod history;
 mod idle;
+mod injected_faults;
 mod journal_damage;
 mod journals;
-mod mischief;
-mod opening;
+mod offset_calls;
 mod oracle;
 mod params;
 mod probes;
@@ -42,10 +43,9 @@ mod purge;
 pub mod regressions;
 mod replica;
 mod run;
-mod stored;
 mod tier;
 mod world;
 
-pub use campaign::{Campaign, Outcome};
+pub use campaign::{Campaign, CampaignResult};
 pub use probes::{Probe, Probes};
 pub use run::{Failure, Report, Scenario, run, run_after};

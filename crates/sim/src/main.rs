@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use corelog_sim::{Campaign, Outcome, Scenario};
+use corelog_sim::{Campaign, CampaignResult, Scenario};
 
 /// Run the storage and shard layers under simulated faults and check their guarantees.
 ///
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
         _ if args.tier => Scenario::Tier,
         _ => Scenario::Storage,
     };
-    let Outcome { seeds, probes, failure } = campaign.run_scenario(scenario);
+    let CampaignResult { seeds, probes, failure } = campaign.run_scenario(scenario);
     print!("{probes}");
     let seconds = begin.elapsed().as_secs_f64();
     println!("{seeds} seeds in {seconds:.0} s, {:.1} per second", seeds as f64 / seconds);

@@ -9,11 +9,11 @@ use corelog_io::sim::Rng;
 use corelog_shard::{ClientLimits, ShardLimits};
 use corelog_storage::{LogConfig, Retention, SEGMENT_BYTES_MIN, SharedLimits};
 
-use crate::batches::Sizes;
+use crate::batches::BatchSizes;
 
 /// How the simulator gets at a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum AccessPath {
     /// `Partition` itself, without a shard.
     Direct,
     /// A `Client` of the shards, through the mailbox.
@@ -27,13 +27,13 @@ pub(crate) enum Way {
 /// One partition of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionParams {
-    pub(crate) way: Way,
+    pub(crate) way: AccessPath,
     pub(crate) config: LogConfig,
     pub(crate) producers: usize,
     pub(crate) readers: usize,
     /// Appends of each producer in one life.
     pub(crate) appends: u64,
-    pub(crate) sizes: Sizes,
+    pub(crate) sizes: BatchSizes,
     /// Longest pause between two actions of one actor, microseconds.
     pub(crate) pause_us: u64,
     /// Those who store offsets, consumers and groups by turns.
@@ -48,7 +48,7 @@ pub(crate) struct PartitionParams {
 
 /// What may go wrong.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Wrongs {
+pub(crate) struct FaultParams {
     /// Actions in one life.
     pub(crate) actions: u64,
     pub(crate) slow: bool,
@@ -84,12 +84,12 @@ pub(crate) struct Params {
     pub(crate) pool_bytes: usize,
     /// Least and most time of a disk operation, microseconds.
     pub(crate) delay_us: (u64, u64),
-    pub(crate) wrongs: Wrongs,
+    pub(crate) wrongs: FaultParams,
 }
 
 /// How the engine is configured in one life.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Setup {
+pub(crate) struct ProcessSetup {
     pub(crate) shards: usize,
     /// `None` with the journal off.
     pub(crate) journal_bytes: Option<u64>,
@@ -103,11 +103,11 @@ pub(crate) fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
 
 impl Params {
     /// The parameters of a seed.
-    pub(crate) fn draw(rng: &mut Rng) -> Self {
+    pub(crate) fn random(rng: &mut Rng) -> Self {
         let count = one_of(rng, &[1, 1, 2, 3]);
         let mut partitions: Vec<PartitionParams> =
-            (0..count).map(|_| PartitionParams::draw(rng)).collect();
-        let wrongs = Wrongs::draw(rng);
+            (0..count).map(|_| PartitionParams::random(rng)).collect();
+        let wrongs = FaultParams::random(rng);
         if wrongs.rot || wrongs.lies || wrongs.errors {
             // What could not be read at an opening may be torn, and stays. Without verification
             // damage may be served: that is what the option says.
@@ -160,27 +160,27 @@ impl Params {
     }
 
     /// The parameters of a seed with journals: more partitions, and mostly small batches.
-    pub(crate) fn draw_journaled(rng: &mut Rng) -> Self {
-        let mut params = Params { journal: true, shards: 3, ..Params::draw(rng) };
+    pub(crate) fn random_journaled(rng: &mut Rng) -> Self {
+        let mut params = Params { journal: true, shards: 3, ..Params::random(rng) };
         let count = one_of(rng, &[1, 2, 2, 3, 3, 5]);
         // Partitions share a journal only if they are all with a shard, or all without.
-        let ways: &[Way] = match rng.below(5) {
-            0 | 1 => &[Way::Direct],
-            2 | 3 => &[Way::Client, Way::Producer, Way::Context],
-            _ => &[Way::Direct, Way::Client],
+        let access_paths: &[AccessPath] = match rng.below(5) {
+            0 | 1 => &[AccessPath::Direct],
+            2 | 3 => &[AccessPath::Client, AccessPath::Producer, AccessPath::Context],
+            _ => &[AccessPath::Direct, AccessPath::Client],
         };
         params.wrongs.journal_rot = params.wrongs.actions > 0 && rng.chance(1, 3);
-        let Wrongs { rot, lies, errors, .. } = params.wrongs;
+        let FaultParams { rot, lies, errors, .. } = params.wrongs;
         let draw = |_| {
-            let mut partition = PartitionParams::draw(rng);
-            partition.way = one_of(rng, ways);
+            let mut partition = PartitionParams::random(rng);
+            partition.way = one_of(rng, access_paths);
             partition.config.verify_reads |= rot || lies || errors;
             partition.sizes = match rng.below(8) {
                 0 => partition.sizes,
-                1..4 => Sizes { messages: 5, bytes: 1_500, giant_in: 50 },
-                4 => Sizes { messages: 5, bytes: 10_000, giant_in: 30 },
-                5 => Sizes { messages: 5, bytes: 20_000, giant_in: 1_000 },
-                _ => Sizes { messages: 2, bytes: 60_000, giant_in: 1_000 },
+                1..4 => BatchSizes { messages: 5, bytes: 1_500, giant_in: 50 },
+                4 => BatchSizes { messages: 5, bytes: 10_000, giant_in: 30 },
+                5 => BatchSizes { messages: 5, bytes: 20_000, giant_in: 1_000 },
+                _ => BatchSizes { messages: 2, bytes: 60_000, giant_in: 1_000 },
             };
             // A burst sends a partition to its segment for a second.
             let least_us = if partition.sizes.bytes > 1_500 { 10_000 } else { 300 };
@@ -194,9 +194,9 @@ impl Params {
     }
 
     /// Draws nothing in a run without journals.
-    pub(crate) fn setup(&self, rng: &mut Rng) -> Setup {
+    pub(crate) fn random_setup(&self, rng: &mut Rng) -> ProcessSetup {
         if !self.journal {
-            return Setup {
+            return ProcessSetup {
                 shards: self.shards,
                 journal_bytes: None,
                 direct_partitions: 0,
@@ -204,7 +204,7 @@ impl Params {
             };
         }
         let bytes = one_of(rng, &[256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20]);
-        Setup {
+        ProcessSetup {
             shards: one_of(rng, &[1, 1, 1, 2, self.shards]),
             journal_bytes: rng.chance(7, 8).then_some(bytes),
             direct_partitions: one_of(rng, &[0, 0, 0, 0, 1, 2]).min(self.partitions.len() - 1),
@@ -219,16 +219,22 @@ impl Params {
 }
 
 impl PartitionParams {
-    fn draw(rng: &mut Rng) -> Self {
-        let ways = [Way::Direct, Way::Direct, Way::Client, Way::Producer, Way::Context];
+    fn random(rng: &mut Rng) -> Self {
+        let access_paths = [
+            AccessPath::Direct,
+            AccessPath::Direct,
+            AccessPath::Client,
+            AccessPath::Producer,
+            AccessPath::Context,
+        ];
         let sizes = match rng.below(8) {
-            0 => Sizes { messages: 1, bytes: 0, giant_in: 1_000 },
-            1 | 2 => Sizes { messages: 20, bytes: 1_500, giant_in: 50 },
-            3 | 4 => Sizes { messages: 8, bytes: 16_000, giant_in: 40 },
-            _ => Sizes { messages: 10, bytes: 80_000, giant_in: 30 },
+            0 => BatchSizes { messages: 1, bytes: 0, giant_in: 1_000 },
+            1 | 2 => BatchSizes { messages: 20, bytes: 1_500, giant_in: 50 },
+            3 | 4 => BatchSizes { messages: 8, bytes: 16_000, giant_in: 40 },
+            _ => BatchSizes { messages: 10, bytes: 80_000, giant_in: 30 },
         };
         PartitionParams {
-            way: one_of(rng, &ways),
+            way: one_of(rng, &access_paths),
             config: LogConfig {
                 segment_bytes: SEGMENT_BYTES_MIN,
                 enforce_fsync: rng.chance(2, 5),
@@ -257,18 +263,18 @@ impl PartitionParams {
     }
 }
 
-impl Wrongs {
-    fn draw(rng: &mut Rng) -> Self {
+impl FaultParams {
+    fn random(rng: &mut Rng) -> Self {
         let indexes = rng.chance(1, 2);
         // A third of the runs have an honest disk: there everything but the crash must succeed.
         if rng.chance(1, 3) {
-            return Wrongs { indexes, ..Wrongs::default() };
+            return FaultParams { indexes, ..FaultParams::default() };
         }
         let actions = rng.between(1, 8);
         // Damage excuses a loss, so most runs have none.
         let (rot, lies) = (rng.chance(1, 6), rng.chance(1, 6));
         let mut each = || rng.chance(1, 2);
-        Wrongs {
+        FaultParams {
             actions,
             slow: each(),
             stall: each(),

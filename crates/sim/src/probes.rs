@@ -178,11 +178,11 @@ pub struct Probes {
 }
 
 impl Probes {
-    pub(crate) fn of(scenario: Scenario) -> Self {
+    pub(crate) fn new(scenario: Scenario) -> Self {
         Probes { scenario, counts: BTreeMap::new() }
     }
 
-    fn wanted(&self) -> &'static [Probe] {
+    fn required(&self) -> &'static [Probe] {
         match self.scenario {
             Scenario::Storage => Probe::ALL,
             Scenario::Replica => Probe::REPLICA,
@@ -196,7 +196,7 @@ impl Probes {
     }
 
     /// Takes over what another run reached.
-    pub fn add(&mut self, other: &Probes) {
+    pub fn merge(&mut self, other: &Probes) {
         for (probe, count) in &other.counts {
             *self.counts.entry(*probe).or_default() += count;
         }
@@ -209,13 +209,13 @@ impl Probes {
 
     /// Those that were never reached.
     pub fn missed(&self) -> Vec<Probe> {
-        self.wanted().iter().copied().filter(|probe| self.count(*probe) == 0).collect()
+        self.required().iter().copied().filter(|probe| self.count(*probe) == 0).collect()
     }
 }
 
 impl fmt::Display for Probes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for probe in self.wanted() {
+        for probe in self.required() {
             writeln!(f, "{:>9}  {}", self.count(*probe), probe.what())?;
         }
         Ok(())

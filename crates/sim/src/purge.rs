@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use corelog_io::{Disk, IoError, Platform};
 
-use crate::door::Control;
-use crate::opening::{Engine, dir_of, incarnation, judge};
+use crate::engine::{Engine, check_control_failure, incarnation, partition_dir};
+use crate::handle::ControlFailure;
 use crate::probes::Probe;
 use crate::world::World;
 
@@ -15,45 +15,53 @@ const TRASH: &str = "/trash";
 
 /// Empties a partition. A crash at any place in it leaves what the next opening ends.
 pub(crate) async fn purge(world: &World, engine: &Engine, partition: usize) {
-    let part = &world.parts[partition];
-    if part.changing.replace(true) {
+    let part = &world.partitions[partition];
+    if part.is_reopening.replace(true) {
         return;
     }
-    let (over, next) = (incarnation(world, partition), part.incarnation.get() + 1);
+    let (old_incarnation, next) = (incarnation(world, partition), part.incarnation.get() + 1);
     part.incarnation.set(next);
-    world.note(&format!("p{partition} is to be emptied: life {next} begins"));
+    world.log_event(&format!("p{partition} is to be emptied: life {next} begins"));
     if let Err(error) = engine.close(world, partition).await {
-        judge(world, partition, "close", &error);
+        check_control_failure(world, partition, "close", &error);
     }
-    engine.journals.forget(world, partition, over).await;
-    if let Err(error) = move_away(world, partition, over).await {
-        judge(world, partition, "move", &error);
+    engine.journals.forget(world, partition, old_incarnation).await;
+    if let Err(error) = move_to_trash(world, partition, old_incarnation).await {
+        check_control_failure(world, partition, "move", &error);
     }
     while !world.has_failed() {
         match engine.open(world, partition).await {
             Ok(()) => break,
-            Err(error) => judge(world, partition, "open", &error),
+            Err(error) => check_control_failure(world, partition, "open", &error),
         };
         world.sleep_us(5_000).await;
     }
     world.hit(Probe::Purged);
-    part.changing.set(false);
+    part.is_reopening.set(false);
     empty_trash(world).await;
 }
 
 /// Moves the directory of a life that is over to the trash, durably.
-pub(crate) async fn move_away(world: &World, partition: usize, life: u64) -> Result<(), Control> {
-    let moved = to_trash(world, partition, life).await;
-    world.note(&format!("p{partition} life {life} goes to the trash: {moved:?}"));
-    moved.map_err(|error| Control::Io((&error).into()))
+pub(crate) async fn move_to_trash(
+    world: &World,
+    partition: usize,
+    incarnation_id: u64,
+) -> Result<(), ControlFailure> {
+    let moved = rename_into_trash(world, partition, incarnation_id).await;
+    world.log_event(&format!("p{partition} life {incarnation_id} goes to the trash: {moved:?}"));
+    moved.map_err(|error| ControlFailure::Io((&error).into()))
 }
 
-async fn to_trash(world: &World, partition: usize, life: u64) -> Result<(), IoError> {
+async fn rename_into_trash(
+    world: &World,
+    partition: usize,
+    incarnation_id: u64,
+) -> Result<(), IoError> {
     let (disk, trash) = (world.platform().disk(), Path::new(TRASH));
-    let from = dir_of(partition);
+    let from = partition_dir(partition);
     disk.create_dir(trash).await?;
     disk.sync_dir(Path::new("/")).await?;
-    match disk.rename(&from, &trash.join(format!("{partition}-{life}"))).await {
+    match disk.rename(&from, &trash.join(format!("{partition}-{incarnation_id}"))).await {
         Err(error) if error.is_not_found() => return Ok(()),
         renamed => renamed?,
     }
@@ -64,16 +72,18 @@ async fn to_trash(world: &World, partition: usize, life: u64) -> Result<(), IoEr
 /// Removes what lies in the trash, as far as that goes.
 pub(crate) async fn empty_trash(world: &World) {
     let disk = world.sim.disk();
-    let gone: Vec<PathBuf> =
+    let trashed: Vec<PathBuf> =
         disk.files().into_iter().filter(|path| path.starts_with(TRASH)).collect();
     // As in the engine, the renames are durable first.
-    let sources = (0..world.parts.len()).filter_map(|at| Some(dir_of(at).parent()?.to_owned()));
+    let sources =
+        (0..world.partitions.len()).filter_map(|at| Some(partition_dir(at).parent()?.to_owned()));
     for dir in sources.chain([TRASH.into()]) {
-        if gone.is_empty() || disk.sync_dir(&dir).await.is_err_and(|error| !error.is_not_found()) {
+        if trashed.is_empty() || disk.sync_dir(&dir).await.is_err_and(|error| !error.is_not_found())
+        {
             return;
         }
     }
-    for path in gone {
+    for path in trashed {
         let _ = disk.remove(&path).await;
     }
 }

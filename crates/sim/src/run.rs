@@ -12,15 +12,17 @@ use corelog_io::sim::{Event, Fault, Rng};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::Ack;
 
-use crate::actors::{Cast, read_all, reopen, right_again, settle, spoil_opening};
-use crate::allowed::Allowed;
+use crate::actors::{
+    ActorSet, inject_recovery_faults, lift_faults, read_all, record_append_outcome, reopen,
+};
 use crate::batches::ProducerBatch;
-use crate::door::Outcome;
+use crate::engine::{Engine, check_control_failure};
+use crate::file_damage;
+use crate::handle::AppendOutcome;
 use crate::idle;
+use crate::injected_faults::InjectedFaults;
 use crate::journal_damage;
 use crate::journals;
-use crate::mischief;
-use crate::opening::{Engine, judge};
 use crate::oracle::Crash;
 use crate::params::Params;
 use crate::probes::{Probe, Probes};
@@ -29,13 +31,13 @@ use crate::replica;
 use crate::world::World;
 
 /// Virtual time in which everything outstanding must be answered once nothing is wrong any more.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Failed operations of the disk that a failure is told with.
-const FAILED_SHOWN: usize = 8;
+const FAILED_OPERATIONS_SHOWN: usize = 8;
 
 /// Openings that fail one after the other, most of them while nothing is wrong any more.
-const OPENINGS_MAX: usize = 100;
+const OPEN_ATTEMPTS_MAX: usize = 100;
 
 /// What a seed exercises.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,15 +66,15 @@ impl Scenario {
     ) -> Result<Report, Box<Failure>> {
         // On a thread of its own, or a seed of a campaign would not replay: a shard that crashed stays
         // entered on its thread (`transport/current.rs`), which decides who wakes whom in the next run.
-        let apart = move || {
+        let simulation = move || {
             prepare();
             match self {
-                Scenario::Storage | Scenario::Journal => run_here(self, seed, events),
+                Scenario::Storage | Scenario::Journal => run_on_this_thread(self, seed, events),
                 Scenario::Replica => replica::run(seed, events),
                 Scenario::Tier => crate::tier::run(seed, events),
             }
         };
-        thread::spawn(apart).join().unwrap_or_else(|panic| resume_unwind(panic))
+        thread::spawn(simulation).join().unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
@@ -95,7 +97,7 @@ pub struct Failure {
     /// The seed of the run.
     pub seed: u64,
     /// What is wrong.
-    pub broken: String,
+    pub violation: String,
     /// The last events before.
     pub history: String,
     /// The run's parameters.
@@ -106,9 +108,9 @@ pub struct Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Failure { seed, broken, history, params, .. } = self;
+        let Failure { seed, violation, history, params, .. } = self;
         writeln!(f, "{params}\n\nlast events:\n{history}")?;
-        writeln!(f, "seed {seed}: {broken}")?;
+        writeln!(f, "seed {seed}: {violation}")?;
         let flag = match self.scenario {
             Scenario::Storage => "",
             Scenario::Replica => " --replica",
@@ -142,28 +144,34 @@ pub fn run_after(
     Scenario::Storage.run_after(prepare, seed, events)
 }
 
-fn run_here(scenario: Scenario, seed: u64, events: usize) -> Result<Report, Box<Failure>> {
+fn run_on_this_thread(
+    scenario: Scenario,
+    seed: u64,
+    events: usize,
+) -> Result<Report, Box<Failure>> {
     let mut rng = Rng::new(seed);
     let params = match scenario {
-        Scenario::Journal => Params::draw_journaled(&mut rng.fork()),
-        _ => Params::draw(&mut rng.fork()),
+        Scenario::Journal => Params::random_journaled(&mut rng.fork()),
+        _ => Params::random(&mut rng.fork()),
     };
     let world = World::new(rng.next_u64(), params, events);
-    let lived = catch_unwind(AssertUnwindSafe(|| lives(&world, &mut rng)));
+    let result = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
     let failed = failed_operations(&world);
-    world.hash_disk();
-    let panicked = lived.err().map(|payload| text(payload.as_ref()));
+    world.hash_disk_trace();
+    let panicked = result.err().map(|payload| panic_message(payload.as_ref()));
     // A panic is often the cause of what the oracle noticed.
     let tasks: Vec<String> = world.sim.take_panics().iter().map(|p| p.message.clone()).collect();
     match world.take_failure().or(panicked) {
-        None => Ok(Report { hash: world.hash(), events: world.events(), probes: world.probes() }),
-        Some(mut broken) => {
+        None => {
+            Ok(Report { hash: world.hash(), events: world.event_count(), probes: world.probes() })
+        }
+        Some(mut violation) => {
             for task in tasks {
-                broken += &format!("\n  a task panicked: {task}");
+                violation += &format!("\n  a task panicked: {task}");
             }
             let params = format!("{:#?}", world.params);
-            let (history, hash) = (world.tail() + &failed, world.hash());
-            Err(Box::new(Failure { scenario, seed, broken, history, params, hash }))
+            let (history, hash) = (world.format_recent_events() + &failed, world.hash());
+            Err(Box::new(Failure { scenario, seed, violation, history, params, hash }))
         }
     }
 }
@@ -173,7 +181,7 @@ fn failed_operations(world: &World) -> String {
     let trace = world.sim.disk().trace();
     let failed: Vec<&Event> = trace.iter().filter(|event| event.errno.is_some()).collect();
     let mut out = String::new();
-    for event in failed.iter().rev().take(FAILED_SHOWN).rev() {
+    for event in failed.iter().rev().take(FAILED_OPERATIONS_SHOWN).rev() {
         let Event { op, path, at, len, errno, .. } = event;
         let (at, errno) = (at.unwrap_or(0), errno.unwrap_or(0));
         let _ = writeln!(out, "disk: {op:?} of {} at {at}, {len} bytes: {errno}", path.display());
@@ -181,41 +189,41 @@ fn failed_operations(world: &World) -> String {
     out
 }
 
-pub(crate) fn text(payload: &(dyn Any + Send)) -> String {
+pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic").to_owned()
 }
 
-fn lives(world: &Rc<World>, rng: &mut Rng) {
+fn run_processes(world: &Rc<World>, rng: &mut Rng) {
     for number in 0..world.params.lives {
-        world.note(&format!("life {number} begins"));
-        *world.allowed.borrow_mut() = Allowed::of(&world.params);
-        life(world, &mut rng.fork());
+        world.log_event(&format!("life {number} begins"));
+        *world.injected_faults.borrow_mut() = InjectedFaults::from_params(&world.params);
+        run_process_and_crash(world, &mut rng.fork());
         if world.has_failed() {
             return;
         }
     }
-    world.note("the last life begins");
-    *world.allowed.borrow_mut() = Allowed::of(&world.params);
+    world.log_event("the last life begins");
+    *world.injected_faults.borrow_mut() = InjectedFaults::from_params(&world.params);
     let mut last = rng.fork();
     let ended = world.sim.run_until_halt(u64::MAX / 2, async {
-        world.unless_failed(last_life(world, &mut last)).await
+        world.unless_failed(run_last_process(world, &mut last)).await
     });
     assert!(ended.is_some(), "nothing halts the last life");
 }
 
 /// Where a life is to end.
-enum End {
-    InOrder,
+enum ProcessEnd {
+    Completion,
     /// After so many polls of tasks.
     AtStep(u64),
     /// When the so-many-th operation of this kind on such a file begins.
     AtOperation(Fault),
 }
 
-impl End {
+impl ProcessEnd {
     /// Journals take many steps to start, and have operations of their own.
-    fn draw_journaled(rng: &mut Rng) -> Self {
+    fn random_journaled(rng: &mut Rng) -> Self {
         let ops = [
             (IoOp::Write, ".journal", 100),
             (IoOp::Write, ".journal", 200),
@@ -225,17 +233,19 @@ impl End {
         ];
         let (op, file, most) = ops[rng.index(ops.len())];
         match rng.below(8) {
-            0..3 => End::draw(rng),
-            3 | 4 => End::AtStep(rng.between(200, 8_000)),
-            _ => End::AtOperation(Fault::halt().of(op).on(file).from_nth(rng.between(1, most))),
+            0..3 => ProcessEnd::random(rng),
+            3 | 4 => ProcessEnd::AtStep(rng.between(200, 8_000)),
+            _ => ProcessEnd::AtOperation(
+                Fault::halt().of(op).on(file).from_nth(rng.between(1, most)),
+            ),
         }
     }
 
-    fn draw(rng: &mut Rng) -> Self {
+    fn random(rng: &mut Rng) -> Self {
         match rng.below(8) {
-            0 | 1 => End::InOrder,
-            2..5 => End::AtStep(rng.between(1, 200)),
-            5 => End::AtStep(rng.between(1, 20_000)),
+            0 | 1 => ProcessEnd::Completion,
+            2..5 => ProcessEnd::AtStep(rng.between(1, 200)),
+            5 => ProcessEnd::AtStep(rng.between(1, 20_000)),
             _ => {
                 let ops = [
                     (IoOp::Write, ".log", 100),
@@ -253,29 +263,33 @@ impl End {
                 ];
                 let (op, file, most) = ops[rng.index(ops.len())];
                 let nth = rng.between(1, most);
-                End::AtOperation(Fault::halt().of(op).on(file).from_nth(nth))
+                ProcessEnd::AtOperation(Fault::halt().of(op).on(file).from_nth(nth))
             }
         }
     }
 }
 
 /// One life with everything in it, and its end.
-fn life(world: &Rc<World>, rng: &mut Rng) {
-    let end = if world.params.journal { End::draw_journaled(rng) } else { End::draw(rng) };
+fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
+    let end = if world.params.journal {
+        ProcessEnd::random_journaled(rng)
+    } else {
+        ProcessEnd::random(rng)
+    };
     let steps = match &end {
-        End::AtStep(steps) => *steps,
+        ProcessEnd::AtStep(steps) => *steps,
         // A life that does not come to its end is cut short here; `ANSWERED_WITHIN` is sooner.
         _ => 5_000_000,
     };
     let halt = match end {
-        End::AtOperation(fault) => Some(world.sim.disk().inject(fault)),
+        ProcessEnd::AtOperation(fault) => Some(world.sim.disk().inject(fault)),
         _ => None,
     };
     world.winding_down.set(false);
     let opened = Cell::new(false);
     let mut inner = rng.fork();
     let ended = world.sim.run_until_halt(steps, async {
-        world.unless_failed(live(world, &opened, &mut inner)).await
+        world.unless_failed(run_process(world, &opened, &mut inner)).await
     });
     if world.has_failed() {
         return;
@@ -283,9 +297,9 @@ fn life(world: &Rc<World>, rng: &mut Rng) {
     let now_us = world.sim.clock().now_us();
     let crash = if rng.chance(1, 2) { Crash::Kill } else { Crash::PowerCut };
     let how = if ended.is_some() { "in order" } else { "in the middle" };
-    world.note(&format!("the life ends {how}, then {crash:?}"));
+    world.log_event(&format!("the life ends {how}, then {crash:?}"));
     if ended.is_none() {
-        note_crash(world, opened.get());
+        hit_crash_probes(world, opened.get());
     }
     match crash {
         Crash::Kill => {
@@ -300,30 +314,30 @@ fn life(world: &Rc<World>, rng: &mut Rng) {
     if let Some(halt) = halt {
         world.sim.disk().lift(halt);
     }
-    for part in &world.parts {
-        *part.door.borrow_mut() = None;
-        part.changing.set(false);
+    for part in &world.partitions {
+        *part.handle.borrow_mut() = None;
+        part.is_reopening.set(false);
         part.in_doubt.set(false);
-        part.unread_before.set(world.allowed.borrow().injected_any(IoOp::Read));
+        part.had_read_faults.set(world.injected_faults.borrow().has_errors_in(IoOp::Read));
         let mut oracle = part.oracle.borrow_mut();
-        if world.is_honest() {
-            oracle.offsets_aged(now_us);
+        if world.is_fault_free() {
+            oracle.mark_old_offsets_durable(now_us);
         }
         if part.incarnation.get() > oracle.incarnation() {
             world.hit(Probe::PurgeCut);
         }
-        oracle.crashed(crash);
+        oracle.record_crash(crash);
     }
-    right_again(world);
-    world.hash_disk();
+    lift_faults(world);
+    world.hash_disk_trace();
     if world.params.wrongs.indexes {
-        mischief::bend_indexes(world, rng);
+        file_damage::corrupt_indexes(world, rng);
     }
     if world.params.wrongs.rot && rng.chance(1, 2) {
-        mischief::rot(world, rng.index(world.parts.len()), rng);
+        file_damage::flip_log_bit(world, rng.index(world.partitions.len()), rng);
     }
     if world.params.wrongs.journal_rot && rng.chance(3, 4) {
-        journal_damage::rot(world, rng);
+        journal_damage::damage_journal(world, rng);
     }
     world.latest_us();
     if rng.chance(1, 2) {
@@ -336,7 +350,7 @@ fn life(world: &Rc<World>, rng: &mut Rng) {
 }
 
 /// What was in flight at a crash.
-fn note_crash(world: &World, opened: bool) {
+fn hit_crash_probes(world: &World, opened: bool) {
     if !opened {
         world.hit(Probe::CrashInOpening);
     }
@@ -363,13 +377,13 @@ fn note_crash(world: &World, opened: bool) {
     note(in_flight(IoOp::Allocate, ".log") > 0, Probe::CrashInAllocation);
     note(in_flight(IoOp::Write, ".journal") > 0, Probe::CrashInJournalWrite);
     note(in_flight(IoOp::Sync, ".journal") > 0, Probe::CrashInJournalSync);
-    note(world.ledger.is_replacing.take(), Probe::CrashInReplacement);
+    note(world.journal_ledger.is_replacing.take(), Probe::CrashInReplacement);
 }
 
 /// A life's course: open, act, wind down, hold everything against the oracle, perhaps close.
-async fn live(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
-    let engine = start(world, rng);
-    spoil_opening(world, rng);
+async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
+    let engine = start_engine(world, rng);
+    inject_recovery_faults(world, rng);
     if rng.chance(1, 2) {
         purge::empty_trash(world).await;
     }
@@ -378,40 +392,40 @@ async fn live(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
         return;
     }
     opened.set(true);
-    if world.parts.iter().any(|part| part.in_doubt.get()) {
-        return live_in_doubt(world, &engine, rng).await;
+    if world.partitions.iter().any(|part| part.in_doubt.get()) {
+        return run_with_unaccepted_loss(world, &engine, rng).await;
     }
     replace_journals(world, &engine, rng).await;
-    for partition in 0..world.parts.len() {
+    for partition in 0..world.partitions.len() {
         if rng.chance(3, 4) {
             read_all(world, partition, rng).await;
         }
     }
-    let cast = Cast::begin(world, &engine, rng);
+    let actors = ActorSet::spawn_all(world, &engine, rng);
     let most_us = world.params.partitions.iter().map(|p| p.appends * (p.pause_us + 300)).max();
     let mut left_us = most_us.unwrap_or(0).min(3_000_000);
     // Operators and readers do not end by themselves.
-    while cast.acting() > 0 && left_us > 0 {
+    while actors.running() > 0 && left_us > 0 {
         let step = left_us.min(5_000);
         world.sleep_us(step).await;
         left_us -= step;
     }
-    if !wind_down(world, &engine, &cast, rng).await {
+    if !wind_down(world, &engine, &actors, rng).await {
         return;
     }
-    for partition in 0..world.parts.len() {
+    for partition in 0..world.partitions.len() {
         read_all(world, partition, rng).await;
     }
-    idle::judge(world, &engine).await;
+    idle::check_idle_state(world, &engine).await;
     if rng.chance(1, 2) {
         close_all(world, &engine).await;
     }
 }
 
-fn start(world: &Rc<World>, rng: &mut Rng) -> Rc<Engine> {
-    let setup = world.params.setup(rng);
+fn start_engine(world: &Rc<World>, rng: &mut Rng) -> Rc<Engine> {
+    let setup = world.params.random_setup(rng);
     if world.params.journal {
-        world.note(&format!("{setup:?}"));
+        world.log_event(&format!("{setup:?}"));
     }
     Engine::start(world, setup)
 }
@@ -422,7 +436,10 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
         return;
     }
     let (of, by, fork) = (Rc::clone(world), Rc::clone(engine), rng.fork());
-    world.platform().spawn().spawn(async move { by.journals.tend(&of, fork).await });
+    world
+        .platform()
+        .spawn()
+        .spawn(async move { by.journals.replace_when_drained(&of, fork).await });
     for _ in 0..if rng.chance(3, 4) { 40 } else { 0 } {
         if !engine.journals.is_replaced() {
             world.sleep_us(5_000).await;
@@ -431,15 +448,17 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
 }
 
 /// A life after a loss that the operator has not accepted: its victims can only be read.
-async fn live_in_doubt(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
-    for (partition, part) in world.parts.iter().enumerate() {
+async fn run_with_unaccepted_loss(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
+    for (partition, part) in world.partitions.iter().enumerate() {
         read_all(world, partition, rng).await;
-        let Some(door) = world.door(partition).filter(|_| part.in_doubt.get()) else { continue };
+        let Some(handle) = world.handle(partition).filter(|_| part.in_doubt.get()) else {
+            continue;
+        };
         let batch =
-            ProducerBatch::draw(u32::MAX.into(), world.params.partition(partition).sizes, rng);
-        match door.append(batch.bytes, Ack::Durable).await {
-            Outcome::Poisoned(_) => world.hit(Probe::InDoubt),
-            Outcome::Busy => {}
+            ProducerBatch::random(u32::MAX.into(), world.params.partition(partition).sizes, rng);
+        match handle.append(batch.bytes, Ack::Durable).await {
+            AppendOutcome::Poisoned(_) => world.hit(Probe::InDoubt),
+            AppendOutcome::Busy => {}
             other => {
                 world.fail(format!("partition {partition} is in doubt, but answers {other:?}"))
             }
@@ -452,17 +471,17 @@ async fn live_in_doubt(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
 
 /// Opens all partitions, side by side with nothing else. False where that can not be.
 async fn open_all(world: &World, engine: &Engine) -> bool {
-    for partition in 0..world.parts.len() {
+    for partition in 0..world.partitions.len() {
         let mut tries = 0;
         while let Err(error) = engine.open(world, partition).await {
-            if !judge(world, partition, "open", &error) {
+            if !check_control_failure(world, partition, "open", &error) {
                 return false;
             }
             tries += 1;
             if tries == 5 {
-                right_again(world);
+                lift_faults(world);
             }
-            if tries == OPENINGS_MAX {
+            if tries == OPEN_ATTEMPTS_MAX {
                 world.fail(format!("partition {partition} does not open: {error:?}"));
                 return false;
             }
@@ -474,53 +493,63 @@ async fn open_all(world: &World, engine: &Engine) -> bool {
 
 /// Nothing is wrong any more and nobody begins anything: everything is answered in bounded time,
 /// and then appends work again.
-async fn wind_down(world: &Rc<World>, engine: &Rc<Engine>, cast: &Cast, rng: &mut Rng) -> bool {
+async fn wind_down(
+    world: &Rc<World>,
+    engine: &Rc<Engine>,
+    actors: &ActorSet,
+    rng: &mut Rng,
+) -> bool {
     world.winding_down.set(true);
     if world.params.journal && rng.chance(3, 4) {
         // Long enough for a full journal to stall, and for drains to be retried.
         world.sleep_us(5_000_000).await;
         engine.journals.probe_stalls(world).await;
     }
-    right_again(world);
+    lift_faults(world);
     let all = async {
-        while cast.acting() > 0 {
+        while actors.running() > 0 {
             world.sleep_us(1_000).await;
         }
     };
-    if world.within(ANSWERED_WITHIN, all).await.is_none() {
-        let left = cast.acting();
-        world.fail(format!("{left} actors wait for an answer {ANSWERED_WITHIN:?} after the end"));
+    if world.timeout(RESPONSE_TIMEOUT, all).await.is_none() {
+        let left = actors.running();
+        world.fail(format!("{left} actors wait for an answer {RESPONSE_TIMEOUT:?} after the end"));
         return false;
     }
-    for partition in 0..world.parts.len() {
-        let works = works_again(world, engine, partition, rng);
-        if world.within(ANSWERED_WITHIN, works).await.is_none() {
-            world.fail(format!("partition {partition}: no append in {ANSWERED_WITHIN:?}"));
+    for partition in 0..world.partitions.len() {
+        let works = append_until_success(world, engine, partition, rng);
+        if world.timeout(RESPONSE_TIMEOUT, works).await.is_none() {
+            world.fail(format!("partition {partition}: no append in {RESPONSE_TIMEOUT:?}"));
             return false;
         }
     }
-    engine.journals.come_to_rest(world).await;
+    engine.journals.check_recovered(world).await;
     !world.has_failed()
 }
 
 /// One durable append, after a reopening only where the partition is poisoned.
-async fn works_again(world: &Rc<World>, engine: &Rc<Engine>, partition: usize, rng: &mut Rng) {
+async fn append_until_success(
+    world: &Rc<World>,
+    engine: &Rc<Engine>,
+    partition: usize,
+    rng: &mut Rng,
+) {
     while !world.has_failed() {
-        let Some(door) = world.door(partition) else {
+        let Some(handle) = world.handle(partition) else {
             reopen(world, engine, partition).await;
             continue;
         };
-        let oracle = &world.parts[partition].oracle;
+        let oracle = &world.partitions[partition].oracle;
         let sizes = world.params.partition(partition).sizes;
-        let batch = ProducerBatch::draw(oracle.borrow().next_number() as u64, sizes, rng);
+        let batch = ProducerBatch::random(oracle.borrow().next_batch_number() as u64, sizes, rng);
         let bytes = batch.bytes.clone();
-        let call = oracle.borrow_mut().called(batch, Ack::Durable);
-        let outcome = door.append(bytes, Ack::Durable).await;
-        settle(world, partition, call, outcome.clone());
+        let call = oracle.borrow_mut().record_append(batch, Ack::Durable);
+        let outcome = handle.append(bytes, Ack::Durable).await;
+        record_append_outcome(world, partition, call, outcome.clone());
         match outcome {
-            Outcome::Ok(_) => return,
-            Outcome::Poisoned(_) => reopen(world, engine, partition).await,
-            Outcome::Busy => world.sleep_us(1_000).await,
+            AppendOutcome::Ok(_) => return,
+            AppendOutcome::Poisoned(_) => reopen(world, engine, partition).await,
+            AppendOutcome::Busy => world.sleep_us(1_000).await,
             // The error of the last try before the end may still be on its way.
             _ => world.sleep_us(100_000).await,
         }
@@ -528,29 +557,29 @@ async fn works_again(world: &Rc<World>, engine: &Rc<Engine>, partition: usize, r
 }
 
 async fn close_all(world: &World, engine: &Engine) {
-    for partition in 0..world.parts.len() {
+    for partition in 0..world.partitions.len() {
         if let Err(error) = engine.close(world, partition).await {
-            judge(world, partition, "close", &error);
+            check_control_failure(world, partition, "close", &error);
         }
     }
-    engine.end(world).await;
+    engine.shut_down(world).await;
 }
 
 /// Nothing goes wrong: everything that is owed is there, appends work, all of it closes.
-async fn last_life(world: &Rc<World>, rng: &mut Rng) {
-    let engine = start(world, rng);
+async fn run_last_process(world: &Rc<World>, rng: &mut Rng) {
+    let engine = start_engine(world, rng);
     world.winding_down.set(true);
     engine.journals.restore(world, true).await;
     if !open_all(world, &engine).await {
         return;
     }
     replace_journals(world, &engine, rng).await;
-    for partition in 0..world.parts.len() {
+    for partition in 0..world.partitions.len() {
         read_all(world, partition, rng).await;
-        works_again(world, &engine, partition, rng).await;
+        append_until_success(world, &engine, partition, rng).await;
         read_all(world, partition, rng).await;
     }
-    engine.journals.come_to_rest(world).await;
+    engine.journals.check_recovered(world).await;
     close_all(world, &engine).await;
     let mut files = journals::files(world).into_iter();
     if let Some(number) = files.find(|number| !journal_damage::is_empty(world, *number)) {

@@ -12,36 +12,36 @@ use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_io::{Clock, IoOp, Platform};
 use corelog_storage::Watermarks;
 
-use crate::allowed::Allowed;
-use crate::door::{Cause, Door};
+use crate::handle::{IoCause, PartitionHandle};
 use crate::history::History;
-use crate::journals::Ledger;
-use crate::oracle::{Broken, Observed, Oracle};
-use crate::params::{Params, Wrongs};
+use crate::injected_faults::InjectedFaults;
+use crate::journals::JournalLedger;
+use crate::oracle::{ObservedBounds, Oracle, Violation};
+use crate::params::{FaultParams, Params};
 use crate::probes::{Probe, Probes};
 
 /// One partition of the run.
-pub(crate) struct Part {
+pub(crate) struct PartitionState {
     pub(crate) oracle: RefCell<Oracle>,
     /// The way in, while it is open.
-    pub(crate) door: RefCell<Option<Door>>,
+    pub(crate) handle: RefCell<Option<PartitionHandle>>,
     /// Somebody opens or closes it.
-    pub(crate) changing: Cell<bool>,
+    pub(crate) is_reopening: Cell<bool>,
     /// It is being opened, and the oracle has not heard yet what came of it.
-    pub(crate) opening: Cell<bool>,
+    pub(crate) is_opening: Cell<bool>,
     /// How often somebody began to close it: polls that wait end early then.
-    pub(crate) endings: Cell<u64>,
+    pub(crate) close_attempts: Cell<u64>,
     /// The life of its id that the catalog has.
     pub(crate) incarnation: Cell<u64>,
     /// Its shard was told of a retention rule since it was opened, and may act on it.
-    pub(crate) ruled: Cell<bool>,
+    pub(crate) has_retention_rule: Cell<bool>,
     /// An append was answered `Poisoned` since it was opened.
     pub(crate) poisoned: Cell<bool>,
     /// An append was answered `StorageFull` since it was opened.
     pub(crate) full: Cell<bool>,
     /// Reads were made to fail in the life before. An opening that a crash cut short may have stepped
     /// over what it could not read, and told nobody.
-    pub(crate) unread_before: Cell<bool>,
+    pub(crate) had_read_faults: Cell<bool>,
     /// It was opened for reading only, for want of something.
     pub(crate) read_only: Cell<bool>,
     /// A damaged journal may have lost its last batches, and the operator has not accepted that.
@@ -52,14 +52,14 @@ pub(crate) struct Part {
 pub(crate) struct World {
     pub(crate) sim: Sim,
     pub(crate) params: Params,
-    pub(crate) parts: Vec<Part>,
-    pub(crate) allowed: RefCell<Allowed>,
-    pub(crate) ledger: Ledger,
+    pub(crate) partitions: Vec<PartitionState>,
+    pub(crate) injected_faults: RefCell<InjectedFaults>,
+    pub(crate) journal_ledger: JournalLedger,
     /// Nobody begins anything new.
     pub(crate) winding_down: Cell<bool>,
     history: RefCell<History>,
     probes: RefCell<Probes>,
-    failure: RefCell<Option<Broken>>,
+    failure: RefCell<Option<Violation>>,
     main: RefCell<Option<Waker>>,
     /// Segments roll by age, and size limits apply at every seal.
     pub(crate) eager_retention: bool,
@@ -69,24 +69,24 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, params: Params, shown: usize) -> Rc<Self> {
+    pub(crate) fn new(seed: u64, params: Params, recent_max: usize) -> Rc<Self> {
         let sim = Sim::new(seed);
         sim.disk().buffers().set_limit(params.pool_bytes);
         sim.disk().set_delay_us(params.delay_us.0..=params.delay_us.1);
         if seed.is_multiple_of(6) {
             sim.disk().set_throughput(3_000, 40 << 20);
         }
-        let part = |(number, part): (usize, &crate::params::PartitionParams)| Part {
+        let part = |(number, part): (usize, &crate::params::PartitionParams)| PartitionState {
             oracle: RefCell::new(Oracle::new(number as u32, part.config.enforce_fsync)),
-            door: RefCell::default(),
-            changing: Cell::new(false),
-            opening: Cell::new(false),
-            endings: Cell::new(0),
+            handle: RefCell::default(),
+            is_reopening: Cell::new(false),
+            is_opening: Cell::new(false),
+            close_attempts: Cell::new(0),
             incarnation: Cell::new(1),
-            ruled: Cell::new(false),
+            has_retention_rule: Cell::new(false),
             poisoned: Cell::new(false),
             full: Cell::new(false),
-            unread_before: Cell::new(false),
+            had_read_faults: Cell::new(false),
             read_only: Cell::new(false),
             in_doubt: Cell::new(false),
         };
@@ -95,12 +95,12 @@ impl World {
             // Short, so that timed syncs meet the faults. Most seeds have none, which keeps more data unsynced.
             sync_interval: seed.is_multiple_of(5).then(|| std::time::Duration::from_millis(40)),
             sim,
-            parts: params.partitions.iter().enumerate().map(part).collect(),
+            partitions: params.partitions.iter().enumerate().map(part).collect(),
             params,
-            allowed: RefCell::default(),
-            ledger: Ledger::default(),
+            injected_faults: RefCell::default(),
+            journal_ledger: JournalLedger::default(),
             winding_down: Cell::new(false),
-            history: RefCell::new(History::new(shown)),
+            history: RefCell::new(History::new(recent_max)),
             probes: RefCell::default(),
             failure: RefCell::default(),
             main: RefCell::default(),
@@ -112,14 +112,14 @@ impl World {
         self.sim.platform()
     }
 
-    pub(crate) fn note(&self, event: &str) {
+    pub(crate) fn log_event(&self, event: &str) {
         let at_us = u64::try_from(self.sim.clock().elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.history.borrow_mut().note(at_us, event);
+        self.history.borrow_mut().record(at_us, event);
     }
 
     /// Takes the disk's trace into the history's hash, and forgets it.
-    pub(crate) fn hash_disk(&self) {
-        self.history.borrow_mut().hash_disk(&self.sim.disk().trace());
+    pub(crate) fn hash_disk_trace(&self) {
+        self.history.borrow_mut().hash_disk_events(&self.sim.disk().trace());
         self.sim.disk().clear_trace();
     }
 
@@ -131,37 +131,45 @@ impl World {
 
     /// Whether this may have poisoned a partition: what an opening meets does that, too, where it
     /// leaves a partition that takes no appends.
-    pub(crate) fn may_poison(&self, partition: usize, cause: Cause) -> bool {
-        let allowed = self.allowed.borrow();
-        let part = &self.parts[partition];
-        allowed.poison(cause)
-            || part.read_only.get() && allowed.error(cause)
+    pub(crate) fn may_poison(&self, partition: usize, cause: IoCause) -> bool {
+        let allowed = self.injected_faults.borrow();
+        let part = &self.partitions[partition];
+        allowed.explains_poisoning(cause)
+            || part.read_only.get() && allowed.explains_error(cause)
             || part.in_doubt.get() && cause.op == IoOp::Read && cause.errno.is_none()
     }
 
     /// True where nothing goes wrong in this run but crashes.
-    pub(crate) fn is_honest(&self) -> bool {
+    pub(crate) fn is_fault_free(&self) -> bool {
         let indexes = self.params.wrongs.indexes;
-        self.params.wrongs == Wrongs { indexes, ..Wrongs::default() }
-            && !self.allowed.borrow().buffers
+        self.params.wrongs == FaultParams { indexes, ..FaultParams::default() }
+            && !self.injected_faults.borrow().may_lack_buffers
     }
 
     /// Holds where a partition says it stands against what is known. `known` is what was
     /// observed before it was asked. False where that is broken.
-    pub(crate) fn judge_marks(&self, partition: usize, marks: Watermarks, known: Observed) -> bool {
-        let before = self.parts[partition].oracle.borrow().start();
+    pub(crate) fn check_watermarks(
+        &self,
+        partition: usize,
+        marks: Watermarks,
+        known: ObservedBounds,
+    ) -> bool {
+        let before = self.partitions[partition].oracle.borrow().start();
         if marks.start() != before {
-            self.note(&format!("p{partition} reports {marks:?}, requested after {known:?}"));
+            self.log_event(&format!("p{partition} reports {marks:?}, requested after {known:?}"));
         }
         let latest_us = self.latest_us();
-        let told = self.parts[partition].oracle.borrow_mut().watermarks(marks, known, latest_us);
-        if marks.start() > before && self.parts[partition].ruled.get() {
+        let checked = self.partitions[partition]
+            .oracle
+            .borrow_mut()
+            .check_watermarks(marks, known, latest_us);
+        if marks.start() > before && self.partitions[partition].has_retention_rule.get() {
             self.hit(Probe::Retained);
         }
-        if let Err(broken) = &told {
-            self.fail(format!("partition {partition}: {broken}"));
+        if let Err(violation) = &checked {
+            self.fail(format!("partition {partition}: {violation}"));
         }
-        told.is_ok()
+        checked.is_ok()
     }
 
     pub(crate) fn hit(&self, probe: Probe) {
@@ -182,18 +190,18 @@ impl World {
         self.history.borrow().hash()
     }
 
-    pub(crate) fn events(&self) -> u64 {
+    pub(crate) fn event_count(&self) -> u64 {
         self.history.borrow().count()
     }
 
-    pub(crate) fn tail(&self) -> String {
-        self.history.borrow().tail()
+    pub(crate) fn format_recent_events(&self) -> String {
+        self.history.borrow().format_recent()
     }
 
     /// Keeps the first failure and ends the life.
-    pub(crate) fn fail(&self, broken: Broken) {
-        self.note(&format!("BROKEN: {broken}"));
-        self.failure.borrow_mut().get_or_insert(broken);
+    pub(crate) fn fail(&self, violation: Violation) {
+        self.log_event(&format!("BROKEN: {violation}"));
+        self.failure.borrow_mut().get_or_insert(violation);
         if let Some(waker) = self.main.borrow_mut().take() {
             waker.wake();
         }
@@ -203,7 +211,7 @@ impl World {
         self.failure.borrow().is_some()
     }
 
-    pub(crate) fn take_failure(&self) -> Option<Broken> {
+    pub(crate) fn take_failure(&self) -> Option<Violation> {
         self.failure.borrow_mut().take()
     }
 
@@ -236,12 +244,12 @@ impl World {
     }
 
     /// The partition's way in, if it is open.
-    pub(crate) fn door(&self, partition: usize) -> Option<Door> {
-        self.parts[partition].door.borrow().clone()
+    pub(crate) fn handle(&self, partition: usize) -> Option<PartitionHandle> {
+        self.partitions[partition].handle.borrow().clone()
     }
 
     /// What `future` gives, unless virtual time runs out first.
-    pub(crate) async fn within<T>(
+    pub(crate) async fn timeout<T>(
         &self,
         limit: Duration,
         future: impl Future<Output = T>,

@@ -35,23 +35,23 @@ pub enum Ack {
 #[derive(Debug, Clone, Default)]
 pub struct Scratch {
     /// Locked for a move only, so that neither side waits for the other's work.
-    spares: Arc<Mutex<Vec<Vec<u8>>>>,
+    free_buffers: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
 /// Pieces of memory that wait for a batch, at most, and bytes of each: 1 MiB together.
-const SPARES_MAX: usize = 64;
-const SPARE_BYTES_MAX: usize = 16 << 10;
+const FREE_BUFFERS_MAX: usize = 64;
+const FREE_BUFFER_BYTES_MAX: usize = 16 << 10;
 
 impl Scratch {
-    fn take(&self) -> Vec<u8> {
-        let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
-        spares.pop().unwrap_or_default()
+    fn take_buffer(&self) -> Vec<u8> {
+        let mut free_buffers = self.free_buffers.lock().unwrap_or_else(PoisonError::into_inner);
+        free_buffers.pop().unwrap_or_default()
     }
 
-    fn give(&self, memory: Vec<u8>) {
-        let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
-        if spares.len() < SPARES_MAX && memory.capacity() <= SPARE_BYTES_MAX {
-            spares.push(memory);
+    fn return_buffer(&self, memory: Vec<u8>) {
+        let mut free_buffers = self.free_buffers.lock().unwrap_or_else(PoisonError::into_inner);
+        if free_buffers.len() < FREE_BUFFERS_MAX && memory.capacity() <= FREE_BUFFER_BYTES_MAX {
+            free_buffers.push(memory);
         }
     }
 }
@@ -63,7 +63,7 @@ pub struct AdmittedBatch {
     bytes: Bytes,
     scratch: Option<Scratch>,
     is_stamped: bool,
-    condition: Option<Position>,
+    required_position: Option<Position>,
 }
 
 /// The position that a conditional append must get. It stays valid across restarts.
@@ -80,7 +80,13 @@ impl AdmittedBatch {
     /// checksums in one pass (message-batches.md). Refused bytes name the field and its position.
     pub fn admit(bytes: Bytes) -> Result<Self, FormatError> {
         let admitted = admit_with(&bytes, Vec::new())?;
-        Ok(AdmittedBatch { admitted, bytes, scratch: None, is_stamped: false, condition: None })
+        Ok(AdmittedBatch {
+            admitted,
+            bytes,
+            scratch: None,
+            is_stamped: false,
+            required_position: None,
+        })
     }
 
     /// [`AdmittedBatch::admit`] in memory of `scratch`. It goes back there when the batch is
@@ -89,9 +95,9 @@ impl AdmittedBatch {
         if !Admitted::needs_scratch(&bytes) {
             return AdmittedBatch::admit(bytes);
         }
-        let admitted = admit_with(&bytes, scratch.take())?;
+        let admitted = admit_with(&bytes, scratch.take_buffer())?;
         let scratch = Some(scratch.clone());
-        Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, condition: None })
+        Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, required_position: None })
     }
 
     /// Encodes `messages` as one batch, hashing each only once. It uses `scratch` like
@@ -100,10 +106,10 @@ impl AdmittedBatch {
         messages: impl IntoIterator<Item = Message<'a>>,
         scratch: &Scratch,
     ) -> Result<Self, BuildError> {
-        let (bytes, admitted) = build_admitted(messages, || scratch.take())?;
+        let (bytes, admitted) = build_admitted(messages, || scratch.take_buffer())?;
         let (scratch, bytes) =
             (Admitted::needs_scratch(&bytes).then(|| scratch.clone()), bytes.into());
-        Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, condition: None })
+        Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, required_position: None })
     }
 
     /// The batch as it was admitted, without its stamp.
@@ -121,19 +127,19 @@ impl AdmittedBatch {
     /// Makes the append conditional: the batch is stored at `position` or not at all.
     #[must_use]
     pub fn only_at(self, position: Position) -> Self {
-        AdmittedBatch { condition: Some(position), ..self }
+        AdmittedBatch { required_position: Some(position), ..self }
     }
 
     pub(crate) fn allows_offset(&self, offset: u64) -> bool {
-        self.condition.is_none_or(|position| position.offset == offset)
+        self.required_position.is_none_or(|position| position.offset == offset)
     }
 
     pub(crate) fn allows_incarnation(&self, incarnation: impl FnOnce() -> u64) -> bool {
-        self.condition.is_none_or(|position| position.incarnation == incarnation())
+        self.required_position.is_none_or(|position| position.incarnation == incarnation())
     }
 
     /// The header, if the batch keeps it.
-    pub(crate) fn kept_header(&self) -> Option<&BatchHeader> {
+    pub(crate) fn stamped_header(&self) -> Option<&BatchHeader> {
         self.is_stamped.then(|| self.admitted.header())
     }
 
@@ -164,7 +170,7 @@ impl AdmittedBatch {
         let header = self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
         let fields = *self.admitted.header();
         if let Some(scratch) = self.scratch {
-            scratch.give(self.admitted.into_scratch());
+            scratch.return_buffer(self.admitted.into_scratch());
         }
         (header, fields, self.bytes)
     }

@@ -170,7 +170,7 @@ impl Condition {
     ];
 
     #[rustfmt::skip]
-    fn row(self) -> ([Verdict; Operation::Retain as usize + 1], Remedy) {
+    fn verdicts_and_remedy(self) -> ([Verdict; Operation::Retain as usize + 1], Remedy) {
         use Remedy::{Operator, Reopen, Retry};
         let (ok, no) = (Verdict::Proceed, Verdict::Fail(self));
         let (read, next) = (Verdict::Wait(Event::BucketRead), Verdict::Wait(Event::Replaced));
@@ -197,26 +197,26 @@ impl Condition {
 
     /// Whether `operation` runs, waits or fails in this condition.
     pub fn verdict(self, operation: Operation) -> Verdict {
-        self.row().0[operation as usize]
+        self.verdicts_and_remedy().0[operation as usize]
     }
 
     /// What ends this condition.
     pub fn remedy(self) -> Remedy {
-        self.row().1
+        self.verdicts_and_remedy().1
     }
 }
 
 /// The conditions that hold for one partition. Their causes are independent, so several can hold at
 /// once, and the strictest verdict counts.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Conditions(u16);
+pub(crate) struct ConditionSet(u16);
 
 const _: () = assert!(Condition::ALL.len() <= u16::BITS as usize);
 
-impl Conditions {
+impl ConditionSet {
     pub(crate) fn with(self, condition: Condition, holds: bool) -> Self {
         let bit = 1 << condition as u16;
-        Conditions(if holds { self.0 | bit } else { self.0 & !bit })
+        ConditionSet(if holds { self.0 | bit } else { self.0 & !bit })
     }
 
     pub(crate) fn holds(self, condition: Condition) -> bool {
@@ -233,7 +233,7 @@ impl Conditions {
     }
 
     /// The most severe of the conditions that come with a [`Fault`](crate::Fault).
-    pub(crate) fn fault(self) -> Option<Condition> {
+    pub(crate) fn fault_condition(self) -> Option<Condition> {
         use Condition::{DirectoryLost, JournalLost, Poisoned};
         [DirectoryLost, JournalLost, Poisoned].into_iter().find(|it| self.holds(*it))
     }
@@ -243,7 +243,7 @@ impl Conditions {
     }
 }
 
-impl fmt::Debug for Conditions {
+impl fmt::Debug for ConditionSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.iter()).finish()
     }
@@ -251,12 +251,12 @@ impl fmt::Debug for Conditions {
 
 /// A partition's current conditions, and the tasks that wait for them to change.
 #[derive(Default)]
-pub(crate) struct Status {
-    conditions: Cell<Conditions>,
+pub(crate) struct PartitionStatus {
+    conditions: Cell<ConditionSet>,
     changed: Rc<Signal>,
 }
 
-impl Status {
+impl PartitionStatus {
     /// Only `Inner::set_condition` calls this.
     pub(crate) fn set(&self, condition: Condition, holds: bool) {
         if self.holds(condition) != holds {
@@ -265,7 +265,7 @@ impl Status {
         }
     }
 
-    pub(crate) fn conditions(&self) -> Conditions {
+    pub(crate) fn conditions(&self) -> ConditionSet {
         self.conditions.get()
     }
 
@@ -291,7 +291,7 @@ impl Status {
     }
 
     /// Ends once `operation` no longer has to wait, or the partition has stopped reading its bucket.
-    pub(crate) async fn decided(&self, operation: Operation) {
+    pub(crate) async fn wait_until_decided(&self, operation: Operation) {
         while matches!(self.verdict(operation), Verdict::Wait(_))
             && self.allows(Operation::Maintain)
         {
@@ -300,7 +300,7 @@ impl Status {
     }
 
     /// Ends once `operation` is refused.
-    pub(crate) async fn refused(&self, operation: Operation) {
+    pub(crate) async fn wait_until_refused(&self, operation: Operation) {
         while self.check(operation).is_ok() {
             self.changed.wait().await;
         }

@@ -166,9 +166,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_named_and_checked_at_both_ends() {
-        type Set = fn(&mut LogConfig, u64);
-        let options: &[(&str, Set, u64, u64)] = &[
+    fn validation_checks_both_limits_of_each_option_and_names_it() {
+        type Setter = fn(&mut LogConfig, u64);
+        let options: &[(&str, Setter, u64, u64)] = &[
             ("segment_size", |c, v| c.segment_bytes = v, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
             (
                 "messages_required_to_save",
@@ -186,13 +186,13 @@ mod tests {
             ("index_step", |c, v| c.index_step = v, 4096, 1 << 30),
         ];
         for (name, set, min, max) in options {
-            for (value, fine) in
+            for (value, is_valid) in
                 [(min - 1, false), (*min, true), (*max, true), (max + 1, false), (0, false)]
             {
                 let mut config = LogConfig::default();
                 set(&mut config, value);
                 let result = config.validate();
-                assert_eq!(result.is_ok(), fine, "{name} = {value}");
+                assert_eq!(result.is_ok(), is_valid, "{name} = {value}");
                 if let Err(error) = result {
                     assert!(error.to_string().starts_with(name), "{error}");
                 }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_size_off_the_sector_is_refused() {
+    fn a_segment_size_that_is_not_a_multiple_of_512_is_refused() {
         let config = LogConfig { segment_bytes: SEGMENT_BYTES_MIN + 1, ..LogConfig::default() };
         assert!(config.validate().unwrap_err().to_string().contains("multiple of 512"));
     }

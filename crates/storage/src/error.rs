@@ -28,7 +28,7 @@ pub struct Fault {
 
 impl Fault {
     /// The message with `advice` to reopen, unless that cannot help. Then the error names the remedy.
-    fn advising(&self, advice: &str) -> String {
+    fn message_with_advice(&self, advice: &str) -> String {
         match self.condition.remedy() {
             Remedy::Operator => self.error.to_string(),
             _ if self.error.is_read_only() => {
@@ -39,7 +39,7 @@ impl Fault {
     }
 }
 
-fn retry(error: &IoError) -> String {
+fn retry_message(error: &IoError) -> String {
     format!("{} and retry: {error}", error.remedy())
 }
 
@@ -53,21 +53,21 @@ pub enum AppendError {
     StorageFull(Arc<IoError>),
     /// The next segment's file could not be created, for example for lack of descriptors or
     /// permissions. Nothing of the batch was stored and no offset was used; append again to retry.
-    #[display("cannot create the next segment, nothing stored; {}", retry(_0))]
+    #[display("cannot create the next segment, nothing stored; {}", retry_message(_0))]
     NoSegment(Arc<IoError>),
     /// The active segment's file was closed to free a descriptor and could not be reopened. Nothing
     /// was stored and no offset was used, so the append can be retried. A flush that fails with
     /// this error has made nothing durable.
-    #[display("cannot open the active segment, nothing stored; {}", retry(_0))]
+    #[display("cannot open the active segment, nothing stored; {}", retry_message(_0))]
     NoFile(Arc<IoError>),
     /// The stored consumer offsets were unreadable when the partition was opened. One may be beyond
     /// the end of the log, so new messages could count as consumed. Nothing was stored and no
     /// offset was used. The engine rereads the offsets every second, so the append can be retried.
-    #[display("the stored consumer offsets cannot be read, nothing stored; {}", retry(_0))]
+    #[display("the stored consumer offsets cannot be read, nothing stored; {}", retry_message(_0))]
     Offsets(Arc<IoError>),
     /// A write or sync of this partition failed. The batch may or may not be stored. The partition
     /// takes no more appends until it is reopened; what was written before is still served.
-    #[display("{}", _0.advising("the partition refuses appends after a fault; reopen it"))]
+    #[display("{}", _0.message_with_advice("the partition refuses appends after a fault; reopen it"))]
     Poisoned(Arc<Fault>),
     /// The partition is closed or closing. Nothing of the batch was stored.
     #[display("the partition is closed, nothing stored; open it again and retry")]
@@ -128,7 +128,7 @@ pub enum AppendError {
 
 impl AppendError {
     /// The disk's error, if that is the cause.
-    pub(crate) fn io(&self) -> Option<&IoError> {
+    pub(crate) fn io_error(&self) -> Option<&IoError> {
         use AppendError::{NoFile, NoSegment, Offsets, Poisoned, StorageFull};
         match self {
             StorageFull(error) | NoSegment(error) | NoFile(error) | Offsets(error) => Some(error),
@@ -140,7 +140,7 @@ impl AppendError {
 
 impl std::error::Error for AppendError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(self.io()?)
+        Some(self.io_error()?)
     }
 }
 
@@ -209,14 +209,15 @@ impl PollError {
     /// bytes that are corrupt, unreadable or cut off inside a batch.
     pub fn is_hole(&self) -> bool {
         let PollError::Corrupt { why, .. } = self else { return false };
-        why.field == HOLE_FIELD || why.kind == SEGMENT_ENDED
+        why.field == HOLE_FIELD || why.kind == SEGMENT_ENDED_EARLY
     }
 }
 
 /// The field that the error for a missing segment names.
 pub(crate) const HOLE_FIELD: &str = "first_offset";
 /// The error for a file that ends between two batches, before the next segment begins.
-pub(crate) const SEGMENT_ENDED: FormatErrorKind = FormatErrorKind::Truncated { needed: 1, have: 0 };
+pub(crate) const SEGMENT_ENDED_EARLY: FormatErrorKind =
+    FormatErrorKind::Truncated { needed: 1, have: 0 };
 
 impl std::error::Error for PollError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
@@ -350,7 +351,7 @@ pub enum TrimError {
         error: IoError,
     },
     /// The partition has had a fault. Nothing was removed; reopen it and trim again.
-    #[display("{}", _0.advising("cannot delete segments after a fault; reopen the partition"))]
+    #[display("{}", _0.message_with_advice("cannot delete segments after a fault; reopen the partition"))]
     Poisoned(Arc<Fault>),
     /// The partition is closed. Nothing was removed, unless the close came while this was running.
     #[display("the partition is closed; open it again to delete segments")]
@@ -449,7 +450,7 @@ pub enum LogError {
 #[non_exhaustive]
 pub enum CloseError {
     /// The partition was poisoned. Earlier acknowledgements remain valid.
-    #[display("{}", _0.advising("closed after a fault; open it again to recover"))]
+    #[display("{}", _0.message_with_advice("closed after a fault; open it again to recover"))]
     Poisoned(Arc<Fault>),
     /// The final sync, truncation or update of the durable mark failed.
     #[display("the partition was not closed cleanly; open it again to recover: {_0}")]

@@ -41,11 +41,11 @@ mod recover;
 mod repair_source;
 mod resources;
 mod segment;
+mod semaphore;
 mod signal;
 mod stats;
 mod tier;
 mod tier_error;
-mod turns;
 mod watermarks;
 
 pub use batch::{Ack, AdmittedBatch, Answer, Appended, Position, Scratch};

@@ -15,9 +15,9 @@ pub(crate) struct Signal {
 
 #[derive(Default)]
 struct SignalState {
-    raised: u64,
+    raise_count: u64,
     /// Number of the next waiter.
-    next: u64,
+    last_waiter_id: u64,
     /// Who waits: at most one entry for each [`Wait`] that is alive.
     wakers: Vec<(u64, Waker)>,
 }
@@ -26,7 +26,7 @@ impl Signal {
     /// Wakes all who wait now.
     pub(crate) fn raise(&self) {
         let mut state = self.inner.borrow_mut();
-        state.raised += 1;
+        state.raise_count += 1;
         if state.wakers.is_empty() {
             return;
         }
@@ -43,42 +43,46 @@ impl Signal {
     }
 
     /// Ends at the first raise after this call. Cancel-safe.
-    pub(crate) fn wait(self: &Rc<Self>) -> Wait {
+    pub(crate) fn wait(self: &Rc<Self>) -> SignalWait {
         let mut state = self.inner.borrow_mut();
-        state.next += 1;
-        Wait { signal: Rc::clone(self), seen: state.raised, number: state.next }
+        state.last_waiter_id += 1;
+        SignalWait {
+            signal: Rc::clone(self),
+            initial_raise_count: state.raise_count,
+            waiter_id: state.last_waiter_id,
+        }
     }
 }
 
 /// The future of [`Signal::wait`]. A dropped one leaves nothing behind: those who give up waiting
 /// for a signal that is never raised must not pile up in it.
-pub(crate) struct Wait {
+pub(crate) struct SignalWait {
     signal: Rc<Signal>,
-    seen: u64,
-    number: u64,
+    initial_raise_count: u64,
+    waiter_id: u64,
 }
 
-impl Future for Wait {
+impl Future for SignalWait {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.signal.inner.borrow_mut();
-        if state.raised != self.seen {
+        if state.raise_count != self.initial_raise_count {
             return Poll::Ready(());
         }
-        match state.wakers.iter_mut().find(|(number, _)| *number == self.number) {
+        match state.wakers.iter_mut().find(|(number, _)| *number == self.waiter_id) {
             Some((_, waker)) => waker.clone_from(cx.waker()),
-            None => state.wakers.push((self.number, cx.waker().clone())),
+            None => state.wakers.push((self.waiter_id, cx.waker().clone())),
         }
         Poll::Pending
     }
 }
 
-impl Drop for Wait {
+impl Drop for SignalWait {
     fn drop(&mut self) {
         let mut state = self.signal.inner.borrow_mut();
-        if let Some(place) = state.wakers.iter().position(|(number, _)| *number == self.number) {
-            let waker = state.wakers.swap_remove(place);
+        if let Some(index) = state.wakers.iter().position(|(number, _)| *number == self.waiter_id) {
+            let waker = state.wakers.swap_remove(index);
             // Its drop may run code of the task's.
             drop(state);
             drop(waker);
@@ -87,7 +91,7 @@ impl Drop for Wait {
 }
 
 /// The result of `work`, unless `deadline` ends first.
-pub(crate) fn before<T>(
+pub(crate) fn run_with_deadline<T>(
     deadline: impl Future<Output = ()>,
     work: impl Future<Output = T>,
 ) -> impl Future<Output = Option<T>> {
@@ -112,28 +116,28 @@ pub(crate) async fn first_of(one: impl Future<Output = ()>, other: impl Future<O
 
 /// An answer that is given once and awaited once.
 pub(crate) struct Promise<T> {
-    slot: Rc<RefCell<Slot<T>>>,
+    slot: Rc<RefCell<PromiseState<T>>>,
 }
 
-enum Slot<T> {
+enum PromiseState<T> {
     Waiting(Option<Waker>),
-    Given(T),
-    Gone,
+    Resolved(T),
+    Closed,
 }
 
 impl<T: 'static> Promise<T> {
     /// The promise and the future of its answer. The future gives `None` where the promise was
     /// dropped without an answer.
     pub(crate) fn new() -> (Self, impl Future<Output = Option<T>> + 'static) {
-        let slot = Rc::new(RefCell::new(Slot::Waiting(None)));
+        let slot = Rc::new(RefCell::new(PromiseState::Waiting(None)));
         let promise = Promise { slot: Rc::clone(&slot) };
         let future = poll_fn(move |cx| {
             let mut state = slot.borrow_mut();
-            match std::mem::replace(&mut *state, Slot::Gone) {
-                Slot::Given(value) => Poll::Ready(Some(value)),
-                Slot::Gone => Poll::Ready(None),
-                Slot::Waiting(_) => {
-                    *state = Slot::Waiting(Some(cx.waker().clone()));
+            match std::mem::replace(&mut *state, PromiseState::Closed) {
+                PromiseState::Resolved(value) => Poll::Ready(Some(value)),
+                PromiseState::Closed => Poll::Ready(None),
+                PromiseState::Waiting(_) => {
+                    *state = PromiseState::Waiting(Some(cx.waker().clone()));
                     Poll::Pending
                 }
             }
@@ -142,15 +146,15 @@ impl<T: 'static> Promise<T> {
     }
 
     /// Gives the answer.
-    pub(crate) fn give(self, value: T) {
-        self.put(Slot::Given(value));
+    pub(crate) fn resolve(self, value: T) {
+        self.set_state_and_wake(PromiseState::Resolved(value));
     }
 }
 
 impl<T> Promise<T> {
-    fn put(&self, next: Slot<T>) {
+    fn set_state_and_wake(&self, next: PromiseState<T>) {
         let before = std::mem::replace(&mut *self.slot.borrow_mut(), next);
-        if let Slot::Waiting(Some(waker)) = before {
+        if let PromiseState::Waiting(Some(waker)) = before {
             waker.wake();
         }
     }
@@ -158,8 +162,8 @@ impl<T> Promise<T> {
 
 impl<T> Drop for Promise<T> {
     fn drop(&mut self) {
-        if matches!(*self.slot.borrow(), Slot::Waiting(_)) {
-            self.put(Slot::Gone);
+        if matches!(*self.slot.borrow(), PromiseState::Waiting(_)) {
+            self.set_state_and_wake(PromiseState::Closed);
         }
     }
 }
@@ -171,26 +175,26 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::Wake;
 
-    struct Count(AtomicUsize);
-    impl Wake for Count {
+    struct WakeCounter(AtomicUsize);
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     #[test]
-    fn a_raise_between_wait_and_poll_is_seen() {
+    fn a_raise_before_the_first_poll_completes_the_wait() {
         let signal = Rc::new(Signal::default());
         let mut wait = pin!(signal.wait());
         signal.raise();
-        let waker = Waker::from(Arc::new(Count(AtomicUsize::new(0))));
+        let waker = Waker::from(Arc::new(WakeCounter(AtomicUsize::new(0))));
         assert!(wait.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
     }
 
     #[test]
     fn a_raise_wakes_each_waiter_once() {
         let signal = Rc::new(Signal::default());
-        let count = Arc::new(Count(AtomicUsize::new(0)));
+        let count = Arc::new(WakeCounter(AtomicUsize::new(0)));
         let waker = Waker::from(Arc::clone(&count));
         let mut cx = Context::from_waker(&waker);
         let mut wait = pin!(signal.wait());
@@ -202,10 +206,10 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_up_waiting_leaves_no_waker_behind() {
+    fn a_dropped_wait_releases_its_waker() {
         let signal = Rc::new(Signal::default());
         for _ in 0..100 {
-            let task = Arc::new(Count(AtomicUsize::new(0)));
+            let task = Arc::new(WakeCounter(AtomicUsize::new(0)));
             let waker = Waker::from(Arc::clone(&task));
             let mut wait = Box::pin(signal.wait());
             assert!(wait.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
@@ -215,9 +219,9 @@ mod tests {
     }
 
     #[test]
-    fn two_waits_of_one_task_are_two() {
+    fn dropping_one_wait_keeps_another_wait_of_the_same_task() {
         let signal = Rc::new(Signal::default());
-        let count = Arc::new(Count(AtomicUsize::new(0)));
+        let count = Arc::new(WakeCounter(AtomicUsize::new(0)));
         let waker = Waker::from(Arc::clone(&count));
         let mut cx = Context::from_waker(&waker);
         let (mut kept, mut dropped) = (pin!(signal.wait()), Box::pin(signal.wait()));
@@ -230,8 +234,8 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_promise_ends_its_future() {
-        let waker = Waker::from(Arc::new(Count(AtomicUsize::new(0))));
+    fn a_promise_yields_its_value_or_none_if_dropped() {
+        let waker = Waker::from(Arc::new(WakeCounter(AtomicUsize::new(0))));
         let mut cx = Context::from_waker(&waker);
         let (promise, future) = Promise::<u32>::new();
         let mut future = pin!(future);
@@ -240,7 +244,7 @@ mod tests {
         assert_eq!(future.as_mut().poll(&mut cx), Poll::Ready(None));
         let (promise, future) = Promise::new();
         let mut future = pin!(future);
-        promise.give(7);
+        promise.resolve(7);
         assert_eq!(future.as_mut().poll(&mut cx), Poll::Ready(Some(7)));
     }
 }

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use crate::condition::{Condition, Conditions, Operation, Verdict};
+use crate::condition::{Condition, ConditionSet, Operation, Verdict};
 use crate::policy::RetentionHold;
 use crate::watermarks::Watermarks;
 
@@ -46,7 +46,7 @@ macro_rules! counts {
             pub waiting_appends: usize,
             /// The most severe condition that holds. Use [`Self::verdict`] to learn what is allowed.
             pub condition: Condition,
-            pub(crate) conditions: Conditions,
+            pub(crate) conditions: ConditionSet,
             /// While a replica is [refilling](Condition::Refilling), the messages left to check or copy.
             pub missing_messages: u64,
             /// The partition takes no more appends.
@@ -61,7 +61,7 @@ macro_rules! counts {
 
         impl PartitionStats {
             /// The statistics of an idle partition with these counts.
-            pub(crate) fn new(watermarks: Watermarks, conditions: Conditions, counts: Counts) -> Self {
+            pub(crate) fn new(watermarks: Watermarks, conditions: ConditionSet, counts: Counts) -> Self {
                 PartitionStats {
                     watermarks,
                     segments: 0,
@@ -72,7 +72,7 @@ macro_rules! counts {
                     condition: conditions.most_severe(),
                     conditions,
                     missing_messages: 0,
-                    poisoned: conditions.fault().is_some(),
+                    poisoned: conditions.fault_condition().is_some(),
                     files_missing: conditions.holds(Condition::DirectoryLost),
                     storage_full: false,
                     retention_hold: None,
@@ -146,26 +146,26 @@ counts! {
 
 /// The counters of one partition, and those of its shard beside them, which outlive it.
 #[derive(Clone, Default)]
-pub(crate) struct Tally {
-    mine: Rc<Counters>,
+pub(crate) struct PartitionCounters {
+    partition: Rc<Counters>,
     shard: Rc<Counters>,
 }
 
-impl Tally {
+impl PartitionCounters {
     /// Those of a new partition beside `shard`'s.
-    pub(crate) fn beside(shard: &Rc<Counters>) -> Self {
-        Tally { mine: Rc::default(), shard: Rc::clone(shard) }
+    pub(crate) fn with_shard_totals(shard: &Rc<Counters>) -> Self {
+        PartitionCounters { partition: Rc::default(), shard: Rc::clone(shard) }
     }
 
     /// Adds `count` to both.
     pub(crate) fn add(&self, which: impl Fn(&Counters) -> &Cell<u64>, count: u64) {
-        for counter in [which(&self.mine), which(&self.shard)] {
+        for counter in [which(&self.partition), which(&self.shard)] {
             counter.set(counter.get() + count);
         }
     }
 
     /// What this partition has counted.
     pub(crate) fn read(&self) -> Counts {
-        self.mine.read()
+        self.partition.read()
     }
 }

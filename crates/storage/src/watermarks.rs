@@ -39,7 +39,7 @@ impl Watermarks {
     }
 
     /// The watermark of an acknowledgement level.
-    pub(crate) fn at(&self, level: Ack) -> u64 {
+    pub(crate) fn for_level(&self, level: Ack) -> u64 {
         match level {
             Ack::Appended => self.appended,
             Ack::Written => self.written,
@@ -50,7 +50,7 @@ impl Watermarks {
     /// Raises `written` or `durable` to `to`, unless the other path has already passed it.
     pub(crate) fn raise(&mut self, level: Ack, to: u64) {
         match level {
-            _ if to <= self.at(level) => {}
+            _ if to <= self.for_level(level) => {}
             Ack::Durable => self.set_durable(to),
             _ => self.set_written(to),
         }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_move_forward_in_order() {
+    fn watermarks_can_be_advanced_in_order() {
         let mut marks = Watermarks::new(5, 10);
         marks.set_appended(20);
         marks.set_written(15);
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "watermarks may not go")]
-    fn durable_never_passes_written() {
+    fn raising_durable_above_written_panics() {
         let mut marks = Watermarks::new(0, 10);
         marks.set_appended(20);
         marks.set_durable(11);
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "watermarks may not go")]
-    fn nothing_goes_back() {
+    fn lowering_a_watermark_panics() {
         Watermarks::new(0, 10).set_appended(9);
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Set in the program that runs in its own mount namespace.
-const APART: &str = "CORELOG_POWERCUT_APART";
+const IN_NAMESPACE_ENV: &str = "CORELOG_POWERCUT_APART";
 
 /// The machine did not do what the rig needs: nothing is said about the engine.
 #[derive(Debug, thiserror::Error)]
@@ -36,8 +36,8 @@ pub fn run(command: &mut Command) -> Result<String, Trouble> {
         Err(error) => Err(Trouble { doing, what: error.to_string() }),
         Ok(done) if done.status.success() => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
         Ok(done) => {
-            let said = String::from_utf8_lossy(&done.stderr);
-            Err(Trouble { doing, what: format!("{}: {}", done.status, said.trim()) })
+            let stderr = String::from_utf8_lossy(&done.stderr);
+            Err(Trouble { doing, what: format!("{}: {}", done.status, stderr.trim()) })
         }
     }
 }
@@ -77,7 +77,7 @@ pub fn check(programs: &[&str]) -> Result<(), Trouble> {
 /// # Errors
 /// It cannot be done here.
 pub fn apart() -> Result<(), Trouble> {
-    if std::env::var_os(APART).is_some() {
+    if std::env::var_os(IN_NAMESPACE_ENV).is_some() {
         return Ok(());
     }
     let program = std::env::current_exe();
@@ -87,5 +87,5 @@ pub fn apart() -> Result<(), Trouble> {
     };
     let mut unshare = Command::new("unshare");
     unshare.args(["--mount", "--propagation", "private", "--"]).arg(program.map_err(trouble)?);
-    Err(trouble(unshare.args(std::env::args_os().skip(1)).env(APART, "1").exec()))
+    Err(trouble(unshare.args(std::env::args_os().skip(1)).env(IN_NAMESPACE_ENV, "1").exec()))
 }

@@ -7,10 +7,10 @@ use std::sync::Once;
 /// This process's directory below `base`, on the file system of the build, for directories that its
 /// tests name. What ended processes have left there goes; what this one leaves stays, to be looked
 /// into, until another run.
-pub fn of_this_run(base: &Path) -> PathBuf {
-    static LEFTOVERS: Once = Once::new();
+pub fn process_dir(base: &Path) -> PathBuf {
+    static CLEANUP: Once = Once::new();
     let own = std::process::id().to_string();
-    LEFTOVERS.call_once(|| {
+    CLEANUP.call_once(|| {
         for entry in fs::read_dir(base).into_iter().flatten().flatten() {
             let name = entry.file_name();
             // An earlier process may have had this one's id.

@@ -4,7 +4,7 @@ use std::env;
 use std::process::Command;
 
 /// Set in the process that [`runs_alone`] starts.
-const CHILD: &str = "CORELOG_TEST_ALONE";
+const IS_CHILD_ENV: &str = "CORELOG_TEST_ALONE";
 
 /// Runs the test with the full path `name` alone in a new process. Returns true in that process, and
 /// false in the caller's after the test has passed.
@@ -12,12 +12,12 @@ const CHILD: &str = "CORELOG_TEST_ALONE";
 /// # Panics
 /// If the test fails or does not exist.
 pub fn runs_alone(name: &str) -> bool {
-    if env::var_os(CHILD).is_some() {
+    if env::var_os(IS_CHILD_ENV).is_some() {
         return true;
     }
     let child = Command::new(env::current_exe().expect("the test binary has a path"))
         .args([name, "--exact", "--nocapture"])
-        .env(CHILD, "1")
+        .env(IS_CHILD_ENV, "1")
         .output()
         .expect("the test binary starts");
     let (out, err) =

@@ -121,15 +121,15 @@ pub fn tmpfs(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
 
 /// The kernel's overlay on an ext4 below `dir`: its mount point and the guard of both.
 pub fn overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
-    on_ext4(dir, mib, &["mount", "-t", "overlay", "overlay"])
+    overlay_on_ext4(dir, mib, &["mount", "-t", "overlay", "overlay"])
 }
 
 /// Like [`overlay`], with fuse-overlayfs.
 pub fn fuse_overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
-    on_ext4(dir, mib, &["fuse-overlayfs"])
+    overlay_on_ext4(dir, mib, &["fuse-overlayfs"])
 }
 
-fn on_ext4(dir: &Path, mib: u64, command: &[&str]) -> (PathBuf, Mounted) {
+fn overlay_on_ext4(dir: &Path, mib: u64, command: &[&str]) -> (PathBuf, Mounted) {
     let (below, mut mounted) = on_sectors(dir, "ext4", &["-m", "0", "-O", "has_journal"], mib, 512);
     let layers = ["lower", "upper", "work"].map(|name| {
         fs::create_dir(below.join(name)).expect("it is writable");

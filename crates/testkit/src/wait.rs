@@ -26,7 +26,7 @@ pub fn until<T: Debug>(
 ) -> T {
     match within(LIMIT, observe, accept) {
         Ok(seen) => seen,
-        Err(last) => panic!("{}", timed_out(what, &last)),
+        Err(last) => panic!("{}", timeout_message(what, &last)),
     }
 }
 
@@ -55,7 +55,7 @@ pub fn within<T>(
 }
 
 /// Line breaks are restored, because most observations are logs.
-fn timed_out(what: &str, last: &dyn Debug) -> String {
+fn timeout_message(what: &str, last: &dyn Debug) -> String {
     let last = format!("{last:?}").replace("\\n", "\n");
     format!("timed out after {LIMIT:?} waiting for: {what}\nlast seen: {last}")
 }
@@ -73,6 +73,6 @@ mod tests {
     #[test]
     fn a_timeout_reports_the_last_observation() {
         let last = within(Duration::ZERO, || "one\ntwo", |_| false).unwrap_err();
-        assert!(timed_out("three", &last).ends_with("for: three\nlast seen: \"one\ntwo\""));
+        assert!(timeout_message("three", &last).ends_with("for: three\nlast seen: \"one\ntwo\""));
     }
 }

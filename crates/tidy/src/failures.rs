@@ -2,9 +2,9 @@
 
 use crate::finding::Finding;
 use crate::markdown;
-use crate::source::{Source, begins};
+use crate::source::{Source, starts_with_pattern};
 
-pub(crate) const PAGE: &str = "crates/storage/tests/known-failures.md";
+pub(crate) const KNOWN_FAILURES_PAGE: &str = "crates/storage/tests/known-failures.md";
 
 /// Paths that name no crate are relative to this folder.
 const DEFAULT_DIR: &str = "crates/storage/tests/storage/";
@@ -12,18 +12,22 @@ const DEFAULT_DIR: &str = "crates/storage/tests/storage/";
 /// Reports each named test that is not in `sources`, and a page that names none.
 pub(crate) fn missing_tests(text: &str, sources: &[Source]) -> Vec<Finding> {
     let spans = (1..).zip(text.lines()).flat_map(|(line, content)| {
-        markdown::spans(content).into_iter().map(move |span| (line, span))
+        markdown::code_spans(content).into_iter().map(move |span| (line, span))
     });
     let named: Vec<_> = spans.filter(|(_, span)| span.contains(".rs::")).collect();
     if named.is_empty() {
-        return vec![Finding::new(PAGE, 1, "the page names no test")];
+        return vec![Finding::new(KNOWN_FAILURES_PAGE, 1, "the page names no test")];
     }
-    let missing = named.iter().filter(|(_, test)| !exists(test, sources));
-    missing.map(|(line, test)| Finding::new(PAGE, *line, format!("no such test: {test}"))).collect()
+    let missing = named.iter().filter(|(_, test)| !test_exists(test, sources));
+    missing
+        .map(|(line, test)| {
+            Finding::new(KNOWN_FAILURES_PAGE, *line, format!("no such test: {test}"))
+        })
+        .collect()
 }
 
 /// Whether `file::function` is a test.
-fn exists(test: &str, sources: &[Source]) -> bool {
+fn test_exists(test: &str, sources: &[Source]) -> bool {
     let Some((file, function)) = test.split_once("::") else { return false };
     let is_whole = ["crates/", "benches/"].iter().any(|top| file.starts_with(top));
     let path = match is_whole {
@@ -33,7 +37,7 @@ fn exists(test: &str, sources: &[Source]) -> bool {
     let Some(source) = sources.iter().find(|source| source.path == path) else { return false };
     let tokens = source.tokens();
     (0..tokens.len()).any(|i| {
-        begins(&tokens[i..], "# [ test ]")
+        starts_with_pattern(&tokens[i..], "# [ test ]")
             && tokens[i + 4..].iter().position(|token| token.text == "fn").is_some_and(|fun| {
                 // Another attribute may stand in between, another body not.
                 let between = &tokens[i + 4..i + 4 + fun];

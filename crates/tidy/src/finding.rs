@@ -10,23 +10,23 @@ pub(crate) struct Finding {
     /// Line, from 1.
     pub(crate) line: usize,
     /// What is wrong and what would be right.
-    pub(crate) what: String,
+    pub(crate) message: String,
 }
 
 impl Finding {
-    pub(crate) fn new(path: &str, line: usize, what: impl Into<String>) -> Finding {
-        Finding { path: path.into(), line, what: what.into() }
+    pub(crate) fn new(path: &str, line: usize, message: impl Into<String>) -> Finding {
+        Finding { path: path.into(), line, message: message.into() }
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}", self.path, self.line, self.what)
+        write!(f, "{}:{}: {}", self.path, self.line, self.message)
     }
 }
 
 /// Fails with every finding, one per line.
-pub(crate) fn none(findings: impl IntoIterator<Item = Finding>) {
+pub(crate) fn assert_no_findings(findings: impl IntoIterator<Item = Finding>) {
     let lines: Vec<_> = findings.into_iter().map(|finding| finding.to_string()).collect();
     assert!(lines.is_empty(), "{} finding(s):\n{}", lines.len(), lines.join("\n"));
 }

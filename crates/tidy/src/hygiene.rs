@@ -1,10 +1,10 @@
 //! File headers, ignored tests, machine paths and registry hosts.
 
 use crate::finding::Finding;
-use crate::source::{Source, begins};
+use crate::source::{Source, starts_with_pattern};
 
 /// A source file starts with `//!`. A fuzz target may start with `#![no_main]`.
-pub(crate) fn shape(source: &Source) -> Vec<Finding> {
+pub(crate) fn length_and_header(source: &Source) -> Vec<Finding> {
     let Source { path, text, .. } = source;
     let mut findings = Vec::new();
     let is_fuzz_target = path.contains("/fuzz/") && text.starts_with("#![no_main]");
@@ -21,21 +21,21 @@ pub(crate) fn shape(source: &Source) -> Vec<Finding> {
 /// No test is switched off with `#[ignore]`.
 pub(crate) fn ignored_tests(source: &Source) -> Vec<Finding> {
     let tokens = source.tokens();
-    let ignored = (0..tokens.len()).filter(|i| begins(&tokens[*i..], "# [ ignore"));
+    let ignored = (0..tokens.len()).filter(|i| starts_with_pattern(&tokens[*i..], "# [ ignore"));
     let what = "ignored test; fix it or remove it";
     ignored.map(|i| Finding::new(&source.path, source.line(tokens[i].at), what)).collect()
 }
 
 /// Folders that exist on one machine only, and hosts that a registry's own client knows by itself.
 /// Written in halves, so that the list does not find itself.
-const PLACES: &[&str] = &[
+const MACHINE_PATHS: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/fa", "rm/"),
     concat!("/ho", "me/"),
     concat!("/ro", "ot/"),
     concat!("/tm", "p/"),
 ];
-const HOSTS: &[&str] = &[
+const REGISTRY_HOSTS: &[&str] = &[
     concat!("crates", ".io/"),
     concat!("index.", "crates"),
     concat!("static.", "crates"),
@@ -45,22 +45,22 @@ const HOSTS: &[&str] = &[
 ];
 
 /// No path of one machine, no registry host.
-pub(crate) fn places(path: &str, text: &str) -> Vec<Finding> {
+pub(crate) fn machine_paths_and_hosts(path: &str, text: &str) -> Vec<Finding> {
     // A folder of the tree may have such a name; a place of a machine has nothing before it.
     let inner = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '}' | ')' | '>');
     let mut findings = Vec::new();
     for (i, line) in text.lines().enumerate() {
-        for place in PLACES {
+        for pattern in MACHINE_PATHS {
             let outer = |(at, _): &(usize, &str)| !line[..*at].ends_with(inner);
-            if line.match_indices(place).any(|found| outer(&found)) {
+            if line.match_indices(pattern).any(|found| outer(&found)) {
                 findings.push(Finding::new(
                     path,
                     i + 1,
-                    format!("{place} is a machine-specific path"),
+                    format!("{pattern} is a machine-specific path"),
                 ));
             }
         }
-        for host in HOSTS.iter().filter(|host| line.contains(**host)) {
+        for host in REGISTRY_HOSTS.iter().filter(|host| line.contains(**host)) {
             findings.push(Finding::new(path, i + 1, format!("{host} is a registry host")));
         }
     }
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn a_missing_header_is_reported() {
-        let check = |path, text: &str| lines(&shape(&Source::new(path, text)));
+        let check = |path, text: &str| lines(&length_and_header(&Source::new(path, text)));
         assert!(check("a.rs", "//! x\n").is_empty());
         assert!(check("crates/a/fuzz/fuzz_targets/x.rs", "#![no_main]\n").is_empty());
         for text in ["", "// a\n", "//!\n", "#![no_main]\n", "\n//! a\n"] {
@@ -90,9 +90,13 @@ mod tests {
 
     #[test]
     fn machine_paths_and_registry_hosts_are_reported() {
-        for place in PLACES.iter().chain(HOSTS) {
-            assert_eq!(lines(&places("a.md", &format!("a\nsee \"{place}x\"\n"))), [2], "{place}");
+        for pattern in MACHINE_PATHS.iter().chain(REGISTRY_HOSTS) {
+            assert_eq!(
+                lines(&machine_paths_and_hosts("a.md", &format!("a\nsee \"{pattern}x\"\n"))),
+                [2],
+                "{pattern}"
+            );
         }
-        assert!(places("a.md", "target/tmp/x ${dir}/tmp/x\n").is_empty());
+        assert!(machine_paths_and_hosts("a.md", "target/tmp/x ${dir}/tmp/x\n").is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! Storage and shard reach the operating system only through `corelog-io`.
 
 use crate::finding::Finding;
-use crate::source::{Source, begins};
+use crate::source::{Source, starts_with_pattern};
 
 /// Where storage may read a file's length: any number of times in a folder, once in a file.
 /// Files are preallocated, so their length is not the end of their data.
@@ -18,7 +18,7 @@ const FILE_LENGTH_READERS: &[&str] = &[
 ];
 
 /// Calls that the simulator cannot intercept, as token patterns.
-const DIRECT_IO: &[&str] = &[
+const DIRECT_OS_CALLS: &[&str] = &[
     "std : : fs",
     "std : : net",
     "std : : process",
@@ -29,16 +29,18 @@ const DIRECT_IO: &[&str] = &[
 ];
 
 /// Storage and shard use none of [`DIRECT_IO`] outside their tests.
-pub(crate) fn direct_io(source: &Source) -> Vec<Finding> {
+pub(crate) fn direct_os_calls(source: &Source) -> Vec<Finding> {
     let above = ["crates/storage/src/", "crates/shard/src/"];
     if source.is_test() || !above.iter().any(|path| source.path.starts_with(path)) {
         return vec![];
     }
-    let shipped = source.shipped();
+    let shipped = source.without_test_items();
     let tokens = shipped.tokens();
     let mut findings = Vec::new();
     for (i, token) in tokens.iter().enumerate() {
-        for pattern in DIRECT_IO.iter().filter(|pattern| begins(&tokens[i..], pattern)) {
+        for pattern in
+            DIRECT_OS_CALLS.iter().filter(|pattern| starts_with_pattern(&tokens[i..], pattern))
+        {
             let what =
                 format!("{} bypasses corelog-io and the simulator", { pattern.replace(' ', "") });
             findings.push(Finding::new(&source.path, source.line(token.at), what));
@@ -48,7 +50,7 @@ pub(crate) fn direct_io(source: &Source) -> Vec<Finding> {
 }
 
 /// Only the owners of a partition's directory and of a journal's file change names.
-pub(crate) fn name_changes(source: &Source) -> Vec<Finding> {
+pub(crate) fn directory_changes(source: &Source) -> Vec<Finding> {
     let file = source.path.strip_prefix("crates/storage/src/");
     if source.is_test()
         || file.is_none_or(|file| file.starts_with("dir/") || file == "journal/file.rs")
@@ -65,10 +67,10 @@ pub(crate) fn name_changes(source: &Source) -> Vec<Finding> {
         "disk ( ) . rename",
         "disk ( ) . remove",
     ];
-    let shipped = source.shipped();
+    let shipped = source.without_test_items();
     let tokens = shipped.tokens();
-    let changes =
-        (0..tokens.len()).filter(|i| calls.iter().any(|call| begins(&tokens[*i..], call)));
+    let changes = (0..tokens.len())
+        .filter(|i| calls.iter().any(|call| starts_with_pattern(&tokens[*i..], call)));
     let what = "only PartitionDir may create, rename, remove or sync a name";
     changes.map(|i| Finding::new(&source.path, source.line(tokens[i].at), what)).collect()
 }
@@ -85,19 +87,19 @@ pub(crate) fn recovery_phases(source: &Source) -> Vec<Finding> {
             "create",
             "recreate",
             "touch",
-            "record",
-            "install",
+            "create_marker_file",
+            "write_atomically",
             "rename",
             "remove",
-            "commit",
-            "advance",
+            "commit_manifest",
+            "advance_mark",
             "rewrite_manifest",
             "Executor",
             "PartitionDir",
         ],
         _ => return vec![],
     };
-    let shipped = source.shipped();
+    let shipped = source.without_test_items();
     let found = shipped.tokens().into_iter().filter(|token| forbidden.contains(&token.text));
     found
         .map(|token| {
@@ -115,13 +117,16 @@ pub(crate) fn file_lengths(source: &Source) -> Vec<Finding> {
         return vec![];
     }
     let allowed = usize::from(FILE_LENGTH_READERS.contains(&file));
-    let shipped = source.shipped();
+    let shipped = source.without_test_items();
     let tokens = shipped.tokens();
-    let asks = tokens.iter().enumerate().filter(|(i, token)| {
-        begins(&tokens[*i..], ". len ( ) . await") || token.text == "metadata"
+    let length_reads = tokens.iter().enumerate().filter(|(i, token)| {
+        starts_with_pattern(&tokens[*i..], ". len ( ) . await") || token.text == "metadata"
     });
     let what = "a file's length is not the end of its data; see FILE_LENGTH_READERS";
-    asks.skip(allowed).map(|(_, token)| Finding::new(path, source.line(token.at), what)).collect()
+    length_reads
+        .skip(allowed)
+        .map(|(_, token)| Finding::new(path, source.line(token.at), what))
+        .collect()
 }
 
 #[cfg(test)]
@@ -130,10 +135,10 @@ mod tests {
     use crate::finding::lines;
 
     #[test]
-    fn direct_io_in_storage_or_shard_is_reported() {
+    fn a_direct_os_call_in_storage_or_shard_is_reported() {
         let text = "use std::fs;\nfn f() { std::time::Instant::now(); }\n\
             #[cfg(test)]\nmod tests { use std::fs; }\n";
-        let check = |path| lines(&direct_io(&Source::new(path, text)));
+        let check = |path| lines(&direct_os_calls(&Source::new(path, text)));
         assert_eq!(check("crates/storage/src/a.rs"), [1, 2]);
         assert_eq!(check("crates/shard/src/a/b.rs"), [1, 2]);
         assert!(check("crates/engine/src/a.rs").is_empty());
@@ -141,28 +146,28 @@ mod tests {
     }
 
     #[test]
-    fn a_change_outside_its_owner_is_reported() {
+    fn a_file_change_outside_the_owning_module_is_reported() {
         let text = "async fn f() {\ndisk.remove(p).await;\nx.disk().sync_dir(p).await;\ndir.sync().await; }";
         let source = |file| Source::new(&format!("crates/storage/src/{file}"), text);
-        assert_eq!(lines(&name_changes(&source("partition/a.rs"))), [2, 3]);
-        assert!(name_changes(&source("dir/a.rs")).is_empty());
+        assert_eq!(lines(&directory_changes(&source("partition/a.rs"))), [2, 3]);
+        assert!(directory_changes(&source("dir/a.rs")).is_empty());
         assert_eq!(lines(&recovery_phases(&source("recover/plan/a.rs"))), [1]);
         assert_eq!(lines(&recovery_phases(&source("recover/survey/a.rs"))), [2, 4]);
         assert!(recovery_phases(&source("recover/execute/a.rs")).is_empty());
     }
 
     #[test]
-    fn a_file_length_read_elsewhere_is_reported() {
-        let ask = "async fn end(f: &F) { f\n.len()\n.await }\n";
+    fn a_file_length_read_in_an_unlisted_module_is_reported() {
+        let length_read = "async fn end(f: &F) { f\n.len()\n.await }\n";
         let check = |path: &str, text: &str| {
             file_lengths(&Source::new(&format!("crates/storage/{path}"), text)).len()
         };
-        assert_eq!(check("src/recover/scan.rs", &ask.repeat(3)), 0);
-        assert_eq!(check("src/dir/segment.rs", ask), 0);
-        assert_eq!(check("src/dir/segment.rs", &ask.repeat(3)), 2);
-        assert_eq!(check("src/appender.rs", ask), 1);
+        assert_eq!(check("src/recover/scan.rs", &length_read.repeat(3)), 0);
+        assert_eq!(check("src/dir/segment.rs", length_read), 0);
+        assert_eq!(check("src/dir/segment.rs", &length_read.repeat(3)), 2);
+        assert_eq!(check("src/appender.rs", length_read), 1);
         assert_eq!(check("src/read.rs", "fn f() { x.metadata()?.len() }"), 1);
-        assert_eq!(check("tests/a.rs", ask), 0);
+        assert_eq!(check("tests/a.rs", length_read), 0);
         assert_eq!(check("src/read.rs", "fn f() { vec.len() }"), 0);
     }
 }

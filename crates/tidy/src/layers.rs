@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use crate::finding::Finding;
-use crate::source::{Source, Token, begins};
+use crate::source::{Source, Token, starts_with_pattern};
 
 /// The source folder of each layered crate and its top-level modules, lowest first.
 pub(crate) const CRATES: &[(&str, &[&str])] = &[
@@ -92,18 +92,20 @@ pub(crate) fn check(src: &str, order: &[&str], sources: &[Source]) -> Vec<Findin
     // `None`, the base, sorts below every listed layer.
     let layer = |module: &str| order.iter().position(|listed| *listed == module);
     let mut findings = Vec::new();
-    for module in order.iter().filter(|module| files.iter().all(|(file, _)| top(file) != **module))
+    for module in order
+        .iter()
+        .filter(|module| files.iter().all(|(file, _)| top_level_module(file) != **module))
     {
         findings.push(Finding::new(file!(), 1, format!("{src}{module} does not exist")));
     }
     for (file, source) in files.iter().filter(|(file, _)| *file != "lib") {
-        let own = top(file);
+        let own = top_level_module(file);
         if own != *file && layer(own).is_none() {
             findings.push(Finding::new(&source.path, 1, format!("add {own} to {}", file!())));
             continue;
         }
         let depth = file.trim_end_matches("/mod").split('/').count();
-        let shipped = source.shipped();
+        let shipped = source.without_test_items();
         for name in root_names(&shipped.tokens(), depth) {
             let used = exports.get(name.text).map_or(name.text, String::as_str);
             if layer(used) > layer(own) {
@@ -115,14 +117,14 @@ pub(crate) fn check(src: &str, order: &[&str], sources: &[Source]) -> Vec<Findin
     findings
 }
 
-fn top(file: &str) -> &str {
+fn top_level_module(file: &str) -> &str {
     file.split_once('/').map_or(file, |(folder, _)| folder)
 }
 
 /// Maps each name that `lib.rs` imports to the first segment of its path.
 fn reexports(lib: &Source) -> HashMap<String, String> {
     let mut exports = HashMap::new();
-    for statement in lib.shipped().tokens().split(|token| token.text == ";") {
+    for statement in lib.without_test_items().tokens().split(|token| token.text == ";") {
         let path = statement.iter().map(|token| token.text).skip_while(|text| *text != "use");
         let path: Vec<_> = path.skip_while(|t| ["use", "crate", "self", ":"].contains(t)).collect();
         for (i, name) in path.iter().enumerate() {
@@ -141,11 +143,11 @@ fn root_names<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
     let mut names = Vec::new();
     for i in 0..tokens.len() {
         let path = match &tokens[i..] {
-            rest if begins(rest, "crate : :") => &rest[3..],
-            rest if begins(rest, &supers) => &rest[3 * depth..],
+            rest if starts_with_pattern(rest, "crate : :") => &rest[3..],
+            rest if starts_with_pattern(rest, &supers) => &rest[3 * depth..],
             _ => continue,
         };
-        if !begins(path, "{") {
+        if !starts_with_pattern(path, "{") {
             names.extend(path.first());
             continue;
         }
@@ -167,7 +169,7 @@ mod tests {
     use super::*;
     use crate::finding::lines;
 
-    fn found(file: &str, text: &str) -> Vec<usize> {
+    fn reported_lines(file: &str, text: &str) -> Vec<usize> {
         let sources = [
             Source::new("src/lib.rs", "pub use high::a::{High, X as Y};\npub use low::Low;"),
             Source::new("src/low/other.rs", ""),
@@ -187,11 +189,11 @@ mod tests {
             "use crate::{Low, Y};",
             "use super::super::high::X;",
         ] {
-            assert_eq!(found("low/a.rs", &format!("\n{text}")), [2], "{text}");
-            assert!(found("high/a.rs", text).is_empty(), "{text}");
+            assert_eq!(reported_lines("low/a.rs", &format!("\n{text}")), [2], "{text}");
+            assert!(reported_lines("high/a.rs", text).is_empty(), "{text}");
         }
-        assert_eq!(found("low/mod.rs", "use super::high;"), [1]);
-        assert_eq!(found("base.rs", "use crate::other_base;\nuse crate::low::X;"), [2]);
+        assert_eq!(reported_lines("low/mod.rs", "use super::high;"), [1]);
+        assert_eq!(reported_lines("base.rs", "use crate::other_base;\nuse crate::low::X;"), [2]);
     }
 
     #[test]
@@ -202,14 +204,14 @@ mod tests {
             "use crate::{low::{high, a}, base::high};",
             "use super::high;",
         ] {
-            assert!(found("low/a.rs", text).is_empty(), "{text}");
+            assert!(reported_lines("low/a.rs", text).is_empty(), "{text}");
         }
-        assert!(found("low/tests.rs", "use crate::high::X;").is_empty());
+        assert!(reported_lines("low/tests.rs", "use crate::high::X;").is_empty());
     }
 
     #[test]
     fn an_outdated_list_is_reported() {
-        assert_eq!(found("unlisted/a.rs", ""), [1]);
+        assert_eq!(reported_lines("unlisted/a.rs", ""), [1]);
         assert_eq!(check("src/", &["gone"], &[]).len(), 1);
     }
 }

@@ -17,12 +17,12 @@ mod tree;
 mod unsafe_list;
 mod waiting;
 
-use finding::{Finding, none};
+use finding::{Finding, assert_no_findings};
 use source::Source;
 use tree::{TREE, exists};
 
-fn every_source(rule: impl Fn(&Source) -> Vec<Finding>) {
-    none(TREE.sources.iter().flat_map(rule));
+fn check_every_source(rule: impl Fn(&Source) -> Vec<Finding>) {
+    assert_no_findings(TREE.sources.iter().flat_map(rule));
 }
 
 fn document(path: &str) -> &'static str {
@@ -40,80 +40,91 @@ fn the_tree_is_loaded() {
 #[test]
 fn manifests_declare_only_allowed_dependencies() {
     let manifests = TREE.with_extension("Cargo.toml");
-    none(manifests.flat_map(|file| manifest::dependencies(&file.path, &file.text)));
+    assert_no_findings(manifests.flat_map(|file| manifest::dependencies(&file.path, &file.text)));
 }
 
 #[test]
 fn members_inherit_the_workspace_lints() {
     let manifests = TREE.with_extension("Cargo.toml");
-    none(manifests.flat_map(|file| manifest::lints(&file.path, &file.text)));
+    assert_no_findings(manifests.flat_map(|file| manifest::lints(&file.path, &file.text)));
 }
 
 #[test]
-fn folders_import_one_way() {
-    none(layers::CRATES.iter().flat_map(|(src, order)| layers::check(src, order, &TREE.sources)));
+fn modules_import_only_from_lower_layers() {
+    assert_no_findings(
+        layers::CRATES.iter().flat_map(|(src, order)| layers::check(src, order, &TREE.sources)),
+    );
 }
 
 #[test]
-fn storage_and_shard_do_no_direct_io() {
-    every_source(isolation::direct_io);
+fn storage_and_shard_make_no_direct_os_calls() {
+    check_every_source(isolation::direct_os_calls);
 }
 
 #[test]
-fn only_their_owners_change_a_partitions_files() {
-    every_source(isolation::name_changes);
-    every_source(isolation::recovery_phases);
+fn only_designated_modules_modify_partition_files() {
+    check_every_source(isolation::directory_changes);
+    check_every_source(isolation::recovery_phases);
 }
 
 #[test]
-fn the_length_of_a_file_is_asked_for_in_few_places() {
-    every_source(isolation::file_lengths);
+fn file_lengths_are_read_only_in_listed_modules() {
+    check_every_source(isolation::file_lengths);
 }
 
 #[test]
 fn unsafe_code_is_documented() {
-    none(unsafe_list::list_matches(&TREE.sources, document("docs/unsafe.md")));
+    assert_no_findings(unsafe_list::list_matches(&TREE.sources, document("docs/unsafe.md")));
 }
 
 #[test]
 fn crates_that_need_no_unsafe_code_forbid_it() {
-    every_source(unsafe_list::forbidden);
+    check_every_source(unsafe_list::missing_forbid_attribute);
 }
 
 #[test]
 fn source_files_have_a_header() {
-    every_source(hygiene::shape);
+    check_every_source(hygiene::length_and_header);
 }
 
 #[test]
 fn no_test_is_ignored() {
-    every_source(hygiene::ignored_tests);
+    check_every_source(hygiene::ignored_tests);
 }
 
 #[test]
-fn tests_sleep_only_where_it_is_listed() {
-    none(waiting::sleeps(&TREE.sources, waiting::SLEEPS));
+fn tests_sleep_only_in_listed_files() {
+    assert_no_findings(waiting::sleeps(&TREE.sources, waiting::ALLOWED_SLEEPS));
 }
 
 #[test]
-fn tests_start_the_broker_in_one_way() {
-    every_source(waiting::broker_starts);
+fn tests_start_the_broker_only_through_the_launcher() {
+    check_every_source(waiting::broker_starts);
 }
 
 #[test]
 fn no_file_names_a_machine_path_or_a_registry_host() {
-    every_source(|source| hygiene::places(&source.path, &source.text));
-    none(TREE.documents.iter().flat_map(|file| hygiene::places(&file.path, &file.text)));
+    check_every_source(|source| hygiene::machine_paths_and_hosts(&source.path, &source.text));
+    assert_no_findings(
+        TREE.documents
+            .iter()
+            .flat_map(|file| hygiene::machine_paths_and_hosts(&file.path, &file.text)),
+    );
 }
 
 #[test]
 fn markdown_links_resolve() {
     let texts = |path: &str| TREE.document(path).map(String::from);
     let pages = TREE.with_extension(".md");
-    none(pages.flat_map(|file| markdown::links(&file.path, &file.text, &exists, &texts)));
+    assert_no_findings(
+        pages.flat_map(|file| markdown::links(&file.path, &file.text, &exists, &texts)),
+    );
 }
 
 #[test]
 fn tests_named_for_known_failures_exist() {
-    none(failures::missing_tests(document(failures::PAGE), &TREE.sources));
+    assert_no_findings(failures::missing_tests(
+        document(failures::KNOWN_FAILURES_PAGE),
+        &TREE.sources,
+    ));
 }

@@ -33,7 +33,7 @@ const OURS: &[(&str, &[&str])] = &[
 ];
 
 /// Each heavy dependency, and the crates that may declare it, even for tests.
-const HEAVY: &[(&str, &[&str])] = &[
+const HEAVY_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("argon2", &["corelog-broker"]),
     ("async-task", &["corelog-runtime"]),
     ("aws-lc-rs", &["corelog-broker", "corelog-cluster"]),
@@ -92,7 +92,7 @@ struct Dependency<'a> {
 }
 
 /// The dependencies of every kind and target, and those that a workspace declares.
-fn declared<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Dependency<'a>> {
+fn declared_dependencies<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Dependency<'a>> {
     let targets = get(manifest, &["target"]).and_then(DeValue::as_table);
     let targets = targets.into_iter().flatten().map(|(_, target)| target.get_ref());
     let mut found = Vec::new();
@@ -113,7 +113,7 @@ fn declared<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Dependency<'a>> {
 /// Checks one manifest against [`OURS`] and [`HEAVY`].
 pub(crate) fn dependencies(path: &str, text: &str) -> Vec<Finding> {
     let manifest = parse(path, text);
-    let declared = declared(&manifest, text);
+    let declared = declared_dependencies(&manifest, text);
     // A renamed dependency would evade both lists.
     let renamed = declared.iter().filter(|dependency| dependency.is_renamed);
     let mut findings: Vec<_> = renamed
@@ -130,7 +130,7 @@ pub(crate) fn dependencies(path: &str, text: &str) -> Vec<Finding> {
     for Dependency { name, line, is_dev, .. } in declared {
         let is_allowed = match lookup(OURS, name) {
             Some(_) => is_dev || name == host || allowed.contains(&name),
-            None => lookup(HEAVY, name).is_none_or(|users| users.contains(&host)),
+            None => lookup(HEAVY_DEPENDENCIES, name).is_none_or(|users| users.contains(&host)),
         };
         if !is_allowed {
             let what = format!("{package} may not depend on {name}; see {}", file!());
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fuzz_crate_may_use_only_what_its_host_may() {
+    fn a_fuzz_crate_has_the_same_restrictions_as_the_crate_it_tests() {
         let allowed = "[dependencies]\ncorelog-shard = '1'\ncorelog-io = '1'";
         assert!(check("shard-fuzz", allowed).is_empty());
         assert_eq!(check("shard-fuzz", "[dependencies]\ncorelog = '1'"), [4]);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::finding::Finding;
 
 /// The lines outside of code fences, with their numbers from 1.
-fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut fenced = false;
     text.lines().enumerate().filter_map(move |(i, line)| {
         let fence = line.trim_start().starts_with("```");
@@ -22,7 +22,7 @@ fn heading(line: &str) -> Option<(usize, &str)> {
 }
 
 /// The code spans of a cell: `` `a`, `b` `` gives a and b.
-pub(crate) fn spans(cell: &str) -> Vec<String> {
+pub(crate) fn code_spans(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(String::from).collect()
 }
 
@@ -35,7 +35,9 @@ pub(crate) fn links(
     document: &dyn Fn(&str) -> Option<String>,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (line, target) in prose(text).flat_map(|(i, line)| targets(line).map(move |t| (i, t))) {
+    for (line, target) in
+        prose_lines(text).flat_map(|(i, line)| link_targets(line).map(move |t| (i, t)))
+    {
         if target.contains("://") || target.starts_with("mailto:") {
             continue;
         }
@@ -54,7 +56,7 @@ pub(crate) fn links(
 }
 
 /// The targets of the links of a line, code spans left out.
-fn targets(line: &str) -> impl Iterator<Item = &str> {
+fn link_targets(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').step_by(2).flat_map(|prose| {
         prose.split("](").skip(1).filter_map(|rest| rest.split(')').next()).map(str::trim)
     })
@@ -82,7 +84,10 @@ fn anchors(text: &str) -> BTreeSet<String> {
     let anchor = |words: &str| -> String {
         words.to_lowercase().chars().filter(keep).collect::<String>().replace(' ', "-")
     };
-    prose(text).filter_map(|(_, line)| heading(line)).map(|(_, words)| anchor(words)).collect()
+    prose_lines(text)
+        .filter_map(|(_, line)| heading(line))
+        .map(|(_, words)| anchor(words))
+        .collect()
 }
 
 #[cfg(test)]
@@ -90,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_resolve_or_are_found() {
+    fn broken_links_and_missing_headings_are_reported() {
         let exists = |path: &str| ["docs/b.md", "README.md"].contains(&path);
         let document =
             |path: &str| (path == "docs/b.md").then(|| "# B\n## The end, again\n".into());

@@ -22,11 +22,11 @@ impl Source {
         let mut code = text.as_bytes().to_vec();
         let mut at = 0;
         while at < text.len() {
-            let (kind, end) = piece(text, at);
+            let (kind, end) = next_span(text, at);
             match kind {
-                Piece::Code => {}
-                Piece::Comment => blank(&mut code[at..end]),
-                Piece::Literal => {
+                SpanKind::Code => {}
+                SpanKind::Comment => blank(&mut code[at..end]),
+                SpanKind::Literal => {
                     blank(&mut code[at..end]);
                     // The ends stay, so that a literal is not mistaken for empty space.
                     (code[at], code[end - 1]) = (b'"', b'"');
@@ -55,7 +55,7 @@ impl Source {
     }
 
     /// The same file without the items that are compiled for tests only.
-    pub(crate) fn shipped(&self) -> Source {
+    pub(crate) fn without_test_items(&self) -> Source {
         let mut code = self.code.clone().into_bytes();
         let tokens = self.tokens();
         for start in 0..tokens.len() {
@@ -63,7 +63,7 @@ impl Source {
                 continue;
             }
             // `mod tests { .. }` ends at its brace, `use x;` and `mod tests;` at the semicolon.
-            let end = body(&tokens, start).map_or(tokens.len() - 1, |(_, end)| end);
+            let end = item_body_range(&tokens, start).map_or(tokens.len() - 1, |(_, end)| end);
             blank(&mut code[tokens[start].at..=tokens[end].at]);
         }
         Source { path: self.path.clone(), text: self.text.clone(), code: utf8(code) }
@@ -72,7 +72,7 @@ impl Source {
 
 /// The tokens where the next item's body begins and ends; an item without one begins and ends at
 /// its semicolon. Braces inside of parentheses or brackets belong to types, not to the body.
-fn body(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> {
+fn item_body_range(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> {
     let (mut nested, mut braces, mut begin) = (0i32, 0i32, None);
     for (i, token) in tokens.iter().enumerate().skip(from) {
         match token.text {
@@ -96,13 +96,14 @@ fn body(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> {
 }
 
 /// Whether the tokens begin with the words of `pattern`, which are set apart by spaces.
-pub(crate) fn begins(tokens: &[Token<'_>], pattern: &str) -> bool {
+pub(crate) fn starts_with_pattern(tokens: &[Token<'_>], pattern: &str) -> bool {
     let mut tokens = tokens.iter();
     pattern.split(' ').all(|word| tokens.next().is_some_and(|token| token.text == word))
 }
 
 fn is_cfg_test(tokens: &[Token<'_>]) -> bool {
-    begins(tokens, "# [ cfg ( test )") || begins(tokens, "# [ cfg ( all ( test")
+    starts_with_pattern(tokens, "# [ cfg ( test )")
+        || starts_with_pattern(tokens, "# [ cfg ( all ( test")
 }
 
 fn tokens(code: &str) -> Vec<Token<'_>> {
@@ -121,23 +122,23 @@ fn tokens(code: &str) -> Vec<Token<'_>> {
     found
 }
 
-enum Piece {
+enum SpanKind {
     Code,
     Comment,
     Literal,
 }
 
 /// What begins at `at`, and where it ends.
-fn piece(text: &str, at: usize) -> (Piece, usize) {
+fn next_span(text: &str, at: usize) -> (SpanKind, usize) {
     let rest = &text[at..];
     if rest.starts_with("//") {
-        (Piece::Comment, at + rest.find('\n').unwrap_or(rest.len()))
+        (SpanKind::Comment, at + rest.find('\n').unwrap_or(rest.len()))
     } else if rest.starts_with("/*") {
-        (Piece::Comment, at + block_comment(rest))
-    } else if let Some(len) = literal(rest, text[..at].ends_with(is_word)) {
-        (Piece::Literal, at + len)
+        (SpanKind::Comment, at + block_comment_len(rest))
+    } else if let Some(len) = literal_len(rest, text[..at].ends_with(is_word)) {
+        (SpanKind::Literal, at + len)
     } else {
-        (Piece::Code, at + rest.chars().next().map_or(1, char::len_utf8))
+        (SpanKind::Code, at + rest.chars().next().map_or(1, char::len_utf8))
     }
 }
 
@@ -147,7 +148,7 @@ fn is_word(c: char) -> bool {
 
 /// The length of the literal that `rest` begins with, its prefix (`b`, `c`, `r`, `br`, `cr`)
 /// included; inside of a word nothing is a prefix. One that is not closed reaches to the end.
-fn literal(rest: &str, in_word: bool) -> Option<usize> {
+fn literal_len(rest: &str, in_word: bool) -> Option<usize> {
     let prefix = match rest.find(|c| !matches!(c, 'b' | 'c' | 'r')) {
         Some(len @ 1..=2) if !in_word => len,
         _ => 0,
@@ -159,9 +160,9 @@ fn literal(rest: &str, in_word: bool) -> Option<usize> {
         let close = format!("\"{}", "#".repeat(open - 1));
         inside.find(&close).map(|len| open + len + close.len())
     } else if quoted.starts_with('"') {
-        closing(quoted, '"')
-    } else if is_char(quoted) {
-        closing(quoted, '\'')
+        quoted_len(quoted, '"')
+    } else if is_char_literal(quoted) {
+        quoted_len(quoted, '\'')
     } else {
         return None;
     };
@@ -169,7 +170,7 @@ fn literal(rest: &str, in_word: bool) -> Option<usize> {
 }
 
 /// Whether this opens a char rather than a lifetime: `'a'` and `'\n'` against `'a`.
-fn is_char(quoted: &str) -> bool {
+fn is_char_literal(quoted: &str) -> bool {
     let mut chars = quoted.chars();
     match (chars.next(), chars.next()) {
         (Some('\''), Some('\\')) => true,
@@ -179,7 +180,7 @@ fn is_char(quoted: &str) -> bool {
 }
 
 /// The length of a literal that opens with one `quote`, the closing one included.
-fn closing(quoted: &str, quote: char) -> Option<usize> {
+fn quoted_len(quoted: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     for (i, c) in quoted.char_indices().skip(1) {
         match c {
@@ -193,7 +194,7 @@ fn closing(quoted: &str, quote: char) -> Option<usize> {
 }
 
 /// The length of a block comment; Rust's nest. One that is not closed reaches to the end.
-fn block_comment(rest: &str) -> usize {
+fn block_comment_len(rest: &str) -> usize {
     let (mut depth, mut at) = (0, 0);
     while at < rest.len() {
         let here = &rest.as_bytes()[at..];
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes_raw_names_and_words_that_end_like_a_prefix_are_code() {
+    fn lifetimes_raw_identifiers_and_prefix_like_words_are_not_literals() {
         for text in
             ["fn f<'a>(x: &'a str) -> &'a str { x }", "r#type + 1", "var + barb", "'a: loop {}"]
         {
@@ -247,16 +248,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_compiled_for_tests_is_not_shipped() {
+    fn test_only_items_are_removed() {
         let text =
             "use a;\n#[cfg(test)]\nmod tests { fn x() { y } }\nuse b;\n#[cfg(test)] mod t;\nz";
-        let shipped = Source::new("x.rs", text).shipped();
+        let shipped = Source::new("x.rs", text).without_test_items();
         let words: Vec<_> = shipped.tokens().iter().map(|token| token.text).collect();
         assert_eq!(words, ["use", "a", ";", "use", "b", ";", "z"]);
     }
 
     #[test]
-    fn a_position_has_a_line() {
+    fn byte_positions_map_to_line_numbers() {
         let source = Source::new("x.rs", "a\nb\n\nc");
         let lines: Vec<_> = source.tokens().iter().map(|token| source.line(token.at)).collect();
         assert_eq!(lines, [1, 2, 4]);

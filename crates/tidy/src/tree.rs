@@ -23,31 +23,31 @@ pub(crate) struct Tree {
 pub(crate) static TREE: LazyLock<Tree> = LazyLock::new(Tree::load);
 
 /// What people write, besides Rust and scripts.
-const WRITTEN: &[&str] = &["toml", "md", "sh", "py", "yml", "yaml"];
+const DOCUMENT_EXTENSIONS: &[&str] = &["toml", "md", "sh", "py", "yml", "yaml"];
 
 impl Tree {
     fn load() -> Tree {
         let mut tree = Tree::default();
-        tree.folder(Path::new(""));
+        tree.load_folder(Path::new(""));
         tree
     }
 
-    fn folder(&mut self, folder: &Path) {
-        for (name, is_folder) in names(&top().join(folder)) {
+    fn load_folder(&mut self, folder: &Path) {
+        for (name, is_folder) in sorted_entries(&repository_root().join(folder)) {
             let path = folder.join(&name);
             if is_folder {
-                if !produced(&name) && name != ".git" {
-                    self.folder(&path);
+                if !is_generated(&name) && name != ".git" {
+                    self.load_folder(&path);
                 }
                 continue;
             }
             let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or("");
             let is_script = path.starts_with(".ci") || path.starts_with("scripts");
-            if extension != "rs" && !is_script && !WRITTEN.contains(&extension) {
+            if extension != "rs" && !is_script && !DOCUMENT_EXTENSIONS.contains(&extension) {
                 continue;
             }
             // Tests that run beside this one come and go with files of theirs.
-            let Ok(text) = fs::read_to_string(top().join(&path)) else { continue };
+            let Ok(text) = fs::read_to_string(repository_root().join(&path)) else { continue };
             let path = path.to_str().expect("a path of ours is UTF-8").to_string();
             if extension == "rs" {
                 self.sources.push(Source::new(&path, &text));
@@ -69,21 +69,21 @@ impl Tree {
 }
 
 /// Whether a name is what the build, the fuzzer or a run of the bench leaves behind.
-fn produced(name: &str) -> bool {
+fn is_generated(name: &str) -> bool {
     ["target", "corpus", "artifacts", "coverage"].contains(&name) || name.ends_with(".tmp")
 }
 
 /// Whether a path from the top is there, whatever it is.
 pub(crate) fn exists(path: &str) -> bool {
-    top().join(path).exists()
+    repository_root().join(path).exists()
 }
 
-fn top() -> PathBuf {
+fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 /// The names in a folder in order, with true for a folder. Links are not followed.
-fn names(folder: &Path) -> Vec<(String, bool)> {
+fn sorted_entries(folder: &Path) -> Vec<(String, bool)> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut names: Vec<_> = entries
         .filter_map(|entry| {

@@ -3,31 +3,32 @@
 use std::collections::BTreeSet;
 
 use crate::finding::Finding;
-use crate::source::{Source, begins};
+use crate::source::{Source, starts_with_pattern};
 
 /// Crates whose first lines forbid unsafe code, so that no file below can opt in.
-const FORBIDDEN: &[&str] = &["format", "storage", "shard", "engine"];
+const SAFE_CRATES: &[&str] = &["format", "storage", "shard", "engine"];
 
 /// The line of the first unsafe code of a file, or of the attribute that lets it in.
 pub(crate) fn first_unsafe(source: &Source) -> Option<usize> {
     let tokens = source.tokens();
     let found = tokens.iter().enumerate().find(|(i, token)| {
         let lets_in = ["allow ( unsafe_code", "expect ( unsafe_code"];
-        token.text == "unsafe" || lets_in.iter().any(|pattern| begins(&tokens[*i..], pattern))
+        token.text == "unsafe"
+            || lets_in.iter().any(|pattern| starts_with_pattern(&tokens[*i..], pattern))
     });
     found.map(|(_, token)| source.line(token.at))
 }
 
 /// The files named in the first column of the tables of docs/unsafe.md.
-pub(crate) fn listed(document: &str) -> BTreeSet<String> {
+pub(crate) fn listed_files(document: &str) -> BTreeSet<String> {
     let rows = document.lines().filter_map(|line| line.strip_prefix('|'));
     let cells = rows.filter_map(|row| row.split('|').next());
-    cells.flat_map(crate::markdown::spans).filter(|path| path.ends_with(".rs")).collect()
+    cells.flat_map(crate::markdown::code_spans).filter(|path| path.ends_with(".rs")).collect()
 }
 
 /// The list and the tree agree.
 pub(crate) fn list_matches(sources: &[Source], document: &str) -> Vec<Finding> {
-    let listed = listed(document);
+    let listed = listed_files(document);
     let mut findings = Vec::new();
     let mut seen = BTreeSet::new();
     for source in sources {
@@ -50,10 +51,11 @@ pub(crate) fn list_matches(sources: &[Source], document: &str) -> Vec<Finding> {
 
 /// `#![forbid(unsafe_code)]` stands where it must. A crate without any code yet has nothing to
 /// forbid.
-pub(crate) fn forbidden(source: &Source) -> Vec<Finding> {
-    let is_root = FORBIDDEN.iter().any(|name| source.path == format!("crates/{name}/src/lib.rs"));
+pub(crate) fn missing_forbid_attribute(source: &Source) -> Vec<Finding> {
+    let is_root = SAFE_CRATES.iter().any(|name| source.path == format!("crates/{name}/src/lib.rs"));
     let tokens = source.tokens();
-    let forbids = (0..tokens.len()).any(|i| begins(&tokens[i..], "# ! [ forbid ( unsafe_code )"));
+    let forbids = (0..tokens.len())
+        .any(|i| starts_with_pattern(&tokens[i..], "# ! [ forbid ( unsafe_code )"));
     if !is_root || tokens.is_empty() || forbids {
         return vec![];
     }
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_and_the_tree_agree() {
+    fn a_list_that_matches_the_sources_passes() {
         assert!(check(&[("a.rs", "unsafe { f() }"), ("c.rs", "// unsafe\n\"unsafe\"")]).is_empty());
         assert!(
             check(&[("a.rs", "unsafe impl X {}"), ("c.rs", "#![deny(unsafe_code)]")]).is_empty()
@@ -81,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn unsafe_code_without_a_row_is_found() {
+    fn unsafe_code_without_a_row_is_reported() {
         for text in
             ["unsafe fn f() {}", "#[expect(unsafe_code)]", "#![allow(unsafe_code, reason = \"x\")]"]
         {
@@ -90,13 +92,13 @@ mod tests {
     }
 
     #[test]
-    fn a_row_without_unsafe_code_is_found() {
+    fn a_row_without_unsafe_code_is_reported() {
         assert_eq!(check(&[("a.rs", "fn f() {}")]), ["docs/unsafe.md"]);
     }
 
     #[test]
-    fn crates_that_need_none_forbid_it() {
-        let check = |path, text| forbidden(&Source::new(path, text)).len();
+    fn a_safe_crate_without_forbid_unsafe_code_is_reported() {
+        let check = |path, text| missing_forbid_attribute(&Source::new(path, text)).len();
         assert_eq!(check("crates/shard/src/lib.rs", "//! a\n#![forbid(unsafe_code)]\nmod a;"), 0);
         assert_eq!(
             check("crates/shard/src/lib.rs", "//! a\n// #![forbid(unsafe_code)]\nmod a;"),

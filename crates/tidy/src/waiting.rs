@@ -1,10 +1,10 @@
 //! Tests wait with `corelog_testkit::wait` and start the broker through one launcher.
 
 use crate::finding::Finding;
-use crate::source::{Source, Token, begins};
+use crate::source::{Source, Token, starts_with_pattern};
 
 /// The test files that may pause in real time, how often, and why.
-pub(crate) const SLEEPS: &[(&str, usize, &str)] = &[
+pub(crate) const ALLOWED_SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/testkit/src/wait.rs", 1, "the pause between two observations"),
     // Timers or idle time are the subject.
     ("crates/runtime/src/glommio/interrupt.rs", 1, "the executor must be parked on a timer"),
@@ -37,7 +37,7 @@ pub(crate) const SLEEPS: &[(&str, usize, &str)] = &[
 ];
 
 /// Calls that pause in real time, as token patterns. A timeout of less than a second is a pause too.
-const PAUSES: &[&str] = &[
+const PAUSE_CALLS: &[&str] = &[
     "sleep (",
     "sleep_until (",
     "park_timeout (",
@@ -48,7 +48,8 @@ const PAUSES: &[&str] = &[
 ];
 
 /// The tests of these crates run on the simulator, where only `thread::sleep` takes real time.
-const SIMULATED: &[&str] = &["crates/io/", "crates/shard/", "crates/sim/", "crates/storage/"];
+const SIMULATED_CRATES: &[&str] =
+    &["crates/io/", "crates/shard/", "crates/sim/", "crates/storage/"];
 
 /// The only file that may name the broker's executable.
 const LAUNCHER: &str = "crates/broker/tests/support/launch.rs";
@@ -58,11 +59,13 @@ pub(crate) fn sleeps(sources: &[Source], allowed: &[(&str, usize, &str)]) -> Vec
     let mut findings = Vec::new();
     for source in sources.iter().filter(|source| allowed.iter().all(|it| it.0 != source.path)) {
         let what = format!("a test sleeps; use corelog_testkit::wait::until, or see {}", file!());
-        findings.extend(pauses(source).iter().map(|line| Finding::new(&source.path, *line, &what)));
+        findings.extend(
+            pause_lines(source).iter().map(|line| Finding::new(&source.path, *line, &what)),
+        );
     }
     for (path, count, _) in allowed {
         let source = sources.iter().find(|source| source.path == *path);
-        let lines = source.map(pauses).unwrap_or_default();
+        let lines = source.map(pause_lines).unwrap_or_default();
         if lines.len() != *count {
             let what = format!("{} allows {count} sleep(s), found on lines {lines:?}", file!());
             findings.push(Finding::new(path, 1, what));
@@ -72,25 +75,25 @@ pub(crate) fn sleeps(sources: &[Source], allowed: &[(&str, usize, &str)]) -> Vec
 }
 
 /// The lines on which the test code of `source` pauses.
-fn pauses(source: &Source) -> Vec<usize> {
+fn pause_lines(source: &Source) -> Vec<usize> {
     let first_word = |pattern: &&'static str| pattern.split(' ').next().unwrap_or(pattern);
-    if !PAUSES.iter().map(first_word).any(|word| source.code.contains(word)) {
+    if !PAUSE_CALLS.iter().map(first_word).any(|word| source.code.contains(word)) {
         return vec![];
     }
     let path = &source.path;
     let is_all_test = path.contains("/tests/")
         || path.ends_with("/tests.rs")
         || path.starts_with("crates/testkit/");
-    let (tokens, shipped) = (source.tokens(), source.shipped());
+    let (tokens, shipped) = (source.tokens(), source.without_test_items());
     let is_test = |token: &Token<'_>| is_all_test || shipped.code.as_bytes()[token.at] == b' ';
-    let is_simulated = SIMULATED.iter().any(|folder| path.starts_with(folder));
+    let is_simulated = SIMULATED_CRATES.iter().any(|folder| path.starts_with(folder));
     let is_pause = |i: &usize| {
         let rest = &tokens[*i..];
         if is_simulated {
-            return begins(rest, "thread : : sleep") || imports_sleep(rest);
+            return starts_with_pattern(rest, "thread : : sleep") || imports_sleep(rest);
         }
         let is_definition = *i > 0 && tokens[i - 1].text == "fn";
-        !is_definition && PAUSES.iter().any(|pattern| begins(rest, pattern))
+        !is_definition && PAUSE_CALLS.iter().any(|pattern| starts_with_pattern(rest, pattern))
     };
     let found = (0..tokens.len()).filter(is_pause).map(|i| tokens[i]).filter(is_test);
     found.map(|token| source.line(token.at)).collect()
@@ -99,7 +102,7 @@ fn pauses(source: &Source) -> Vec<usize> {
 /// Whether the tokens begin with `thread::{..}` and that group has `sleep`.
 fn imports_sleep(tokens: &[Token<'_>]) -> bool {
     let mut group = tokens.iter().take_while(|token| token.text != "}");
-    begins(tokens, "thread : : {") && group.any(|token| token.text == "sleep")
+    starts_with_pattern(tokens, "thread : : {") && group.any(|token| token.text == "sleep")
 }
 
 /// Only [`LAUNCHER`] knows the path of the broker's executable, and names it once.
@@ -116,7 +119,7 @@ mod tests {
     use super::*;
     use crate::finding::lines;
 
-    fn found(path: &str, text: &str) -> Vec<usize> {
+    fn reported_lines(path: &str, text: &str) -> Vec<usize> {
         lines(&sleeps(&[Source::new(path, text)], &[]))
     }
 
@@ -133,23 +136,23 @@ mod tests {
             let text = format!("fn f() {{ {pause} }}\n#[cfg(test)]\nmod tests {{ {pause} }}");
             for path in ["crates/a/tests/b.rs", "crates/a/src/tests.rs", "crates/testkit/src/a.rs"]
             {
-                assert_eq!(found(path, &text), [1, 3], "{pause} in {path}");
+                assert_eq!(reported_lines(path, &text), [1, 3], "{pause} in {path}");
             }
-            assert_eq!(found("crates/a/src/b.rs", &text), [3], "{pause}");
+            assert_eq!(reported_lines("crates/a/src/b.rs", &text), [3], "{pause}");
         }
         let harmless = "// sleep(d)\nfn sleep(d: D) { f(\"sleep(1)\"); done.recv_timeout(LIMIT); }";
-        assert!(found("crates/a/tests/b.rs", harmless).is_empty());
+        assert!(reported_lines("crates/a/tests/b.rs", harmless).is_empty());
     }
 
     #[test]
-    fn virtual_time_may_pass() {
+    fn sleeping_in_virtual_time_is_allowed() {
         let text = "sim.clock().sleep(d).await; sleep(&sim, d).await;\nthread::sleep(d);\n\
             use std::thread::{self, sleep};";
-        assert_eq!(found("crates/storage/tests/a.rs", text), [2, 3]);
+        assert_eq!(reported_lines("crates/storage/tests/a.rs", text), [2, 3]);
     }
 
     #[test]
-    fn an_exception_must_match_exactly() {
+    fn a_listed_sleep_count_must_match_exactly() {
         let sources = [Source::new("a/tests/b.rs", "sleep(d); sleep(d);")];
         let findings = |path, count| sleeps(&sources, &[(path, count, "a reason")]).len();
         assert_eq!([1, 2, 3].map(|count| findings("a/tests/b.rs", count)), [1, 0, 1]);

@@ -17,13 +17,13 @@ use object_store::{ObjectStore, ObjectStoreExt};
 #[global_allocator]
 static ALLOCATOR: corelog::machine::HugePageAlloc = corelog::machine::HugePageAlloc;
 
-const P: PartitionId = PartitionId::new(0, 0, 0);
-const KEYS: [(&str, &str); 2] =
+const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
+const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
 const SEGMENT_BYTES: u64 = 128 << 20;
 const SEGMENTS: u64 = 10;
 /// A batch has this many messages, and exactly 256 KiB.
-const MESSAGES: u64 = 248;
+const MESSAGES_PER_BATCH: u64 = 248;
 const BATCH_BYTES: u64 = 256 << 10;
 const BATCHES: u64 = SEGMENTS * SEGMENT_BYTES / BATCH_BYTES;
 const MEGABYTES: f64 = (SEGMENTS * SEGMENT_BYTES) as f64 / 1e6;
@@ -38,13 +38,14 @@ fn main() {
     };
     let bench = Bench {
         endpoint,
-        noise: std::iter::repeat_with(|| fastrand::u8(..)).take(8 << 20).collect(),
+        random_bytes: std::iter::repeat_with(|| fastrand::u8(..)).take(8 << 20).collect(),
     };
     if wanted("memory") {
-        bench.memory();
+        bench.measure_memory();
     }
     if wanted("speed") {
-        let rounds: Vec<[f64; 3]> = (0..ROUNDS).map(|round| bench.speed(round % 2 == 0)).collect();
+        let rounds: Vec<[f64; 3]> =
+            (0..ROUNDS).map(|round| bench.measure_throughput(round % 2 == 0)).collect();
         for (at, name) in
             ["upload / plain", "read / streamed", "read / in ranges"].into_iter().enumerate()
         {
@@ -52,7 +53,7 @@ fn main() {
         }
     }
     if wanted("hang") {
-        bench.hang();
+        bench.measure_with_hung_store();
     }
 }
 
@@ -62,7 +63,7 @@ fn summarize(name: &str, mut ratios: Vec<f64>) {
     println!("{name}: median {:.2} ({least:.2} to {most:.2})", ratios[ratios.len() / 2]);
 }
 
-fn seconds(work: impl FnOnce()) -> f64 {
+fn time_in_seconds(work: impl FnOnce()) -> f64 {
     let began = Instant::now();
     work();
     began.elapsed().as_secs_f64()
@@ -72,8 +73,8 @@ fn stats(client: &Client) -> TierStats {
     client.totals_blocking().unwrap().shards[0].tier.unwrap()
 }
 
-fn until(mut is_so: impl FnMut() -> bool) {
-    while !is_so() {
+fn until(mut condition: impl FnMut() -> bool) {
+    while !condition() {
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -84,7 +85,7 @@ fn resident_mib() -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
 }
 
-fn directory() -> tempfile::TempDir {
+fn temp_dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
@@ -102,36 +103,37 @@ fn open(dir: &Path, tier: Option<Tier>) -> (Engine, Client) {
 struct Bench {
     endpoint: String,
     /// Incompressible payloads.
-    noise: Bytes,
+    random_bytes: Bytes,
 }
 
 impl Bench {
     fn tier(&self, endpoint: &str, prefix: u64) -> Tier {
         let url = format!("s3://test/{prefix}?endpoint={endpoint}");
-        Tier::new(Store::open_with(&url, KEYS).unwrap()).delete_after(Duration::ZERO)
+        Tier::new(Store::open_with(&url, CREDENTIALS).unwrap()).delete_after(Duration::ZERO)
     }
 
     fn payload(&self, offset: u64) -> &[u8] {
-        &self.noise[(offset * 1_009 % (7 << 20)) as usize..][..1_008]
+        &self.random_bytes[(offset * 1_009 % (7 << 20)) as usize..][..1_008]
     }
 
     fn batch(&self, number: u64) -> Vec<u8> {
-        let offsets = number * MESSAGES..(number + 1) * MESSAGES;
+        let offsets = number * MESSAGES_PER_BATCH..(number + 1) * MESSAGES_PER_BATCH;
         BatchBuilder::build(offsets.map(|at| Message::new(self.payload(at)))).unwrap()
     }
 
     fn append(&self, client: &Client, batches: std::ops::Range<u64>) {
         for number in batches {
-            client.append_blocking(P, self.batch(number), Ack::Appended).unwrap();
+            client.append_blocking(PARTITION, self.batch(number), Ack::Appended).unwrap();
         }
     }
 
     /// Polls 1 MiB at a time, and compares every payload if it `compares`.
     fn read(&self, client: &Client, batches: std::ops::Range<u64>, compares: bool) {
-        let (mut next, end) = (batches.start * MESSAGES, batches.end * MESSAGES);
+        let (mut next, end) =
+            (batches.start * MESSAGES_PER_BATCH, batches.end * MESSAGES_PER_BATCH);
         while next < end {
             let poll = Poll::offset(next).max_messages((end - next) as u32).max_bytes(1 << 20);
-            let records = match client.poll_blocking(P, poll) {
+            let records = match client.poll_blocking(PARTITION, poll) {
                 Err(corelog::error::PollError::Busy) => {
                     std::thread::sleep(Duration::from_millis(50));
                     continue;
@@ -152,8 +154,8 @@ impl Bench {
     }
 
     /// A topic ten times its local limit is written and read back, by one reader and by many.
-    fn memory(&self) {
-        let (dir, prefix) = (directory(), fastrand::u64(..));
+    fn measure_memory(&self) {
+        let (dir, prefix) = (temp_dir(), fastrand::u64(..));
         let tier = || Some(self.tier(&self.endpoint, prefix).local_bytes(SEGMENT_BYTES));
         let (mut engine, mut client) = open(dir.path(), tier());
         let tenths = || (0..10).map(|tenth| tenth * BATCHES / 10..(tenth + 1) * BATCHES / 10);
@@ -176,7 +178,7 @@ impl Bench {
             (engine, client) = open(dir.path(), tier());
             let (client, run) =
                 (&client, |reader| reader * evicted / readers..(reader + 1) * evicted / readers);
-            let took = seconds(|| {
+            let took = time_in_seconds(|| {
                 std::thread::scope(|scope| {
                     (0..readers).for_each(|reader| {
                         drop(scope.spawn(move || self.read(client, run(reader), true)))
@@ -195,19 +197,20 @@ impl Bench {
     }
 
     /// The ratios of upload and of sequential read speed to those of plain `object_store`.
-    fn speed(&self, is_plain_first: bool) -> [f64; 3] {
-        let first = is_plain_first.then(|| self.plain());
-        let dir = directory();
+    fn measure_throughput(&self, is_plain_first: bool) -> [f64; 3] {
+        let first = is_plain_first.then(|| self.measure_baseline());
+        let dir = temp_dir();
         let (engine, client) = open(dir.path(), None);
         self.append(&client, 0..BATCHES + 1);
         engine.close_blocking().unwrap();
         let (_engine, client) =
             open(dir.path(), Some(self.tier(&self.endpoint, fastrand::u64(..)).local_bytes(0)));
         until(|| client.totals_blocking().unwrap().tier.unwrap().is_current);
-        let upload = MEGABYTES / seconds(|| until(|| stats(&client).evicted_segments == SEGMENTS));
-        let read = MEGABYTES / seconds(|| self.read(&client, 0..BATCHES, false));
+        let upload =
+            MEGABYTES / time_in_seconds(|| until(|| stats(&client).evicted_segments == SEGMENTS));
+        let read = MEGABYTES / time_in_seconds(|| self.read(&client, 0..BATCHES, false));
         self.empty_bucket(&client);
-        let [put, streamed, ranged] = first.unwrap_or_else(|| self.plain());
+        let [put, streamed, ranged] = first.unwrap_or_else(|| self.measure_baseline());
         println!(
             "MB/s: upload {upload:.0}, plain {put:.0}; read {read:.0}, plain {streamed:.0} streamed, {ranged:.0} in ranges"
         );
@@ -215,14 +218,14 @@ impl Bench {
     }
 
     /// MB/s from memory in parts of 8 MiB, four at a time; of whole GETs; and of four ranges at a time.
-    fn plain(&self) -> [f64; 3] {
+    fn measure_baseline(&self) -> [f64; 3] {
         let builder = AmazonS3Builder::new()
             .with_bucket_name("test")
             .with_endpoint(&self.endpoint)
             .with_allow_http(true);
         let store = builder
-            .with_access_key_id(KEYS[0].1)
-            .with_secret_access_key(KEYS[1].1)
+            .with_access_key_id(CREDENTIALS[0].1)
+            .with_secret_access_key(CREDENTIALS[1].1)
             .build()
             .unwrap();
         let store: Arc<dyn ObjectStore> = Arc::new(store);
@@ -231,7 +234,7 @@ impl Bench {
         let keys: Vec<object_store::path::Path> =
             (0..SEGMENTS).map(|key| format!("{prefix}/{key}").into()).collect();
         let rate = |work: &dyn Fn(&object_store::path::Path)| {
-            MEGABYTES / seconds(|| keys.iter().for_each(work))
+            MEGABYTES / time_in_seconds(|| keys.iter().for_each(work))
         };
         // Batches, as in a segment: a server's speed may depend on the bytes.
         let part: Bytes =
@@ -261,8 +264,8 @@ impl Bench {
 
     /// Appends and local polls beside a server that never answers and 500 polls that wait for it, against
     /// the same directory without a store.
-    fn hang(&self) {
-        let dir = directory();
+    fn measure_with_hung_store(&self) {
+        let dir = temp_dir();
         let (engine, client) =
             open(dir.path(), Some(self.tier(&self.endpoint, fastrand::u64(..)).local_bytes(0)));
         let mut end = SEGMENT_BYTES / BATCH_BYTES + 1;
@@ -276,13 +279,14 @@ impl Bench {
                 dir.path(),
                 hangs.then(|| self.tier(&endpoint, 0).read_timeout(Duration::MAX)),
             );
-            let _waiting: Vec<_> =
-                (0..500).map(|at| client.poll(P, Poll::offset(at * MESSAGES))).collect();
+            let _waiting: Vec<_> = (0..500)
+                .map(|at| client.poll(PARTITION, Poll::offset(at * MESSAGES_PER_BATCH)))
+                .collect();
             let batches = end..end + BATCHES / 2;
             end = batches.end;
             [
-                seconds(|| self.append(&client, batches.clone())),
-                seconds(|| self.read(&client, batches.clone(), false)),
+                time_in_seconds(|| self.append(&client, batches.clone())),
+                time_in_seconds(|| self.read(&client, batches.clone(), false)),
             ]
         };
         let mut pair = |is_first| [run(is_first), run(!is_first)];

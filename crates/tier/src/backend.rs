@@ -15,7 +15,7 @@ use object_store::path::Path;
 use object_store::{Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
 
 use crate::download::Downloader;
-use crate::location::{Kind, Location, OpenError};
+use crate::location::{Location, LocationKind, OpenError};
 use crate::{directory, s3};
 
 /// The longest cause in a message.
@@ -27,7 +27,7 @@ pub(crate) struct Backend {
     prefix: Path,
     /// Of a local directory.
     root: Option<PathBuf>,
-    opened: SystemTime,
+    opened_at: SystemTime,
     secrets: Vec<String>,
     /// Of a bucket.
     downloader: Option<Downloader>,
@@ -42,8 +42,8 @@ impl Backend {
         let mut downloader = None;
         let (objects, prefix, root, secrets): (Arc<dyn ObjectStore>, _, _, _) = match &location.kind
         {
-            Kind::S3(bucket) => {
-                let (client, secrets) = s3::client(bucket, variables, retries)?;
+            LocationKind::S3(bucket) => {
+                let (client, secrets) = s3::build_client(bucket, variables, retries)?;
                 (
                     Arc::new(downloader.insert(client).pooled.clone()),
                     bucket.prefix.clone(),
@@ -51,7 +51,7 @@ impl Backend {
                     secrets,
                 )
             }
-            Kind::Directory(path) => {
+            LocationKind::Directory(path) => {
                 let root = std::path::absolute(path)
                     .map_err(|error| OpenError::Client(error.to_string()))?;
                 // `..` is no part of an object's path.
@@ -69,7 +69,7 @@ impl Backend {
             objects,
             prefix,
             root,
-            opened: SystemTime::now(),
+            opened_at: SystemTime::now(),
             secrets,
             downloader,
         })
@@ -83,7 +83,7 @@ impl Backend {
         self.prefix.parts().chain(Path::from(key).parts()).collect()
     }
 
-    pub(crate) fn error(&self, verb: &str, key: &str, error: &Error) -> StoreError {
+    pub(crate) fn store_error(&self, verb: &str, key: &str, error: &Error) -> StoreError {
         let kind = match error {
             Error::NotFound { .. } => StoreErrorKind::NotFound,
             Error::AlreadyExists { .. } | Error::Precondition { .. } => StoreErrorKind::Conflict,
@@ -91,7 +91,7 @@ impl Backend {
         };
         StoreError::new(
             kind,
-            format!("cannot {verb} {}/{key}: {}", self.name, describe(error, &self.secrets)),
+            format!("cannot {verb} {}/{key}: {}", self.name, describe_error(error, &self.secrets)),
         )
     }
 
@@ -102,7 +102,10 @@ impl Backend {
             None => self.objects.get(&path).await?,
         };
         if object.meta.size > WHOLE_OBJECT_BYTES_MAX {
-            return Err(other(format!("it has {} bytes, which no record has", object.meta.size)));
+            return Err(generic_error(format!(
+                "it has {} bytes, which no record has",
+                object.meta.size
+            )));
         }
         let e_tag = object.meta.e_tag.clone();
         let bytes = match &self.downloader {
@@ -116,7 +119,7 @@ impl Backend {
     /// A file's ETag is its inode, time and length, which can all repeat.
     fn version(&self, bytes: &[u8], e_tag: Option<String>) -> Result<Version, Error> {
         let version = if self.root.is_some() { Some(format!("{:x}", xxh3(bytes))) } else { e_tag };
-        version.map(Version).ok_or_else(|| other("the server sent no ETag"))
+        version.map(Version).ok_or_else(|| generic_error("the server sent no ETag"))
     }
 
     pub(crate) async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Bytes, Error> {
@@ -159,7 +162,7 @@ impl Backend {
         expected: Option<Version>,
     ) -> Result<Version, Error> {
         if bytes.len() as u64 > WHOLE_OBJECT_BYTES_MAX {
-            return Err(other(
+            return Err(generic_error(
                 "it is too long to be read back; use larger segments or shorter retention",
             ));
         }
@@ -198,7 +201,7 @@ impl Backend {
     }
 
     pub(crate) async fn remove_unfinished(&self, generation: u64) -> Result<(), Error> {
-        let opened = self.opened;
+        let opened = self.opened_at;
         self.in_directory("", move |root, _| directory::remove_unfinished(root, generation, opened))
             .await
             .map(drop)
@@ -233,17 +236,20 @@ impl Backend {
         else {
             return Ok(None);
         };
-        tokio::task::spawn_blocking(move || work(&root, &object)).await?.map(Some).map_err(other)
+        tokio::task::spawn_blocking(move || work(&root, &object))
+            .await?
+            .map(Some)
+            .map_err(generic_error)
     }
 }
 
-pub(crate) fn other(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+pub(crate) fn generic_error(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
     Error::Generic { store: "store", source: cause.into() }
 }
 
 /// One short line about `error`. Of a server's reply only the code is kept: the rest may repeat keys and
 /// signed headers.
-pub(crate) fn describe(error: &Error, secrets: &[String]) -> String {
+pub(crate) fn describe_error(error: &Error, secrets: &[String]) -> String {
     let full = error.to_string();
     let mut text = full.split('<').next().unwrap_or_default().to_owned();
     let between = |text: &str| Some(text.split_once("<Code>")?.1.split_once('<')?.0.to_owned());
@@ -278,8 +284,8 @@ mod tests {
     fn a_description_has_no_secret_reply_body_or_control_character() {
         let reply = "status 403\n for hunter2: <?xml?><Error><Code>SignatureDoesNotMatch</Code>\
                      <CanonicalRequest>x-amz-security-token:temporary</CanonicalRequest></Error>";
-        let text = describe(&other(reply), &["hunter2".to_owned()]);
+        let text = describe_error(&generic_error(reply), &["hunter2".to_owned()]);
         assert_eq!(text, "status 403  for (hidden): SignatureDoesNotMatch");
-        assert_eq!(describe(&other("x".repeat(1 << 20)), &[]).len(), CAUSE_CHARS_MAX);
+        assert_eq!(describe_error(&generic_error("x".repeat(1 << 20)), &[]).len(), CAUSE_CHARS_MAX);
     }
 }

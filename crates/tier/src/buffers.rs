@@ -5,21 +5,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 /// The lengths that are reused. A capacity is a multiple of `STEP`.
-const POOLED: std::ops::RangeInclusive<usize> = 2 << 20..=6 << 20;
-const STEP: usize = 512 << 10;
-const IDLE_MAX: usize = 4;
+const POOLED_LENGTHS: std::ops::RangeInclusive<usize> = 2 << 20..=6 << 20;
+const CAPACITY_STEP: usize = 512 << 10;
+const IDLE_BUFFERS_MAX: usize = 4;
 
 /// The buffers that no range uses, oldest first.
 #[derive(Clone, Default)]
-pub(crate) struct Buffers(Arc<Mutex<Vec<Vec<u8>>>>);
+pub(crate) struct BufferPool(Arc<Mutex<Vec<Vec<u8>>>>);
 
-impl Buffers {
+impl BufferPool {
     /// An empty buffer with room for `len` bytes.
     pub(crate) fn take(&self, len: usize) -> Vec<u8> {
-        if !POOLED.contains(&len) {
+        if !POOLED_LENGTHS.contains(&len) {
             return Vec::with_capacity(len);
         }
-        let (mut idle, capacity) = (self.idle(), len.next_multiple_of(STEP));
+        let (mut idle, capacity) = (self.idle(), len.next_multiple_of(CAPACITY_STEP));
         match idle.iter().rposition(|buffer| buffer.capacity() == capacity) {
             Some(at) => idle.remove(at),
             None => Vec::with_capacity(capacity),
@@ -28,8 +28,8 @@ impl Buffers {
 
     /// The contents of `buffer`. It can be taken again after their last use.
     pub(crate) fn lend(&self, buffer: Vec<u8>) -> Bytes {
-        match POOLED.contains(&buffer.len()) {
-            true => Bytes::from_owner(Lent { buffer, home: self.clone() }),
+        match POOLED_LENGTHS.contains(&buffer.len()) {
+            true => Bytes::from_owner(PooledBuffer { buffer, pool: self.clone() }),
             false => buffer.into(),
         }
     }
@@ -39,23 +39,23 @@ impl Buffers {
     }
 }
 
-struct Lent {
+struct PooledBuffer {
     buffer: Vec<u8>,
-    home: Buffers,
+    pool: BufferPool,
 }
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.buffer
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
         self.buffer.clear();
-        let mut idle = self.home.idle();
+        let mut idle = self.pool.idle();
         idle.push(std::mem::take(&mut self.buffer));
-        let oldest = (idle.len() > IDLE_MAX).then(|| idle.remove(0));
+        let oldest = (idle.len() > IDLE_BUFFERS_MAX).then(|| idle.remove(0));
         drop((idle, oldest));
     }
 }
@@ -65,8 +65,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_buffer_is_reused_after_its_last_slice_and_few_are_kept() {
-        let buffers = Buffers::default();
+    fn a_buffer_is_reused_after_its_last_slice_is_dropped_and_the_pool_is_bounded() {
+        let buffers = BufferPool::default();
         let filled = || {
             let mut buffer = buffers.take(3 << 20);
             buffer.resize(3 << 20, 7);
@@ -78,7 +78,7 @@ mod tests {
         drop(slice);
         let again = buffers.take((3 << 20) - 1);
         assert_eq!((again.as_ptr(), again.len()), (address, 0));
-        drop((0..2 * IDLE_MAX).map(|_| filled()).collect::<Vec<_>>());
-        assert_eq!(buffers.idle().len(), IDLE_MAX);
+        drop((0..2 * IDLE_BUFFERS_MAX).map(|_| filled()).collect::<Vec<_>>());
+        assert_eq!(buffers.idle().len(), IDLE_BUFFERS_MAX);
     }
 }

@@ -13,13 +13,13 @@ use object_store::{Error, GetOptions, GetResult, ObjectStore};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::backend::other;
-use crate::buffers::Buffers;
+use crate::backend::generic_error;
+use crate::buffers::BufferPool;
 
 /// The silence after which a connection may be dead. It doubles each time that a read resumes.
-const STALL: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The silence after which a read fails.
-const STALL_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Second requests that wait for a reply, each with a connection.
 const HEDGES_MAX: usize = 8;
 
@@ -28,13 +28,13 @@ pub(crate) struct Downloader {
     /// Reuses no connection: whatever killed one has often killed all idle ones.
     unpooled: AmazonS3,
     hedges: Semaphore,
-    buffers: Buffers,
+    buffers: BufferPool,
 }
 
 impl Downloader {
     pub(crate) fn new(pooled: AmazonS3, unpooled: AmazonS3) -> Self {
         let hedges = Semaphore::new(HEDGES_MAX);
-        Downloader { pooled, unpooled, hedges, buffers: Buffers::default() }
+        Downloader { pooled, unpooled, hedges, buffers: BufferPool::default() }
     }
 
     /// Waits for the head of the reply. A late request is repeated but not cancelled, because the
@@ -47,7 +47,7 @@ impl Downloader {
         let options = GetOptions::new().with_range(range);
         let first = self.pooled.get_opts(path, options.clone());
         let second = pin!(async {
-            sleep(STALL).await;
+            sleep(STALL_TIMEOUT).await;
             let _permit = self.hedges.acquire().await;
             self.unpooled.get_opts(path, options).await
         });
@@ -58,7 +58,7 @@ impl Downloader {
                 Either::Right((Err(_), first)) => first.await,
             }
         };
-        timeout(STALL_MAX, either).await.map_err(|_| stalled())?
+        timeout(STALL_TIMEOUT_MAX, either).await.map_err(|_| stall_error())?
     }
 
     /// Reads the body of `object`.
@@ -66,7 +66,7 @@ impl Downloader {
         let (range, e_tag) = (object.range.clone(), object.meta.e_tag.clone());
         let len = (range.end - range.start) as usize;
         let (mut buffer, mut body) = (self.buffers.take(len), object.into_stream());
-        let mut stall = STALL;
+        let mut stall = STALL_TIMEOUT;
         loop {
             match timeout(stall, body.try_next()).await {
                 Ok(Ok(Some(chunk))) if buffer.len() + chunk.len() <= len => {
@@ -76,27 +76,30 @@ impl Downloader {
                     return Ok(self.buffers.lend(buffer));
                 }
                 // A short result would mean that the object is truncated.
-                Ok(Ok(_)) => return Err(other("the server sent another length than it announced")),
+                Ok(Ok(_)) => {
+                    return Err(generic_error("the server sent another length than it announced"));
+                }
                 Ok(Err(error)) => return Err(error),
-                Err(_) if stall >= STALL_MAX => return Err(stalled()),
+                Err(_) if stall >= STALL_TIMEOUT_MAX => return Err(stall_error()),
                 Err(_) => {
                     drop(body);
                     let rest = range.start + buffer.len() as u64..range.end;
                     let rest =
                         self.unpooled.get_opts(path, GetOptions::new().with_range(Some(rest)));
-                    let rest = timeout(STALL_MAX, rest).await.map_err(|_| stalled())??;
+                    let rest =
+                        timeout(STALL_TIMEOUT_MAX, rest).await.map_err(|_| stall_error())??;
                     if rest.meta.e_tag != e_tag {
-                        return Err(other("it was replaced while it was read"));
+                        return Err(generic_error("it was replaced while it was read"));
                     }
-                    (body, stall) = (rest.into_stream(), STALL_MAX.min(2 * stall));
+                    (body, stall) = (rest.into_stream(), STALL_TIMEOUT_MAX.min(2 * stall));
                 }
             }
         }
     }
 }
 
-fn stalled() -> Error {
-    other(format!("timed out: no data for {STALL_MAX:?}"))
+fn stall_error() -> Error {
+    generic_error(format!("timed out: no data for {STALL_TIMEOUT_MAX:?}"))
 }
 
 #[cfg(test)]
@@ -104,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dead_connection_and_a_stalled_body_fit_into_the_default_timeout_of_a_poll() {
-        assert!(2 * STALL < Duration::from_secs(10));
+    fn two_stall_timeouts_fit_into_the_default_timeout_of_a_poll() {
+        assert!(2 * STALL_TIMEOUT < Duration::from_secs(10));
     }
 }

@@ -19,11 +19,11 @@ use url::Url;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
     text: String,
-    pub(crate) kind: Kind,
+    pub(crate) kind: LocationKind,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum LocationKind {
     Directory(PathBuf),
     S3(Bucket),
 }
@@ -32,7 +32,7 @@ pub(crate) enum Kind {
 pub(crate) struct Bucket {
     pub(crate) name: String,
     pub(crate) prefix: Path,
-    pub(crate) endpoint: Option<String>,
+    pub(crate) parse_endpoint: Option<String>,
     pub(crate) region: Option<String>,
     pub(crate) uses_role: bool,
 }
@@ -55,23 +55,23 @@ pub enum OpenError {
     Client(String),
 }
 
-const NO_KEYS: &str =
+const KEYS_IN_URL_MESSAGE: &str =
     "it must not contain keys; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead";
 
 impl Location {
     /// The directory of a local store.
     pub fn directory(&self) -> Option<&std::path::Path> {
         match &self.kind {
-            Kind::Directory(path) => Some(path),
-            Kind::S3(_) => None,
+            LocationKind::Directory(path) => Some(path),
+            LocationKind::S3(_) => None,
         }
     }
 
     /// The URL without its parameters.
     pub(crate) fn name(&self) -> String {
         match &self.kind {
-            Kind::Directory(path) => path.display().to_string(),
-            Kind::S3(bucket) => {
+            LocationKind::Directory(path) => path.display().to_string(),
+            LocationKind::S3(bucket) => {
                 format!("s3://{}/{}", bucket.name, bucket.prefix).trim_end_matches('/').to_owned()
             }
         }
@@ -87,16 +87,16 @@ impl FromStr for Location {
             return Err(OpenError::Url("it is empty or has control characters"));
         }
         let kind = match Url::parse(text) {
-            _ if text.starts_with(['/', '.']) => Kind::Directory(text.into()),
+            _ if text.starts_with(['/', '.']) => LocationKind::Directory(text.into()),
             _ if text.contains('@') && !text.starts_with("file:") => {
-                return Err(OpenError::Url(NO_KEYS));
+                return Err(OpenError::Url(KEYS_IN_URL_MESSAGE));
             }
-            Ok(url) if url.scheme() == "s3" => Kind::S3(bucket(&url)?),
+            Ok(url) if url.scheme() == "s3" => LocationKind::S3(parse_bucket(&url)?),
             Ok(url)
                 if url.scheme() == "file" && url.query().is_none() && url.fragment().is_none() =>
             {
                 let path = url.to_file_path();
-                Kind::Directory(
+                LocationKind::Directory(
                     path.map_err(|()| OpenError::Url("write file:///path, with three slashes"))?,
                 )
             }
@@ -107,7 +107,7 @@ impl FromStr for Location {
     }
 }
 
-fn bucket(url: &Url) -> Result<Bucket, OpenError> {
+fn parse_bucket(url: &Url) -> Result<Bucket, OpenError> {
     let is_word = |text: &str| {
         !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
     };
@@ -119,7 +119,7 @@ fn bucket(url: &Url) -> Result<Bucket, OpenError> {
     let mut bucket = Bucket { name: name.to_owned(), prefix, ..Bucket::default() };
     for (key, value) in url.query_pairs() {
         match &*key {
-            "endpoint" => bucket.endpoint = Some(endpoint(&value)?),
+            "endpoint" => bucket.parse_endpoint = Some(parse_endpoint(&value)?),
             "region" if is_word(&value) => bucket.region = Some(value.into_owned()),
             "credentials" if value == "role" => bucket.uses_role = true,
             _ => {
@@ -132,11 +132,11 @@ fn bucket(url: &Url) -> Result<Bucket, OpenError> {
 }
 
 /// An endpoint, from the URL or the environment.
-pub(crate) fn endpoint(text: &str) -> Result<String, OpenError> {
+pub(crate) fn parse_endpoint(text: &str) -> Result<String, OpenError> {
     let url = Url::parse(text.trim()).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     match url.ok_or(OpenError::Url("the endpoint must begin with http:// or https://"))? {
         url if text.contains('@') || url.query().is_some() || url.fragment().is_some() => {
-            Err(OpenError::Url(NO_KEYS))
+            Err(OpenError::Url(KEYS_IN_URL_MESSAGE))
         }
         url => Ok(url.into()),
     }
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_and_buckets_are_told_apart() {
+    fn directory_and_bucket_urls_are_parsed() {
         for (text, name) in [
             ("/mnt/a b@c", "/mnt/a b@c"),
             (" ./cold\n", "./cold"),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_url_is_refused_without_being_repeated() {
+    fn an_invalid_url_is_refused_without_echoing_it() {
         for (text, advice) in [
             ("s3://id:hunter2@logs", "must not contain keys"),
             ("s3://id:hun/ter2@logs", "must not contain keys"),

@@ -8,13 +8,13 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::{BackoffConfig, Certificate, ClientConfigKey, ClientOptions, RetryConfig};
 
 use crate::download::Downloader;
-use crate::location::{Bucket, OpenError, endpoint};
+use crate::location::{Bucket, OpenError, parse_endpoint};
 
-const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+const CA_BUNDLE_VARIABLE: &str = "AWS_CA_BUNDLE";
 const CA_BUNDLE_BYTES_MAX: u64 = 16 << 20;
 
 /// The client, and the secrets that it was given.
-pub(crate) fn client(
+pub(crate) fn build_client(
     bucket: &Bucket,
     variables: impl IntoIterator<Item = (String, String)>,
     max_retries: usize,
@@ -30,9 +30,10 @@ pub(crate) fn client(
         .with_timeout_disabled()
         .with_pool_idle_timeout(Duration::from_secs(15))
         .with_pool_max_idle_per_host(crate::store::READS_MAX + crate::store::WRITES_MAX);
-    let bundle = variables.iter().find(|(name, path)| name == CA_BUNDLE && !path.trim().is_empty());
+    let bundle =
+        variables.iter().find(|(name, path)| name == CA_BUNDLE_VARIABLE && !path.trim().is_empty());
     if let Some((_, path)) = bundle {
-        options = certificates(path.trim())?
+        options = load_certificates(path.trim())?
             .into_iter()
             .fold(options, ClientOptions::with_root_certificate);
     }
@@ -65,8 +66,8 @@ pub(crate) fn client(
     let inherited =
         [Key::S3Endpoint, Key::Endpoint].iter().find_map(|key| builder.get_config_value(key));
     let mut is_http = false;
-    if let Some(url) = bucket.endpoint.clone().or(inherited) {
-        let url = endpoint(&url)?;
+    if let Some(url) = bucket.parse_endpoint.clone().or(inherited) {
+        let url = parse_endpoint(&url)?;
         is_http = url.starts_with("http:");
         builder = builder.with_allow_http(is_http).with_config(Key::S3Endpoint, url);
     }
@@ -80,7 +81,7 @@ pub(crate) fn client(
         builder = builder.with_config(Key::Client(ClientConfigKey::NoSystemCertificates), "true");
         pooled = builder.clone().build();
     }
-    let failed = |error| OpenError::Client(crate::backend::describe(&error, &secrets));
+    let failed = |error| OpenError::Client(crate::backend::describe_error(&error, &secrets));
     let pooled = pooled.map_err(failed)?;
     let unpooled = builder
         .with_credentials(Arc::clone(pooled.credentials()))
@@ -88,7 +89,7 @@ pub(crate) fn client(
     Ok((Downloader::new(pooled, unpooled.build().map_err(failed)?), secrets))
 }
 
-fn certificates(path: &str) -> Result<Vec<Certificate>, OpenError> {
+fn load_certificates(path: &str) -> Result<Vec<Certificate>, OpenError> {
     let read = || -> Result<_, Box<dyn std::error::Error>> {
         let file = fs::metadata(path)?;
         if !file.is_file() || file.len() > CA_BUNDLE_BYTES_MAX {
@@ -99,7 +100,7 @@ fn certificates(path: &str) -> Result<Vec<Certificate>, OpenError> {
     };
     read().map_err(|why| {
         OpenError::Client(format!(
-            "cannot use {path:?}: {why}; set {CA_BUNDLE} to a file of PEM certificates, or unset it"
+            "cannot use {path:?}: {why}; set {CA_BUNDLE_VARIABLE} to a file of PEM certificates, or unset it"
         ))
     })
 }

@@ -15,9 +15,9 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::backend::{Backend, other};
+use crate::backend::{Backend, generic_error};
 use crate::location::{Location, OpenError};
-use crate::upload::Parts;
+use crate::upload::PartUploader;
 use crate::window::Window;
 
 /// Requests in flight, each with a connection. Reads for polls do not wait for uploads.
@@ -26,7 +26,7 @@ pub(crate) const WRITES_MAX: usize = 24;
 /// Threads for TLS and request signing: one per CPU, up to this many. Each hashes about 1.5 GB/s.
 const THREADS_MAX: usize = 8;
 /// The time for a request, besides that for its bytes.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest speed at which a request does not time out, in bytes per second.
 const SPEED_MIN: u64 = 64 << 10;
 /// The length that is assumed for a listing, a whole object or the completion of an upload.
@@ -42,7 +42,7 @@ const TOOL_RETRIES: usize = 50;
 
 /// What a request transfers, in bytes.
 #[derive(Clone, Copy)]
-pub(crate) enum Load {
+pub(crate) enum Transfer {
     /// A read for a poll.
     Fetch(u64),
     /// A segment, an index or a part.
@@ -50,13 +50,13 @@ pub(crate) enum Load {
     Other(u64),
 }
 
-impl Load {
+impl Transfer {
     fn timeout(self) -> Duration {
         let bytes = match self {
-            Load::Fetch(bytes) | Load::Other(bytes) => bytes,
-            Load::Upload(bytes) => bytes as u64,
+            Transfer::Fetch(bytes) | Transfer::Other(bytes) => bytes,
+            Transfer::Upload(bytes) => bytes as u64,
         };
-        TIMEOUT + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / SPEED_MIN)
+        BASE_TIMEOUT + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / SPEED_MIN)
     }
 }
 
@@ -69,8 +69,8 @@ pub struct Store {
 struct Inner {
     backend: Arc<Backend>,
     runtime: Handle,
-    reads: Arc<Semaphore>,
-    writes: Arc<Semaphore>,
+    read_permits: Arc<Semaphore>,
+    write_permits: Arc<Semaphore>,
     window: Arc<Window>,
     /// Dropping it ends the threads.
     _stop: tokio::sync::oneshot::Sender<()>,
@@ -119,7 +119,7 @@ impl Store {
         let backend = Arc::new(Backend::new(&url.parse::<Location>()?, variables, retries)?);
         let failed = |error: std::io::Error| OpenError::Client(error.to_string());
         let mut builder = Builder::new_multi_thread();
-        builder.worker_threads(threads());
+        builder.worker_threads(worker_thread_count());
         // Each request may block one thread on a lock that another needs a thread to release.
         builder
             .enable_all()
@@ -133,10 +133,18 @@ impl Store {
             runtime.shutdown_background();
         };
         thread::Builder::new().name("corelog-tier".to_owned()).spawn(run).map_err(failed)?;
-        let (reads, writes) = (Semaphore::new(READS_MAX).into(), Semaphore::new(WRITES_MAX).into());
+        let (read_permits, write_permits) =
+            (Semaphore::new(READS_MAX).into(), Semaphore::new(WRITES_MAX).into());
         let window = Arc::new(Window::new());
         Ok(Store {
-            inner: Arc::new(Inner { backend, runtime: handle, reads, writes, window, _stop: stop }),
+            inner: Arc::new(Inner {
+                backend,
+                runtime: handle,
+                read_permits,
+                write_permits,
+                window,
+                _stop: stop,
+            }),
         })
     }
 
@@ -145,23 +153,27 @@ impl Store {
         &self,
         verb: &'static str,
         key: &str,
-        load: Load,
+        transfer: Transfer,
         work: impl FnOnce(Arc<Backend>, String) -> F + Send + 'static,
     ) -> Request<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, object_store::Error>> + Send,
     {
-        let Inner { backend, runtime, reads, writes, .. } = &*self.inner;
-        let turns = Arc::clone(if matches!(load, Load::Fetch(_)) { reads } else { writes });
+        let Inner { backend, runtime, read_permits, write_permits, .. } = &*self.inner;
+        let permits = Arc::clone(if matches!(transfer, Transfer::Fetch(_)) {
+            read_permits
+        } else {
+            write_permits
+        });
         let window = Arc::clone(&self.inner.window);
         let ((done, result), backend, key) =
             (oneshot::channel(), Arc::clone(backend), key.to_owned());
         runtime.spawn(async move {
-            let failed = |error| backend.error(verb, &key, &error);
-            let late = || Err(failed(other("timed out")));
-            let slot = match load {
-                Load::Upload(bytes @ WINDOWED_BYTES_MIN..) => {
+            let failed = |error| backend.store_error(verb, &key, &error);
+            let late = || Err(failed(generic_error("timed out")));
+            let slot = match transfer {
+                Transfer::Upload(bytes @ WINDOWED_BYTES_MIN..) => {
                     let Some(slot) = window.enter(bytes, QUEUE_TIMEOUT).await else {
                         return drop(done.send(late()));
                     };
@@ -169,11 +181,11 @@ impl Store {
                 }
                 _ => None,
             };
-            let Ok(_turn) = timeout(QUEUE_TIMEOUT, turns.acquire()).await else {
+            let Ok(_permit) = timeout(QUEUE_TIMEOUT, permits.acquire()).await else {
                 return drop(done.send(late()));
             };
             let mut work = pin!(work(Arc::clone(&backend), key.clone()));
-            let ended = timeout(load.timeout(), &mut work).await;
+            let ended = timeout(transfer.timeout(), &mut work).await;
             if let Some(slot) = slot {
                 slot.finish(matches!(ended, Ok(Ok(_))));
             }
@@ -200,7 +212,7 @@ fn environment() -> impl Iterator<Item = (String, String)> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
-fn threads() -> usize {
+fn worker_thread_count() -> usize {
     thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX)
 }
 
@@ -210,49 +222,54 @@ impl ObjectStore for Store {
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.request("read", key, Load::Other(UNKNOWN_BYTES), async |backend, key| {
+        self.request("read", key, Transfer::Other(UNKNOWN_BYTES), async |backend, key| {
             backend.get(&key).await
         })
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        let load = Load::Fetch(range.end.saturating_sub(range.start));
-        self.request("fetch", key, load, async |backend, key| backend.get_range(&key, range).await)
+        let transfer = Transfer::Fetch(range.end.saturating_sub(range.start));
+        self.request("fetch", key, transfer, async |backend, key| {
+            backend.get_range(&key, range).await
+        })
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        let load = Load::Upload(bytes.len());
-        self.request("write", key, load, async |backend, key| backend.put(&key, bytes).await)
+        let transfer = Transfer::Upload(bytes.len());
+        self.request("write", key, transfer, async |backend, key| backend.put(&key, bytes).await)
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        let (expected, load) = (expected.cloned(), Load::Other(bytes.len() as u64));
-        self.request("write", key, load, async |backend, key| {
+        let (expected, transfer) = (expected.cloned(), Transfer::Other(bytes.len() as u64));
+        self.request("write", key, transfer, async |backend, key| {
             backend.put_if(&key, bytes, expected).await
         })
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        let begun = self
-            .request("write", key, Load::Other(0), async |backend, key| backend.upload(&key).await);
+        let begun = self.request("write", key, Transfer::Other(0), async |backend, key| {
+            backend.upload(&key).await
+        });
         let (store, key) = (self.clone(), key.to_owned());
-        Box::pin(
-            async move { Ok(Box::new(Parts::new(store, key, begun.await?)) as Box<dyn Upload>) },
-        )
+        Box::pin(async move {
+            Ok(Box::new(PartUploader::new(store, key, begun.await?)) as Box<dyn Upload>)
+        })
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.request("delete", key, Load::Other(0), async |backend, key| backend.delete(&key).await)
+        self.request("delete", key, Transfer::Other(0), async |backend, key| {
+            backend.delete(&key).await
+        })
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.request("list", directory, Load::Other(UNKNOWN_BYTES), async |backend, key| {
+        self.request("list", directory, Transfer::Other(UNKNOWN_BYTES), async |backend, key| {
             backend.list(&key).await
         })
     }
 
     fn remove_unfinished(&self, generation: u64) -> Request<()> {
-        self.request("clean", "", Load::Other(UNKNOWN_BYTES), async move |backend, _| {
+        self.request("clean", "", Transfer::Other(UNKNOWN_BYTES), async move |backend, _| {
             backend.remove_unfinished(generation).await
         })
     }
@@ -271,22 +288,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uploads_compute_on_several_threads_at_once() {
+    fn uploads_run_on_several_threads_at_once() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path().to_str().unwrap()).unwrap();
         let running = Arc::new((Mutex::new(0), Condvar::new()));
         let start = |_| {
             let running = Arc::clone(&running);
             // Occupies its thread, as hashing does, until all have started.
-            store.request("write", "key", Load::Upload(0), async move |_, _| {
+            store.request("write", "key", Transfer::Upload(0), async move |_, _| {
                 let (mut count, changed) = (running.0.lock().unwrap(), &running.1);
                 *count += 1;
                 changed.notify_all();
-                Ok(*changed.wait_timeout_while(count, TIMEOUT / 3, |it| *it < threads()).unwrap().0)
+                Ok(*changed
+                    .wait_timeout_while(count, BASE_TIMEOUT / 3, |it| *it < worker_thread_count())
+                    .unwrap()
+                    .0)
             })
         };
-        for request in (0..threads()).map(start).collect::<Vec<_>>() {
-            assert_eq!(futures_lite::future::block_on(request).unwrap(), threads());
+        for request in (0..worker_thread_count()).map(start).collect::<Vec<_>>() {
+            assert_eq!(futures_lite::future::block_on(request).unwrap(), worker_thread_count());
         }
     }
 }

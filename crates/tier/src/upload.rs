@@ -4,24 +4,24 @@ use bytes::Bytes;
 use corelog_io::store::{Request, Upload};
 use object_store::MultipartUpload;
 
-use crate::store::{Load, Store, UNKNOWN_BYTES};
+use crate::store::{Store, Transfer, UNKNOWN_BYTES};
 
-pub(crate) struct Parts {
+pub(crate) struct PartUploader {
     store: Store,
     key: String,
     /// `None` once it is finished.
     upload: Option<Box<dyn MultipartUpload>>,
 }
 
-impl Parts {
+impl PartUploader {
     pub(crate) fn new(store: Store, key: String, upload: Box<dyn MultipartUpload>) -> Self {
-        Parts { store, key, upload: Some(upload) }
+        PartUploader { store, key, upload: Some(upload) }
     }
 }
 
-impl Upload for Parts {
+impl Upload for PartUploader {
     fn part(&mut self, bytes: Bytes) -> Request<()> {
-        let load = Load::Upload(bytes.len());
+        let load = Transfer::Upload(bytes.len());
         // The call numbers the part; the future sends it.
         let part = self.upload.as_mut().expect("finishing consumes it").put_part(bytes.into());
         self.store.request("write", &self.key, load, |_, _| part)
@@ -29,7 +29,7 @@ impl Upload for Parts {
 
     fn finish(mut self: Box<Self>) -> Request<()> {
         let mut upload = self.upload.take().expect("finishing consumes it");
-        self.store.request("write", &self.key, Load::Other(UNKNOWN_BYTES), async move |_, _| {
+        self.store.request("write", &self.key, Transfer::Other(UNKNOWN_BYTES), async move |_, _| {
             let completed = upload.complete().await.map(drop);
             if completed.is_err() {
                 let _ = upload.abort().await;
@@ -39,10 +39,10 @@ impl Upload for Parts {
     }
 }
 
-impl Drop for Parts {
+impl Drop for PartUploader {
     fn drop(&mut self) {
         if let Some(mut upload) = self.upload.take() {
-            drop(self.store.request("abort", &self.key, Load::Other(0), async move |_, _| {
+            drop(self.store.request("abort", &self.key, Transfer::Other(0), async move |_, _| {
                 upload.abort().await
             }));
         }

@@ -8,31 +8,31 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 /// How long a request should take when the window is full.
-const TARGET: Duration = Duration::from_secs(20);
+const TARGET_DURATION: Duration = Duration::from_secs(20);
 /// The window before anything was measured.
 const INITIAL_BYTES: usize = 32 << 20;
 
 pub(crate) struct Window {
     /// Admits requests in their order.
     queue: Mutex<()>,
-    state: watch::Sender<State>,
+    state: watch::Sender<WindowState>,
 }
 
 #[derive(Default)]
-struct State {
-    limit: usize,
-    bytes: usize,
-    requests: u32,
+struct WindowState {
+    limit_bytes: usize,
+    bytes_in_flight: usize,
+    requests_in_flight: u32,
     successes: u64,
     /// The time that all requests together have been in flight, up to `counted`.
-    busy: Duration,
-    counted: Option<Instant>,
+    busy_time: Duration,
+    counted_until: Option<Instant>,
 }
 
-impl State {
-    fn count_until(&mut self, now: Instant) {
-        let since = self.counted.replace(now).unwrap_or(now);
-        self.busy += (now - since) * self.requests;
+impl WindowState {
+    fn update_busy_time(&mut self, now: Instant) {
+        let since = self.counted_until.replace(now).unwrap_or(now);
+        self.busy_time += (now - since) * self.requests_in_flight;
     }
 }
 
@@ -41,12 +41,15 @@ pub(crate) struct Slot<'a> {
     window: &'a Window,
     bytes: usize,
     began: Instant,
-    busy_before: Duration,
+    busy_time_at_start: Duration,
 }
 
 impl Window {
     pub(crate) fn new() -> Self {
-        let state = watch::Sender::new(State { limit: INITIAL_BYTES, ..State::default() });
+        let state = watch::Sender::new(WindowState {
+            limit_bytes: INITIAL_BYTES,
+            ..WindowState::default()
+        });
         Window { queue: Mutex::new(()), state }
     }
 
@@ -54,15 +57,17 @@ impl Window {
     pub(crate) async fn enter(&self, bytes: usize, stall: Duration) -> Option<Slot<'_>> {
         let mut admitted = std::pin::pin!(async {
             let _first = self.queue.lock().await;
-            let fits = |state: &State| state.requests == 0 || state.bytes + bytes <= state.limit;
+            let fits = |state: &WindowState| {
+                state.requests_in_flight == 0 || state.bytes_in_flight + bytes <= state.limit_bytes
+            };
             drop(self.state.subscribe().wait_for(fits).await);
             self.state.send_modify(|state| {
-                state.count_until(Instant::now());
-                state.bytes += bytes;
-                state.requests += 1;
+                state.update_busy_time(Instant::now());
+                state.bytes_in_flight += bytes;
+                state.requests_in_flight += 1;
             });
-            let busy_before = self.state.borrow().busy;
-            Slot { window: self, bytes, began: Instant::now(), busy_before }
+            let busy_time_at_start = self.state.borrow().busy_time;
+            Slot { window: self, bytes, began: Instant::now(), busy_time_at_start }
         });
         loop {
             let successes = self.state.borrow().successes;
@@ -79,11 +84,12 @@ impl Slot<'_> {
     pub(crate) fn finish(self, has_succeeded: bool) {
         let took = self.began.elapsed();
         self.window.state.send_modify(|state| {
-            state.count_until(self.began + took);
-            let sharing = (state.busy - self.busy_before).div_duration_f64(took);
-            let limit = (self.bytes as f64 * sharing * TARGET.div_duration_f64(took)) as usize;
+            state.update_busy_time(self.began + took);
+            let sharing = (state.busy_time - self.busy_time_at_start).div_duration_f64(took);
+            let limit =
+                (self.bytes as f64 * sharing * TARGET_DURATION.div_duration_f64(took)) as usize;
             // A failure may be fast on any link.
-            state.limit = if has_succeeded { limit } else { limit.min(state.limit) };
+            state.limit_bytes = if has_succeeded { limit } else { limit.min(state.limit_bytes) };
             state.successes += u64::from(has_succeeded);
         });
     }
@@ -92,9 +98,9 @@ impl Slot<'_> {
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
         self.window.state.send_modify(|state| {
-            state.count_until(Instant::now());
-            state.bytes -= self.bytes;
-            state.requests -= 1;
+            state.update_busy_time(Instant::now());
+            state.bytes_in_flight -= self.bytes;
+            state.requests_in_flight -= 1;
         });
     }
 }
@@ -114,7 +120,7 @@ mod tests {
         {
             let slots = join_all((0..sharing).map(|_| enter())).await;
             let began = Instant::now() - Duration::from_secs_f64(seconds);
-            window.state.send_modify(|state| state.counted = Some(began));
+            window.state.send_modify(|state| state.counted_until = Some(began));
             for mut slot in slots.into_iter().map(Option::unwrap) {
                 slot.began = began;
                 slot.finish(has_succeeded);

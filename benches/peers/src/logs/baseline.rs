@@ -12,25 +12,29 @@ use ::corelog::format::{BatchBuilder, UnverifiedBatch};
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::corelog::messages;
-use super::plain_file::{BLOCK, gathered, write_zeros};
-use super::{Log, Sink};
-use crate::Fault;
-use crate::work::{Class, Work};
+use super::plain_file::{BLOCK, with_gathered, write_zeros};
+use super::{Log, RecordSink};
+use crate::BoxError;
+use crate::workload::{Class, Workload};
 
 struct Baseline {
     file: File,
     is_durable: bool,
 }
 
-pub(super) fn open(dir: &Path, class: Class, work: Work) -> Result<Box<dyn Log>, Fault> {
+pub(super) fn open(dir: &Path, class: Class, workload: Workload) -> Result<Box<dyn Log>, BoxError> {
     let (path, is_durable) = (dir.join("file"), class.is_durable());
     let mut file = File::create_new(&path)?;
     if is_durable {
         super::require_dsync(dir)?;
-        let record = vec![0; work.record_bytes];
-        let batch = BatchBuilder::build(messages(&vec![&record[..]; work.records as usize]))?;
+        let record = vec![0; workload.record_bytes];
+        let batch =
+            BatchBuilder::build(messages(&vec![&record[..]; workload.records_per_batch as usize]))?;
         let step = batch.len().next_multiple_of(BLOCK);
-        write_zeros(&file, step * work.batches as usize * work.producers as usize)?;
+        write_zeros(
+            &file,
+            step * workload.batches_per_producer as usize * workload.producers as usize,
+        )?;
         file.sync_all()?;
         fadvise(&file, 0, None, Advice::DontNeed)?;
         let flags = OFlags::DIRECT.bits() as i32 | nix::libc::O_DSYNC;
@@ -40,26 +44,26 @@ pub(super) fn open(dir: &Path, class: Class, work: Work) -> Result<Box<dyn Log>,
 }
 
 impl Log for Baseline {
-    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
+    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         let batch = BatchBuilder::build(messages(records))?;
         if !self.is_durable {
             return Ok((&self.file).write_all(&batch)?);
         }
         let padded = batch.len().next_multiple_of(BLOCK);
-        Ok(gathered(&[&batch], padded, |blocks| (&self.file).write_all(blocks))?)
+        Ok(with_gathered(&[&batch], padded, |blocks| (&self.file).write_all(blocks))?)
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
+    fn sync(&self) -> Result<bool, BoxError> {
         self.file.sync_data()?;
         Ok(true)
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         Ok(())
     }
 }
 
-pub(super) fn read(dir: &Path, class: Class, sink: Sink<'_>) -> Result<(), Fault> {
+pub(super) fn read(dir: &Path, class: Class, sink: RecordSink<'_>) -> Result<(), BoxError> {
     let (bytes, mut at) = (fs::read(dir.join("file"))?, 0);
     while at < bytes.len() {
         let batch = UnverifiedBatch::split_first(&bytes[at..])?.0.verify()?;

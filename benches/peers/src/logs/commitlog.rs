@@ -7,27 +7,27 @@ use std::sync::Mutex;
 use commitlog::message::{MessageBuf, MessageSet};
 use commitlog::{CommitLog, LogOptions, ReadLimit};
 
-use super::{Log, Sink};
-use crate::Fault;
+use super::{Log, RecordSink};
+use crate::BoxError;
 
 /// Above the largest batch.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// The log, and a buffer that is reused for every batch.
-struct Open(Mutex<(CommitLog, MessageBuf)>);
+struct CommitlogAdapter(Mutex<(CommitLog, MessageBuf)>);
 
-fn log(dir: &Path) -> Result<CommitLog, Fault> {
+fn open_log(dir: &Path) -> Result<CommitLog, BoxError> {
     let mut options = LogOptions::new(dir.join("log"));
     options.message_max_bytes(BATCH_BYTES_MAX);
     Ok(CommitLog::new(options)?)
 }
 
-pub(super) fn open(dir: &Path) -> Result<Box<dyn Log>, Fault> {
-    Ok(Box::new(Open(Mutex::new((log(dir)?, MessageBuf::default())))))
+pub(super) fn open(dir: &Path) -> Result<Box<dyn Log>, BoxError> {
+    Ok(Box::new(CommitlogAdapter(Mutex::new((open_log(dir)?, MessageBuf::default())))))
 }
 
-impl Log for Open {
-    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
+impl Log for CommitlogAdapter {
+    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         let (log, buffer) = &mut *self.0.lock().expect("nothing panics under this lock");
         buffer.clear();
         for record in records {
@@ -37,17 +37,17 @@ impl Log for Open {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
+    fn sync(&self) -> Result<bool, BoxError> {
         Ok(false)
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         Ok(())
     }
 }
 
-pub(super) fn read(dir: &Path, sink: Sink<'_>) -> Result<(), Fault> {
-    let log = log(dir)?;
+pub(super) fn read(dir: &Path, sink: RecordSink<'_>) -> Result<(), BoxError> {
+    let log = open_log(dir)?;
     let mut offset = 0;
     loop {
         let limit = ReadLimit::max_bytes(1 << 20);

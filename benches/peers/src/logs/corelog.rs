@@ -13,13 +13,13 @@ use corelog::machine::Runtime;
 use corelog::{Ack, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 use futures_lite::future::block_on;
 
-use super::{Kind, Log, Sink};
-use crate::Fault;
+use super::{Kind, Log, RecordSink};
+use crate::BoxError;
 use crate::producer::{self, Timings};
-use crate::work::{Class, Work};
+use crate::workload::{Class, Workload};
 
 /// Partitions that one request creates.
-const A_REQUEST: u32 = 1000;
+const PARTITIONS_PER_REQUEST: u32 = 1000;
 
 /// Appends in flight in [`Class::PipelinedSmall`].
 const IN_FLIGHT: usize = 1024;
@@ -28,19 +28,19 @@ pub(super) fn messages<'a>(records: &[&'a [u8]]) -> impl Iterator<Item = Message
     records.iter().copied().map(Message::new)
 }
 
-fn partitions(work: Work) -> u32 {
-    if work.journal_bytes.is_some() { work.lanes } else { 1 }
+fn partition_count(workload: Workload) -> u32 {
+    if workload.journal_bytes.is_some() { workload.lanes } else { 1 }
 }
 
-fn id(partition: u32) -> PartitionId {
+fn partition_id(partition: u32) -> PartitionId {
     PartitionId::new(0, 0, partition)
 }
 
-struct Open {
+struct CorelogAdapter {
     engine: Engine,
     client: Client,
     ack: Ack,
-    partitions: u32,
+    partition_count: u32,
     is_on_shard: bool,
     in_flight_max: usize,
     in_flight: Mutex<VecDeque<AppendCall>>,
@@ -50,28 +50,28 @@ pub(super) fn open(
     dir: &Path,
     kind: Kind,
     class: Class,
-    work: Work,
-) -> Result<Box<dyn Log>, Fault> {
+    workload: Workload,
+) -> Result<Box<dyn Log>, BoxError> {
     let runtime = if kind == Kind::Corelog { Runtime::Glommio } else { Runtime::Ring };
     let enforce_fsync = class.is_durable() && kind != Kind::CorelogAsked;
     let mut builder = Engine::builder(dir.join("data")).shards(1).pin(true).runtime(runtime);
-    if let Some(bytes) = work.journal_bytes {
+    if let Some(bytes) = workload.journal_bytes {
         builder = builder.journal(true).journal_bytes(bytes);
     }
     let engine = builder.open()?;
     let client = engine.client();
     let stream = client.catalog().create_stream("peers").wait()?;
-    let partitions = partitions(work);
-    let first = partitions.min(A_REQUEST);
+    let partitions = partition_count(workload);
+    let first = partitions.min(PARTITIONS_PER_REQUEST);
     let config = TopicConfig { partitions: first, enforce_fsync, ..TopicConfig::default() };
     client.catalog().create_topic(stream.id, "records", config).wait()?;
-    for created in (first..partitions).step_by(A_REQUEST as usize) {
-        let more = (partitions - created).min(A_REQUEST);
+    for created in (first..partitions).step_by(PARTITIONS_PER_REQUEST as usize) {
+        let more = (partitions - created).min(PARTITIONS_PER_REQUEST);
         client.catalog().add_partitions(stream.id, 0, more).wait()?;
     }
     // With the journal a partition gets its directory on first use, which is not to be timed.
     for partition in 0..partitions {
-        client.flush_blocking(id(partition), Ack::Written)?;
+        client.flush_blocking(partition_id(partition), Ack::Written)?;
     }
     let ack = match class {
         Class::AppendedSmall => Ack::Appended,
@@ -84,12 +84,20 @@ pub(super) fn open(
         _ => 1,
     };
     let (is_on_shard, in_flight) = (kind == Kind::CorelogOnShard, Mutex::default());
-    Ok(Box::new(Open { engine, client, ack, partitions, is_on_shard, in_flight_max, in_flight }))
+    Ok(Box::new(CorelogAdapter {
+        engine,
+        client,
+        ack,
+        partition_count: partitions,
+        is_on_shard,
+        in_flight_max,
+        in_flight,
+    }))
 }
 
-impl Log for Open {
-    fn append(&self, lane: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
-        let partition = id(lane % self.partitions);
+impl Log for CorelogAdapter {
+    fn append(&self, lane: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
+        let partition = partition_id(lane % self.partition_count);
         let call = self.client.append_messages(partition, messages(records), self.ack);
         let due = match self.in_flight_max {
             1 => Some(call),
@@ -103,36 +111,36 @@ impl Log for Open {
         Ok(())
     }
 
-    fn produce_internally(&self, work: Work) -> Result<Option<Timings>, Fault> {
+    fn produce_internally(&self, workload: Workload) -> Result<Option<Timings>, BoxError> {
         if !self.is_on_shard {
             return Ok(None);
         }
         let ack = self.ack;
         let timings = self.engine.run_on_shard(0, move |shard| {
             let append = async move |_, _, records: &[&[u8]]| {
-                shard.append_messages(id(0), messages(records), ack).await?;
+                shard.append_messages(partition_id(0), messages(records), ack).await?;
                 Ok(())
             };
-            producer::run(work, 0, || Ok(()), append)
+            producer::run(workload, 0, || Ok(()), append)
         });
         block_on(timings)?.map(Some)
     }
 
-    fn settle(&self) -> Result<(), Fault> {
+    fn wait_for_in_flight(&self) -> Result<(), BoxError> {
         for call in self.in_flight.lock().expect("no producer has panicked").drain(..) {
             call.wait()?;
         }
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
-        for partition in 0..self.partitions {
-            self.client.flush_blocking(id(partition), Ack::Durable)?;
+    fn sync(&self) -> Result<bool, BoxError> {
+        for partition in 0..self.partition_count {
+            self.client.flush_blocking(partition_id(partition), Ack::Durable)?;
         }
         Ok(true)
     }
 
-    fn journal_laps(&self) -> Result<Option<f64>, Fault> {
+    fn journal_laps(&self) -> Result<Option<f64>, BoxError> {
         match self.client.totals_blocking()?.shards[0].journal {
             None => Ok(None),
             Some(journal) if journal.batches == 0 => {
@@ -142,23 +150,23 @@ impl Log for Open {
         }
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         drop(self.client);
         Ok(self.engine.close_blocking()?)
     }
 }
 
-pub(super) fn read(dir: &Path, work: Work, sink: Sink<'_>) -> Result<(), Fault> {
+pub(super) fn read(dir: &Path, workload: Workload, sink: RecordSink<'_>) -> Result<(), BoxError> {
     let engine = Engine::builder(dir.join("data")).shards(1).open()?;
     let client = engine.client();
-    for partition in 0..partitions(work) {
-        read_partition(&client, id(partition), sink)?;
+    for partition in 0..partition_count(workload) {
+        read_partition(&client, partition_id(partition), sink)?;
     }
     drop(client);
     Ok(engine.close_blocking()?)
 }
 
-fn read_partition(client: &Client, id: PartitionId, sink: Sink<'_>) -> Result<(), Fault> {
+fn read_partition(client: &Client, id: PartitionId, sink: RecordSink<'_>) -> Result<(), BoxError> {
     let mut offset = 0;
     loop {
         let records = client.poll_blocking(id, Poll::offset(offset).max_bytes(1 << 20))?;

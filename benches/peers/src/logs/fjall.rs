@@ -5,30 +5,30 @@ use std::path::Path;
 
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
-use super::{Log, Sink};
-use crate::Fault;
-use crate::work::Class;
+use super::{Log, RecordSink};
+use crate::BoxError;
+use crate::workload::Class;
 
-struct Open {
+struct FjallAdapter {
     db: Database,
     records: Keyspace,
     mode: PersistMode,
 }
 
-fn database(dir: &Path) -> Result<(Database, Keyspace), Fault> {
+fn open_database(dir: &Path) -> Result<(Database, Keyspace), BoxError> {
     let db = Database::builder(dir.join("db")).open()?;
     let records = db.keyspace("records", KeyspaceCreateOptions::default)?;
     Ok((db, records))
 }
 
-pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, Fault> {
-    let (db, records) = database(dir)?;
+pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, BoxError> {
+    let (db, records) = open_database(dir)?;
     let mode = if class.is_durable() { PersistMode::SyncData } else { PersistMode::Buffer };
-    Ok(Box::new(Open { db, records, mode }))
+    Ok(Box::new(FjallAdapter { db, records, mode }))
 }
 
-impl Log for Open {
-    fn append(&self, producer: u32, first: u64, records: &[&[u8]]) -> Result<(), Fault> {
+impl Log for FjallAdapter {
+    fn append(&self, producer: u32, first: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         let mut batch = self.db.batch().durability(Some(self.mode));
         for (number, record) in (first..).zip(records) {
             let mut key = [0; 12];
@@ -39,18 +39,18 @@ impl Log for Open {
         Ok(batch.commit()?)
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
+    fn sync(&self) -> Result<bool, BoxError> {
         self.db.persist(PersistMode::SyncData)?;
         Ok(true)
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         Ok(())
     }
 }
 
-pub(super) fn read(dir: &Path, sink: Sink<'_>) -> Result<(), Fault> {
-    let (_db, records) = database(dir)?;
+pub(super) fn read(dir: &Path, sink: RecordSink<'_>) -> Result<(), BoxError> {
+    let (_db, records) = open_database(dir)?;
     for entry in records.iter() {
         let (_, record) = entry.into_inner()?;
         sink(&record)?;

@@ -16,36 +16,36 @@ use std::path::Path;
 
 use clap::ValueEnum;
 
-use crate::Fault;
+use crate::BoxError;
 use crate::producer::Timings;
-use crate::work::{Checker, Class, Work};
+use crate::workload::{Checker, Class, Workload};
 
 /// A log that is open for appends.
 pub(crate) trait Log: Send + Sync {
     /// Appends a batch; the answer is worth what the class says. `first` is the number of its first
     /// record in the lane.
-    fn append(&self, lane: u32, first: u64, records: &[&[u8]]) -> Result<(), Fault>;
+    fn append(&self, lane: u32, first: u64, records: &[&[u8]]) -> Result<(), BoxError>;
 
     /// Runs the only producer on the log's own thread. `None` if producers are to call [`Log::append`].
-    fn produce_internally(&self, _: Work) -> Result<Option<Timings>, Fault> {
+    fn produce_internally(&self, _: Workload) -> Result<Option<Timings>, BoxError> {
         Ok(None)
     }
 
     /// Waits for the appends that are still in flight.
-    fn settle(&self) -> Result<(), Fault> {
+    fn wait_for_in_flight(&self) -> Result<(), BoxError> {
         Ok(())
     }
 
     /// Makes all durable. False where the log has no call for it.
-    fn sync(&self) -> Result<bool, Fault>;
+    fn sync(&self) -> Result<bool, BoxError>;
 
     /// Bytes written to its journal over the journal's size; None without one.
-    fn journal_laps(&self) -> Result<Option<f64>, Fault> {
+    fn journal_laps(&self) -> Result<Option<f64>, BoxError> {
         Ok(None)
     }
 
     /// Ends it as its documentation says.
-    fn close(self: Box<Self>) -> Result<(), Fault>;
+    fn close(self: Box<Self>) -> Result<(), BoxError>;
 }
 
 /// Which log.
@@ -95,12 +95,12 @@ impl Kind {
     }
 
     /// True if opening it fills its files with zeros. That is timed, as Corelog's zeros are.
-    pub(crate) fn fills_when_opened(self, class: Class) -> bool {
+    pub(crate) fn zero_fills_on_open(self, class: Class) -> bool {
         self == Kind::Okaywal || (self == Kind::RawDirect && class.is_durable())
     }
 
     /// Whether it makes the promise of this class, to so many producers.
-    pub(crate) fn offers(self, class: Class) -> bool {
+    pub(crate) fn supports(self, class: Class) -> bool {
         match self {
             Kind::Corelog | Kind::CorelogRing | Kind::RaftEngine => true,
             Kind::CorelogPipelined => class == Class::Written,
@@ -127,21 +127,21 @@ impl Kind {
 pub(crate) fn open(
     kind: Kind,
     class: Class,
-    work: Work,
+    workload: Workload,
     dir: &Path,
-) -> Result<Box<dyn Log>, Fault> {
+) -> Result<Box<dyn Log>, BoxError> {
     match kind {
         Kind::Corelog
         | Kind::CorelogRing
         | Kind::CorelogAsked
         | Kind::CorelogPipelined
-        | Kind::CorelogOnShard => corelog::open(dir, kind, class, work),
-        Kind::Baseline => baseline::open(dir, class, work),
-        Kind::RawDirect => raw::open(dir, class, work, true),
-        Kind::RawBuffered => raw::open(dir, class, work, false),
+        | Kind::CorelogOnShard => corelog::open(dir, kind, class, workload),
+        Kind::Baseline => baseline::open(dir, class, workload),
+        Kind::RawDirect => raw::open(dir, class, workload, true),
+        Kind::RawBuffered => raw::open(dir, class, workload, false),
         Kind::Commitlog => commitlog::open(dir),
         Kind::Fjall => fjall::open(dir, class),
-        Kind::Okaywal => okaywal::open(dir, work),
+        Kind::Okaywal => okaywal::open(dir, workload),
         Kind::OpenWal => open_wal::open(dir),
         Kind::RaftEngine => raft_engine::open(dir, class),
         Kind::WalDb => wal_db::open(dir, class),
@@ -150,39 +150,39 @@ pub(crate) fn open(
 }
 
 /// Opens it again and compares all that it gives: the payload bytes.
-pub(crate) fn read(
+pub(crate) fn read_and_verify(
     kind: Kind,
     class: Class,
-    work: Work,
+    workload: Workload,
     dir: &Path,
     mut checker: Checker,
-) -> Result<Option<u64>, Fault> {
+) -> Result<Option<u64>, BoxError> {
     let mut sink = |record: &[u8]| checker.feed(record);
     match kind {
         Kind::Corelog
         | Kind::CorelogRing
         | Kind::CorelogAsked
         | Kind::CorelogPipelined
-        | Kind::CorelogOnShard => corelog::read(dir, work, &mut sink)?,
+        | Kind::CorelogOnShard => corelog::read(dir, workload, &mut sink)?,
         Kind::Baseline => baseline::read(dir, class, &mut sink)?,
-        Kind::RawDirect => raw::read(dir, work, true, &mut sink)?,
-        Kind::RawBuffered => raw::read(dir, work, false, &mut sink)?,
+        Kind::RawDirect => raw::read(dir, workload, true, &mut sink)?,
+        Kind::RawBuffered => raw::read(dir, workload, false, &mut sink)?,
         Kind::Commitlog => commitlog::read(dir, &mut sink)?,
         Kind::Fjall => fjall::read(dir, &mut sink)?,
-        Kind::Okaywal => okaywal::read(dir, work, &mut sink)?,
+        Kind::Okaywal => okaywal::read(dir, workload, &mut sink)?,
         Kind::OpenWal => open_wal::read(dir, &mut sink)?,
-        Kind::RaftEngine => raft_engine::read(dir, class, work, &mut sink)?,
+        Kind::RaftEngine => raft_engine::read(dir, class, workload, &mut sink)?,
         Kind::WalDb => wal_db::read(dir, &mut sink)?,
         Kind::Walrus => walrus::read(&mut sink)?,
     }
-    checker.end().map(Some)
+    checker.finish().map(Some)
 }
 
 /// Takes records in the order of the log.
-type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), Fault>;
+type RecordSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), BoxError>;
 
 /// Fails where O_DSYNC may do nothing, so that no time is reported for a sync that did not happen.
-fn require_dsync(dir: &Path) -> Result<(), Fault> {
+fn require_dsync(dir: &Path) -> Result<(), BoxError> {
     use ::corelog::machine::SyncMethod;
     match SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync) {
         true => Ok(()),

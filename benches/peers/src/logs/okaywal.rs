@@ -7,28 +7,30 @@ use std::sync::mpsc::{Sender, channel};
 
 use okaywal::{Configuration, Entry, EntryId, LogManager, LogVoid, SegmentReader, WriteAheadLog};
 
-use super::{Log, Sink};
-use crate::Fault;
-use crate::work::Work;
+use super::{Log, RecordSink};
+use crate::BoxError;
+use crate::workload::Workload;
 
 const LOG_BYTES: u32 = 1 << 30;
 
-struct Open(WriteAheadLog);
+struct OkaywalAdapter(WriteAheadLog);
 
 /// It fills just the space that `work` needs, with its headers.
-fn configuration(dir: &Path, work: Work) -> Configuration {
-    let headers = u64::from(work.producers) * (work.batches + work.records_each()) * 10;
+fn configuration(dir: &Path, workload: Workload) -> Configuration {
+    let headers = u64::from(workload.producers)
+        * (workload.batches_per_producer + workload.records_per_producer())
+        * 10;
     Configuration::default_for(dir.join("log"))
-        .preallocate_bytes((work.payload_bytes() + headers + 4096).min(LOG_BYTES.into()) as u32)
+        .preallocate_bytes((workload.payload_bytes() + headers + 4096).min(LOG_BYTES.into()) as u32)
         .checkpoint_after_bytes(LOG_BYTES.into())
 }
 
-pub(super) fn open(dir: &Path, work: Work) -> Result<Box<dyn Log>, Fault> {
-    Ok(Box::new(Open(configuration(dir, work).open(LogVoid)?)))
+pub(super) fn open(dir: &Path, workload: Workload) -> Result<Box<dyn Log>, BoxError> {
+    Ok(Box::new(OkaywalAdapter(configuration(dir, workload).open(LogVoid)?)))
 }
 
-impl Log for Open {
-    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
+impl Log for OkaywalAdapter {
+    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         let mut entry = self.0.begin_entry()?;
         for record in records {
             entry.write_chunk(record)?;
@@ -37,21 +39,21 @@ impl Log for Open {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
+    fn sync(&self) -> Result<bool, BoxError> {
         // Every commit was one.
         Ok(true)
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         Ok(self.0.shutdown()?)
     }
 }
 
 /// Hands on what recovery finds: the only way to read a whole log.
 #[derive(Debug)]
-struct Recovered(Sender<Vec<u8>>);
+struct RecoveryCollector(Sender<Vec<u8>>);
 
-impl LogManager for Recovered {
+impl LogManager for RecoveryCollector {
     fn recover(&mut self, entry: &mut Entry<'_>) -> io::Result<()> {
         for chunk in entry.read_all_chunks()?.into_iter().flatten() {
             self.0.send(chunk).map_err(io::Error::other)?;
@@ -69,9 +71,9 @@ impl LogManager for Recovered {
     }
 }
 
-pub(super) fn read(dir: &Path, work: Work, sink: Sink<'_>) -> Result<(), Fault> {
+pub(super) fn read(dir: &Path, workload: Workload, sink: RecordSink<'_>) -> Result<(), BoxError> {
     let (found, records) = channel();
-    let log = configuration(dir, work).open(Recovered(found))?;
+    let log = configuration(dir, workload).open(RecoveryCollector(found))?;
     // What is there was recovered by now.
     while let Ok(record) = records.try_recv() {
         sink(&record)?;

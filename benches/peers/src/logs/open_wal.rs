@@ -5,18 +5,18 @@ use std::sync::Mutex;
 
 use open_wal::{Lsn, Wal, WalConfig};
 
-use super::{Log, Sink};
-use crate::Fault;
+use super::{Log, RecordSink};
+use crate::BoxError;
 
-struct Open(Mutex<Wal>);
+struct OpenWalAdapter(Mutex<Wal>);
 
-pub(super) fn open(dir: &Path) -> Result<Box<dyn Log>, Fault> {
+pub(super) fn open(dir: &Path) -> Result<Box<dyn Log>, BoxError> {
     let (wal, _) = Wal::open(&dir.join("log"), WalConfig::default())?;
-    Ok(Box::new(Open(Mutex::new(wal))))
+    Ok(Box::new(OpenWalAdapter(Mutex::new(wal))))
 }
 
-impl Log for Open {
-    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
+impl Log for OpenWalAdapter {
+    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         let mut wal = self.0.lock().expect("nothing panics under this lock");
         for record in records {
             wal.append(record)?;
@@ -25,17 +25,17 @@ impl Log for Open {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
+    fn sync(&self) -> Result<bool, BoxError> {
         // Every commit was one.
         Ok(true)
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         Ok(())
     }
 }
 
-pub(super) fn read(dir: &Path, sink: Sink<'_>) -> Result<(), Fault> {
+pub(super) fn read(dir: &Path, sink: RecordSink<'_>) -> Result<(), BoxError> {
     let (wal, _) = Wal::open(&dir.join("log"), WalConfig::default())?;
     let mut reader = wal.reader_from(Lsn(0))?;
     while let Some(record) = reader.next() {

@@ -13,10 +13,10 @@ pub(super) const BLOCK: usize = 4096;
 const BUFFER_BYTES: usize = 2 << 20;
 
 thread_local! {
-    static MAPPING: RefCell<MmapMut> = RefCell::new(map());
+    static MAPPING: RefCell<MmapMut> = RefCell::new(map_buffer());
 }
 
-fn map() -> MmapMut {
+fn map_buffer() -> MmapMut {
     let mapping = MmapMut::map_anon(2 * BUFFER_BYTES).expect("memory for one buffer");
     // If the kernel has no huge pages, Corelog gets none either.
     let _ = mapping.advise(Advice::HugePage);
@@ -25,7 +25,7 @@ fn map() -> MmapMut {
 
 /// Copies `parts` into this thread's reused buffer, pads them with zeros to `len` bytes, and passes
 /// them to `write`.
-pub(super) fn gathered<T>(parts: &[&[u8]], len: usize, write: impl FnOnce(&[u8]) -> T) -> T {
+pub(super) fn with_gathered<T>(parts: &[&[u8]], len: usize, write: impl FnOnce(&[u8]) -> T) -> T {
     MAPPING.with_borrow_mut(|mapping| {
         let start = mapping.as_ptr().align_offset(BUFFER_BYTES);
         let (buffer, mut filled) = (&mut mapping[start..][..len], 0);
@@ -40,7 +40,7 @@ pub(super) fn gathered<T>(parts: &[&[u8]], len: usize, write: impl FnOnce(&[u8])
 
 /// Writes `len` zeros, so that later synced writes need no metadata update.
 pub(super) fn write_zeros(file: &File, len: usize) -> io::Result<()> {
-    gathered(&[], BUFFER_BYTES, |zeros| {
+    with_gathered(&[], BUFFER_BYTES, |zeros| {
         let write = |at: usize| file.write_all_at(&zeros[..zeros.len().min(len - at)], at as u64);
         (0..len).step_by(zeros.len()).try_for_each(write)
     })

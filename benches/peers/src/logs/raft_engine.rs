@@ -6,9 +6,9 @@ use std::path::Path;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 
-use super::{Log, Sink};
-use crate::Fault;
-use crate::work::{Class, Work};
+use super::{Log, RecordSink};
+use crate::BoxError;
+use crate::workload::{Class, Workload};
 
 /// Entries are protobuf messages; the record's own number is its index.
 #[derive(Clone)]
@@ -25,14 +25,14 @@ impl MessageExt for Record {
 }
 
 /// Of no lane.
-const END_GROUP: u64 = u64::MAX;
+const SYNC_MARKER_GROUP: u64 = u64::MAX;
 
-struct Open {
-    engine: Engine,
+struct RaftEngineAdapter {
+    open_engine: Engine,
     is_durable: bool,
 }
 
-fn engine(dir: &Path) -> Result<Engine, Fault> {
+fn open_engine(dir: &Path) -> Result<Engine, BoxError> {
     let config = Config {
         dir: dir.join("log").display().to_string(),
         batch_compression_threshold: ReadableSize(0),
@@ -41,12 +41,15 @@ fn engine(dir: &Path) -> Result<Engine, Fault> {
     Ok(Engine::open(config)?)
 }
 
-pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, Fault> {
-    Ok(Box::new(Open { engine: engine(dir)?, is_durable: class.is_durable() }))
+pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, BoxError> {
+    Ok(Box::new(RaftEngineAdapter {
+        open_engine: open_engine(dir)?,
+        is_durable: class.is_durable(),
+    }))
 }
 
-impl Log for Open {
-    fn append(&self, lane: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
+impl Log for RaftEngineAdapter {
+    fn append(&self, lane: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         let entry = |record: &&[u8]| {
             let mut entry = BytesValue::new();
             entry.value = record.to_vec();
@@ -55,32 +58,37 @@ impl Log for Open {
         let entries: Vec<BytesValue> = records.iter().map(entry).collect();
         let mut batch = LogBatch::default();
         batch.add_entries::<Record>(u64::from(lane) + 1, &entries)?;
-        self.engine.write(&mut batch, self.is_durable)?;
+        self.open_engine.write(&mut batch, self.is_durable)?;
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
+    fn sync(&self) -> Result<bool, BoxError> {
         // Not `Engine::sync`: that is a write of nothing, which syncs nothing.
         let mut end = LogBatch::default();
-        end.put(END_GROUP, b"end".to_vec(), b"end".to_vec())?;
-        self.engine.write(&mut end, true)?;
+        end.put(SYNC_MARKER_GROUP, b"end".to_vec(), b"end".to_vec())?;
+        self.open_engine.write(&mut end, true)?;
         Ok(true)
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         Ok(())
     }
 }
 
-pub(super) fn read(dir: &Path, _: Class, work: Work, sink: Sink<'_>) -> Result<(), Fault> {
-    const AT_ONCE: u64 = 1000;
-    let engine = engine(dir)?;
-    for group in 1..=u64::from(work.lanes) {
+pub(super) fn read(
+    dir: &Path,
+    _: Class,
+    workload: Workload,
+    sink: RecordSink<'_>,
+) -> Result<(), BoxError> {
+    const ENTRIES_PER_FETCH: u64 = 1000;
+    let engine = open_engine(dir)?;
+    for group in 1..=u64::from(workload.lanes) {
         let end = engine.last_index(group).map_or(0, |last| last + 1);
         let mut next = engine.first_index(group).unwrap_or(0);
         while next < end {
             let mut entries = Vec::new();
-            let upto = end.min(next + AT_ONCE);
+            let upto = end.min(next + ENTRIES_PER_FETCH);
             engine.fetch_entries_to::<Record>(group, next, upto, None, &mut entries)?;
             entries.iter().try_for_each(|entry| sink(&entry.value))?;
             next = upto;

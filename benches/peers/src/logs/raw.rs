@@ -12,37 +12,38 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nix::libc::{O_DIRECT, O_DSYNC};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::plain_file::{BLOCK, gathered, write_zeros};
-use super::{Log, Sink};
-use crate::Fault;
-use crate::work::{Class, RECORD_BYTES, Work};
+use super::plain_file::{BLOCK, with_gathered, write_zeros};
+use super::{Log, RecordSink};
+use crate::BoxError;
+use crate::workload::{Class, RECORD_BYTES, Workload};
 
-struct Raw {
+struct RawFile {
     file: File,
     /// Where the next batch goes.
-    at: AtomicU64,
+    next_position: AtomicU64,
     /// The bytes that each batch takes.
-    step: usize,
+    bytes_per_batch: usize,
     needs_sync: bool,
 }
 
 /// Bytes that a batch takes.
-fn step(work: Work, is_direct: bool) -> usize {
-    let bytes = work.records as usize * RECORD_BYTES;
+fn bytes_per_batch(workload: Workload, is_direct: bool) -> usize {
+    let bytes = workload.records_per_batch as usize * RECORD_BYTES;
     if is_direct { bytes.next_multiple_of(BLOCK) } else { bytes }
 }
 
 pub(super) fn open(
     dir: &Path,
     class: Class,
-    work: Work,
+    workload: Workload,
     is_direct: bool,
-) -> Result<Box<dyn Log>, Fault> {
-    let (path, step) = (dir.join("file"), step(work, is_direct));
+) -> Result<Box<dyn Log>, BoxError> {
+    let (path, batch_bytes) = (dir.join("file"), bytes_per_batch(workload, is_direct));
     let mut file = File::create_new(&path)?;
     if is_direct {
         let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(&path);
-        let bytes = step * work.batches as usize * work.producers as usize;
+        let bytes =
+            batch_bytes * workload.batches_per_producer as usize * workload.producers as usize;
         file = open(O_DIRECT)?;
         fallocate(&file, FallocateFlags::empty(), 0, bytes as u64)?;
         if class.is_durable() {
@@ -53,13 +54,21 @@ pub(super) fn open(
         file.sync_all()?;
     }
     let needs_sync = class.is_durable() && !is_direct;
-    Ok(Box::new(Raw { file, at: AtomicU64::new(0), step, needs_sync }))
+    Ok(Box::new(RawFile {
+        file,
+        next_position: AtomicU64::new(0),
+        bytes_per_batch: batch_bytes,
+        needs_sync,
+    }))
 }
 
-impl Log for Raw {
-    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
-        gathered(records, self.step, |batch| {
-            self.file.write_all_at(batch, self.at.fetch_add(self.step as u64, Ordering::Relaxed))
+impl Log for RawFile {
+    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
+        with_gathered(records, self.bytes_per_batch, |batch| {
+            self.file.write_all_at(
+                batch,
+                self.next_position.fetch_add(self.bytes_per_batch as u64, Ordering::Relaxed),
+            )
         })?;
         if self.needs_sync {
             self.file.sync_data()?;
@@ -67,23 +76,28 @@ impl Log for Raw {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
+    fn sync(&self) -> Result<bool, BoxError> {
         self.file.sync_data()?;
         Ok(true)
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         Ok(())
     }
 }
 
-pub(super) fn read(dir: &Path, work: Work, is_direct: bool, sink: Sink<'_>) -> Result<(), Fault> {
+pub(super) fn read(
+    dir: &Path,
+    workload: Workload,
+    is_direct: bool,
+    sink: RecordSink<'_>,
+) -> Result<(), BoxError> {
     let file = File::open(dir.join("file"))?;
-    let step = step(work, is_direct);
-    let mut batch = vec![0; step];
-    for number in 0..work.batches * u64::from(work.producers) {
-        file.read_exact_at(&mut batch, number * step as u64)?;
-        for record in batch.chunks(RECORD_BYTES).take(work.records as usize) {
+    let batch_bytes = bytes_per_batch(workload, is_direct);
+    let mut batch = vec![0; batch_bytes];
+    for number in 0..workload.batches_per_producer * u64::from(workload.producers) {
+        file.read_exact_at(&mut batch, number * batch_bytes as u64)?;
+        for record in batch.chunks(RECORD_BYTES).take(workload.records_per_batch as usize) {
             sink(record)?;
         }
     }

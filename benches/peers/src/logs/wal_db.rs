@@ -4,22 +4,22 @@ use std::path::Path;
 
 use wal_db::Wal;
 
-use super::{Log, Sink};
-use crate::Fault;
-use crate::work::Class;
+use super::{Log, RecordSink};
+use crate::BoxError;
+use crate::workload::Class;
 
-struct Open<S: wal_db::WalStore> {
+struct WalDbAdapter<S: wal_db::WalStore> {
     wal: Wal<S>,
     is_durable: bool,
 }
 
-pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, Fault> {
+pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, BoxError> {
     let wal = Wal::open(dir.join("log"))?;
-    Ok(Box::new(Open { wal, is_durable: class.is_durable() }))
+    Ok(Box::new(WalDbAdapter { wal, is_durable: class.is_durable() }))
 }
 
-impl<S: wal_db::WalStore + Send + Sync> Log for Open<S> {
-    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
+impl<S: wal_db::WalStore + Send + Sync> Log for WalDbAdapter<S> {
+    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         if let ([record], true) = (records, self.is_durable) {
             return Ok(self.wal.append_and_sync(record).map(drop)?);
         }
@@ -32,17 +32,17 @@ impl<S: wal_db::WalStore + Send + Sync> Log for Open<S> {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
+    fn sync(&self) -> Result<bool, BoxError> {
         self.wal.sync()?;
         Ok(true)
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         Ok(())
     }
 }
 
-pub(super) fn read(dir: &Path, sink: Sink<'_>) -> Result<(), Fault> {
+pub(super) fn read(dir: &Path, sink: RecordSink<'_>) -> Result<(), BoxError> {
     let wal = Wal::open(dir.join("log"))?;
     for record in wal.iter()? {
         sink(record?.data())?;

@@ -4,24 +4,24 @@
 
 use walrus_rust::{FsyncSchedule, ReadConsistency, Walrus};
 
-use super::{Log, Sink};
-use crate::Fault;
+use super::{Log, RecordSink};
+use crate::BoxError;
 
 const TOPIC: &str = "records";
 
-struct Open(Walrus);
+struct WalrusAdapter(Walrus);
 
-fn walrus() -> Result<Walrus, Fault> {
+fn open_walrus() -> Result<Walrus, BoxError> {
     let reads = ReadConsistency::AtLeastOnce { persist_every: u32::MAX };
     Ok(Walrus::with_consistency_and_schedule(reads, FsyncSchedule::SyncEach)?)
 }
 
-pub(super) fn open() -> Result<Box<dyn Log>, Fault> {
-    Ok(Box::new(Open(walrus()?)))
+pub(super) fn open() -> Result<Box<dyn Log>, BoxError> {
+    Ok(Box::new(WalrusAdapter(open_walrus()?)))
 }
 
-impl Log for Open {
-    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
+impl Log for WalrusAdapter {
+    fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         match records {
             [record] => self.0.append_for_topic(TOPIC, record)?,
             records => self.0.batch_append_for_topic(TOPIC, records)?,
@@ -29,18 +29,18 @@ impl Log for Open {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, Fault> {
+    fn sync(&self) -> Result<bool, BoxError> {
         // Every append was one.
         Ok(true)
     }
 
-    fn close(self: Box<Self>) -> Result<(), Fault> {
+    fn close(self: Box<Self>) -> Result<(), BoxError> {
         Ok(())
     }
 }
 
-pub(super) fn read(sink: Sink<'_>) -> Result<(), Fault> {
-    let walrus = walrus()?;
+pub(super) fn read(sink: RecordSink<'_>) -> Result<(), BoxError> {
+    let walrus = open_walrus()?;
     loop {
         let found = walrus.batch_read_for_topic(TOPIC, 1 << 20, true)?;
         if found.is_empty() {

@@ -7,46 +7,46 @@ use corelog_format::admit;
 use super::*;
 use crate::content::{BatchId, Content, Outbox, Sizes};
 use crate::interrupt::Interrupt;
-use crate::live::Live;
+use crate::live::LiveCounters;
 use crate::place::Place;
 use crate::place::tests::test_dir;
 
 /// Two partitions of two segments each, written by two producers.
-struct Specimen {
-    place: Place,
+struct SegmentFixture {
+    work_dir: Place,
     content: Content,
-    sent: Sent,
+    sent: SentCounts,
 }
 
-impl Specimen {
-    fn new(name: &str) -> Specimen {
-        let place = test_dir(name);
+impl SegmentFixture {
+    fn new(name: &str) -> SegmentFixture {
+        let work_dir = test_dir(name);
         let sizes = Sizes { messages: 1..4, payload: 0..3000, headers: 1, entropy_percent: 80 };
         let content = Content::of(9, &sizes).unwrap();
-        let mut specimen = Specimen { place, content, sent: Sent::nothing(2, 2) };
+        let mut fixture = SegmentFixture { work_dir, content, sent: SentCounts::empty(2, 2) };
         for partition in 0..2 {
             let mut offset = 0;
             for _segment in 0..2 {
-                let path = specimen.path(partition, offset);
+                let path = fixture.segment_path(partition, offset);
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
                 let mut bytes = Vec::new();
                 for number in 0..600 {
-                    let batch = specimen.next(partition, (number % 2) as u16, &mut offset);
+                    let batch = fixture.next_batch(partition, (number % 2) as u16, &mut offset);
                     bytes.extend(batch);
                 }
                 fs::write(path, bytes).unwrap();
             }
         }
-        specimen
+        fixture
     }
 
-    fn path(&self, partition: u32, first_offset: u64) -> PathBuf {
-        let dir = self.place.round_dir(0).join(partition.to_string());
+    fn segment_path(&self, partition: u32, first_offset: u64) -> PathBuf {
+        let dir = self.work_dir.round_dir(0).join(partition.to_string());
         dir.join(format!("{first_offset:020}.log"))
     }
 
     /// A producer's next batch as the log stores it.
-    fn next(&mut self, partition: u32, producer: u16, offset: &mut u64) -> Vec<u8> {
+    fn next_batch(&mut self, partition: u32, producer: u16, offset: &mut u64) -> Vec<u8> {
         let sequence = self.sent.batches(partition)[usize::from(producer)];
         let id = BatchId { round: 0, producer, partition, sequence };
         let batch = Outbox::new(&self.content).batch(id);
@@ -56,16 +56,24 @@ impl Specimen {
         [&header, &batch[BATCH_HEADER_LEN..]].concat()
     }
 
-    fn check(&self, sent: Option<&Sent>, is_retained: bool) -> Result<Moved, RunError> {
-        let (interrupt, live) = (Interrupt::default(), Live::default());
+    fn verify(
+        &self,
+        sent: Option<&SentCounts>,
+        has_retention: bool,
+    ) -> Result<PhaseStats, RunError> {
+        let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
         let content = &self.content;
-        let stage = Stage { content, round: 0, poll_bytes: 1, interrupt: &interrupt, live: &live };
-        let dir = &self.place.round_dir(0);
-        run(stage, Written { dir, partitions: 2, readers: 2, sent, producers: 2, is_retained })
+        let stage =
+            RoundContext { content, round: 0, poll_bytes: 1, interrupt: &interrupt, live: &live };
+        let dir = &self.work_dir.round_dir(0);
+        run(
+            stage,
+            StoredTopic { dir, partitions: 2, readers: 2, sent, producers: 2, has_retention },
+        )
     }
 
-    fn mismatch(&self) -> Mismatch {
-        match self.check(Some(&self.sent), false).unwrap_err() {
+    fn expect_mismatch(&self) -> Mismatch {
+        match self.verify(Some(&self.sent), false).unwrap_err() {
             RunError::Mismatch(mismatch) => mismatch,
             error => panic!("{error}"),
         }
@@ -73,62 +81,71 @@ impl Specimen {
 }
 
 #[test]
-fn files_as_they_were_written_pass() {
-    let specimen = Specimen::new("files-good");
-    let moved = specimen.check(Some(&specimen.sent), false).unwrap();
+fn undamaged_segment_files_pass_verification() {
+    let fixture = SegmentFixture::new("files-good");
+    let moved = fixture.verify(Some(&fixture.sent), false).unwrap();
     let messages: u64 =
-        (0..2).map(|partition| specimen.sent.end(partition, &specimen.content, 0)).sum();
+        (0..2).map(|partition| fixture.sent.end_offset(partition, &fixture.content, 0)).sum();
     assert_eq!(moved.messages, messages);
     let dirs = (0..2)
-        .flat_map(|one| fs::read_dir(specimen.place.round_dir(0).join(one.to_string())).unwrap());
+        .flat_map(|one| fs::read_dir(fixture.work_dir.round_dir(0).join(one.to_string())).unwrap());
     let bytes: u64 = dirs.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
     // Several reads of a segment, the last one short.
-    assert!(moved.bytes == bytes && bytes > 4 * BLOCK as u64, "{} of {bytes}", moved.bytes);
+    assert!(moved.bytes == bytes && bytes > 4 * READ_BYTES as u64, "{} of {bytes}", moved.bytes);
 }
 
 #[test]
-fn a_flipped_byte_is_found_and_named_wherever_it_is() {
-    let specimen = Specimen::new("files-flipped");
-    let path = specimen.path(1, 0);
+fn a_flipped_byte_is_reported_with_its_file_and_position() {
+    let fixture = SegmentFixture::new("files-flipped");
+    let path = fixture.segment_path(1, 0);
     let good = fs::read(&path).unwrap();
-    for at in [0, 8, 40, 255, 256, 300, BLOCK - 1, BLOCK, BLOCK + 77, good.len() - 1] {
+    for at in [0, 8, 40, 255, 256, 300, READ_BYTES - 1, READ_BYTES, READ_BYTES + 77, good.len() - 1]
+    {
         let mut bytes = good.clone();
         bytes[at] ^= 0x20;
         fs::write(&path, &bytes).unwrap();
-        let Mismatch { partition, file, .. } = specimen.mismatch();
-        let file = file.unwrap();
-        assert_eq!((partition, &file.path), (1, &path), "byte {at}");
-        assert!(file.position <= at as u64, "byte {at}: {}", file.position);
-        let said = specimen.mismatch().to_string();
-        assert!(said.contains("(batch at byte"), "{said}");
+        let Mismatch { partition, location, .. } = fixture.expect_mismatch();
+        let location = location.unwrap();
+        assert_eq!((partition, &location.path), (1, &path), "byte {at}");
+        assert!(location.position <= at as u64, "byte {at}: {}", location.position);
+        let message = fixture.expect_mismatch().to_string();
+        assert!(message.contains("(batch at byte"), "{message}");
     }
     fs::write(&path, &good).unwrap();
-    specimen.check(Some(&specimen.sent), false).unwrap();
+    fixture.verify(Some(&fixture.sent), false).unwrap();
 }
 
 #[test]
-fn a_cut_a_missing_and_a_repeated_segment_are_found() {
-    let specimen = Specimen::new("files-cut");
-    let first = specimen.path(0, 0);
+fn truncated_missing_and_duplicated_segments_are_detected() {
+    let fixture = SegmentFixture::new("files-cut");
+    let first = fixture.segment_path(0, 0);
     let good = fs::read(&first).unwrap();
     fs::write(&first, &good[..good.len() - 1]).unwrap();
-    assert!(matches!(specimen.mismatch().what, What::Invalid { .. }), "{}", specimen.mismatch());
+    assert!(
+        matches!(fixture.expect_mismatch().kind, MismatchKind::InvalidBatch { .. }),
+        "{}",
+        fixture.expect_mismatch()
+    );
     fs::write(&first, &good[..good.len() / 2 + 100]).unwrap();
-    specimen.mismatch();
+    fixture.expect_mismatch();
     fs::remove_file(&first).unwrap();
-    specimen.mismatch();
+    fixture.expect_mismatch();
     // Where old segments are deleted, a log may begin anywhere.
-    specimen.check(Some(&specimen.sent), true).unwrap();
+    fixture.verify(Some(&fixture.sent), true).unwrap();
     fs::write(&first, &good).unwrap();
-    fs::write(specimen.path(0, 999_999), &good).unwrap();
-    specimen.mismatch();
+    fs::write(fixture.segment_path(0, 999_999), &good).unwrap();
+    fixture.expect_mismatch();
 }
 
 #[test]
-fn fewer_batches_than_were_sent_are_missing() {
-    let mut specimen = Specimen::new("files-missing");
-    specimen.sent.add(1, 1);
-    assert!(matches!(specimen.mismatch().what, What::Missing { .. }), "{}", specimen.mismatch());
+fn a_sent_batch_that_is_not_stored_is_reported_as_missing() {
+    let mut fixture = SegmentFixture::new("files-missing");
+    fixture.sent.add(1, 1);
+    assert!(
+        matches!(fixture.expect_mismatch().kind, MismatchKind::MissingMessages { .. }),
+        "{}",
+        fixture.expect_mismatch()
+    );
     // Where nobody knows what was sent, what is there must be right.
-    specimen.check(None, false).unwrap();
+    fixture.verify(None, false).unwrap();
 }

@@ -5,30 +5,30 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use super::charts::Phase;
-use super::markup::{escape, figure, quantity, text};
-use crate::report::summary::{Share, Summary, burst_prefix, syncs_line};
-use crate::units::{percent, scaled};
+use super::charts::PhaseView;
+use super::markup::{escape, format_number, quantity, string_at};
+use crate::report::summary::{BaselineComparison, Summary, burst_prefix, sync_counts_line};
+use crate::units::{number_and_unit, percent};
 
-const NOTE: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
+const FOOTNOTE_HTML: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
                     A higher percentage is better.</p>\n";
 
 /// All cards; nothing if no phase was measured.
-pub(super) fn cards(run: &Value, phases: &[Phase<'_>]) -> String {
+pub(super) fn cards(run: &Value, phases: &[PhaseView<'_>]) -> String {
     if phases.is_empty() {
         return String::new();
     }
     let cards: String = phases.iter().map(|phase| card(run, phase)).collect();
-    format!("<div class=\"cards\">\n{cards}</div>\n{NOTE}")
+    format!("<div class=\"cards\">\n{cards}</div>\n{FOOTNOTE_HTML}")
 }
 
-fn card(run: &Value, phase: &Phase<'_>) -> String {
-    let Phase { name, colour, json } = phase;
-    let unit = text(json, "/figure/unit");
-    let summary = Summary::of(run, name);
+fn card(run: &Value, phase: &PhaseView<'_>) -> String {
+    let PhaseView { name, colour, json } = phase;
+    let unit = string_at(json, "/figure/unit");
+    let summary = Summary::from_run_json(run, name);
     let (synced, burst) = (summary.with_sync.as_ref(), burst_prefix(name));
     let main = synced.map(|synced| synced.engine).or(summary.engine);
-    let (result, result_unit) = scaled(main.unwrap_or(f64::NAN), unit);
+    let (result, result_unit) = number_and_unit(main.unwrap_or(f64::NAN), unit);
     let result_unit = escape(result_unit);
     let kind = match synced {
         Some(_) => " with the final sync",
@@ -41,13 +41,13 @@ fn card(run: &Value, phase: &Phase<'_>) -> String {
          <small>{result_unit}{kind}</small></div>\n",
         escape(name),
     );
-    let compared = |prefix: &str, share: &Share, baseline: &str| {
+    let compared = |prefix: &str, share: &BaselineComparison, baseline: &str| {
         format!(
             "<p>{prefix}{} of {baseline} ({}){}</p>{}\n",
             percent(share.fraction),
             quantity(Some(share.baseline), unit),
             if json["loop"] == "open" { ", limited by --rate" } else { "" },
-            share.interval_95.map(interval).unwrap_or_default(),
+            share.interval_95.map(confidence_interval_note).unwrap_or_default(),
         )
     };
     if let Some(share) = synced.or(summary.raw.as_ref()) {
@@ -58,8 +58,8 @@ fn card(run: &Value, phase: &Phase<'_>) -> String {
         );
     }
     card.extend(synced.map(|synced| compared("", synced, "raw speed with its sync")));
-    card.extend(summary.of_syncing(json).map(|(share, raw)| compared("", share, raw)));
-    card.extend(syncs_line(json).map(|line| format!("<p>{line}</p>\n")));
+    card.extend(summary.equal_syncs_comparison(json).map(|(share, raw)| compared("", share, raw)));
+    card.extend(sync_counts_line(json).map(|line| format!("<p>{line}</p>\n")));
     if let Some(raw) = &summary.raw {
         let rate = synced.map(|_| format!("{burst}{}, ", quantity(Some(raw.engine), unit)));
         card += &compared(&rate.unwrap_or_default(), raw, "raw speed");
@@ -87,11 +87,15 @@ fn card(run: &Value, phase: &Phase<'_>) -> String {
         latency("p99"),
         latency("p999"),
         latency("max"),
-        escape(text(json, "/operation")),
+        escape(string_at(json, "/operation")),
     );
     card
 }
 
-fn interval((low, high): (f64, f64)) -> String {
-    format!("<p class=\"note\">95 % interval: {} to {}</p>", figure(low * 100.0), percent(high))
+fn confidence_interval_note((low, high): (f64, f64)) -> String {
+    format!(
+        "<p class=\"note\">95 % interval: {} to {}</p>",
+        format_number(low * 100.0),
+        percent(high)
+    )
 }

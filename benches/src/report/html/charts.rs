@@ -4,46 +4,46 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use super::markup::{escape, figure, number, text};
+use super::markup::{escape, format_number, number_at, string_at};
 use super::plot::{Axis, Plot};
 use crate::report::summary::burst_prefix;
 use crate::stats;
 
 /// Colours there are; a phase beyond them shares one.
-const COLOURS: usize = 6;
+const COLOUR_COUNT: usize = 6;
 
 /// A line: its points in order.
 type Points = Vec<(f64, f64)>;
 
 /// A phase of the run, by its name and colour.
-pub(super) struct Phase<'a> {
+pub(super) struct PhaseView<'a> {
     pub(super) name: &'a str,
     pub(super) colour: usize,
     pub(super) json: &'a Value,
 }
 
 /// The phases that were measured, in their order.
-pub(super) fn phases(run: &Value) -> Vec<Phase<'_>> {
+pub(super) fn measured_phases(run: &Value) -> Vec<PhaseView<'_>> {
     let names = run["phases"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let measured = names.filter_map(|name| Some((name, run.get(name)?)));
     measured
         .filter(|(_, json)| json.is_object())
         .enumerate()
-        .map(|(number, (name, json))| Phase { name, colour: number % COLOURS, json })
+        .map(|(number, (name, json))| PhaseView { name, colour: number % COLOUR_COUNT, json })
         .collect()
 }
 
-impl Phase<'_> {
+impl PhaseView<'_> {
     fn rounds(&self) -> impl Iterator<Item = &Value> {
         self.json["rounds"].as_array().into_iter().flatten()
     }
 
-    fn class(&self) -> String {
+    fn css_class(&self) -> String {
         format!("c{}", self.colour)
     }
 
     /// The name in a legend, for figures without the final sync.
-    fn plain_label(&self) -> String {
+    fn unsynced_label(&self) -> String {
         format!("{}{}", burst_prefix(self.name), self.name)
     }
 
@@ -54,17 +54,17 @@ impl Phase<'_> {
 
     /// True where the ceiling is a throughput, so that it can stand in a chart of throughput.
     fn is_throughput(&self) -> bool {
-        text(self.json, "/figure/unit") == "MB/s"
+        string_at(self.json, "/figure/unit") == "MB/s"
     }
 }
 
 /// The steps of a round's throughput from `begun` on: each interval at its height, from its start
 /// to its end.
-fn steps(round: &Value, begun: f64) -> Points {
-    let interval = number(round, "/series/interval_s").unwrap_or(0.1);
+fn throughput_steps(round: &Value, begun: f64) -> Points {
+    let interval = number_at(round, "/series/interval_s").unwrap_or(0.1);
     let slots = round["series"]["bytes"].as_array();
     let bytes: Vec<f64> = slots.into_iter().flatten().filter_map(Value::as_f64).collect();
-    let last = number(round, "/series/last_interval_s").unwrap_or(interval);
+    let last = number_at(round, "/series/last_interval_s").unwrap_or(interval);
     let mut points = Vec::new();
     for (slot, moved) in bytes.iter().enumerate() {
         let is_last = slot + 1 == bytes.len();
@@ -82,25 +82,25 @@ fn steps(round: &Value, begun: f64) -> Points {
 
 /// A phase's rounds one behind the other, without the time in between, which belongs to the ceiling
 /// and to other phases: the phase's throughput and its ceilings.
-fn behind_each_other(phase: &Phase<'_>) -> [Points; 2] {
-    let (mut engine, mut ceilings, mut begun) = (Vec::new(), Vec::new(), 0.0);
+fn concatenate_rounds(phase: &PhaseView<'_>) -> [Points; 2] {
+    let (mut engine, mut baselines, mut begun) = (Vec::new(), Vec::new(), 0.0);
     for round in phase.rounds() {
-        let Some(elapsed) = number(round, "/elapsed_s") else { continue };
-        engine.extend(steps(round, begun));
-        if let Some(ceiling) = number(round, "/ceiling") {
-            ceilings.extend([(begun, ceiling), (begun + elapsed, ceiling)]);
+        let Some(elapsed) = number_at(round, "/elapsed_s") else { continue };
+        engine.extend(throughput_steps(round, begun));
+        if let Some(ceiling) = number_at(round, "/ceiling") {
+            baselines.extend([(begun, ceiling), (begun + elapsed, ceiling)]);
         }
         begun += elapsed;
     }
-    [engine, ceilings]
+    [engine, baselines]
 }
 
 /// Throughput of all phases over the time they were measured, with the ceiling of each round.
-pub(super) fn throughput(phases: &[Phase<'_>]) -> Option<String> {
+pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let shown: Vec<_> = phases
         .iter()
         .filter(|phase| phase.is_throughput())
-        .map(|phase| (phase, behind_each_other(phase)))
+        .map(|phase| (phase, concatenate_rounds(phase)))
         .collect();
     let points = || shown.iter().flat_map(|(_, lines)| lines.iter().flatten());
     let high = points().map(|point| point.1).fold(0.0, f64::max);
@@ -110,30 +110,30 @@ pub(super) fn throughput(phases: &[Phase<'_>]) -> Option<String> {
     }
     let x = Axis::linear("measured seconds, rounds concatenated", end);
     let mut plot = Plot::new(x, Axis::linear("MB/s", high));
-    for (phase, [engine, ceilings]) in &shown {
-        let dashed = format!("{} dashed", phase.class());
-        plot.line(&dashed, ceilings);
-        plot.line(&phase.class(), engine);
-        plot.name(&phase.class(), &phase.plain_label());
-        let ceiling = text(phase.json, "/figure/ceiling_is");
-        plot.name(&dashed, &format!("raw I/O baseline: {ceiling}"));
+    for (phase, [engine, baselines]) in &shown {
+        let dashed = format!("{} dashed", phase.css_class());
+        plot.line(&dashed, baselines);
+        plot.line(&phase.css_class(), engine);
+        plot.add_legend_entry(&phase.css_class(), &phase.unsynced_label());
+        let ceiling = string_at(phase.json, "/figure/ceiling_is");
+        plot.add_legend_entry(&dashed, &format!("raw I/O baseline: {ceiling}"));
     }
     Some(plot.draw("Throughput over time, with the raw I/O baseline of each round"))
 }
 
 /// Each round's share of the ceiling that was measured beside it.
-pub(super) fn rounds(phases: &[Phase<'_>]) -> Option<String> {
-    let share = |phase: &Phase<'_>, round: &Value| {
+pub(super) fn rounds(phases: &[PhaseView<'_>]) -> Option<String> {
+    let share = |phase: &PhaseView<'_>, round: &Value| {
         let (engine, ceiling) = match phase.has_synced_rounds() {
             true => ("/with_sync_mb_per_s", "/ceiling_with_sync_mb_per_s"),
             false => ("/engine", "/ceiling"),
         };
-        let (engine, ceiling) = (number(round, engine)?, number(round, ceiling)?);
+        let (engine, ceiling) = (number_at(round, engine)?, number_at(round, ceiling)?);
         let lower_is_better = phase.json["figure"]["lower_is_better"].as_bool()?;
-        let share = stats::share(engine, ceiling, lower_is_better);
+        let share = stats::fraction_of_baseline(engine, ceiling, lower_is_better);
         share.is_finite().then_some(share * 100.0)
     };
-    let shares: Vec<(&Phase<'_>, Points)> = phases
+    let shares: Vec<(&PhaseView<'_>, Points)> = phases
         .iter()
         .map(|phase| {
             let all = phase.rounds().enumerate();
@@ -156,23 +156,24 @@ pub(super) fn rounds(phases: &[Phase<'_>]) -> Option<String> {
     let mut plot = Plot::new(x, Axis::linear("% of raw speed", high.max(100.0)));
     plot.line("limit dashed", &[(0.5, 100.0), (last + 0.5, 100.0)]);
     for (phase, points) in &shares {
-        plot.line(&format!("{} thin", phase.class()), points);
+        plot.line(&format!("{} thin", phase.css_class()), points);
         for point in points {
-            let title = format!("{}, round {:.0}: {} %", phase.name, point.0, figure(point.1));
-            plot.dot(&phase.class(), *point, &title);
+            let title =
+                format!("{}, round {:.0}: {} %", phase.name, point.0, format_number(point.1));
+            plot.dot(&phase.css_class(), *point, &title);
         }
         let label = match phase.has_synced_rounds() {
             true => format!("{} with the final sync", phase.name),
-            false => phase.plain_label(),
+            false => phase.unsynced_label(),
         };
-        plot.name(&phase.class(), &label);
+        plot.add_legend_entry(&phase.css_class(), &label);
     }
-    plot.name("limit dashed", "raw I/O baseline");
+    plot.add_legend_entry("limit dashed", "raw I/O baseline");
     Some(plot.draw("Percentage of the raw I/O baseline per round"))
 }
 
 /// Latency by percentile; every nine takes the same room.
-pub(super) fn latency(run: &Value, phases: &[Phase<'_>]) -> Option<String> {
+pub(super) fn latency_chart(run: &Value, phases: &[PhaseView<'_>]) -> Option<String> {
     let curve = |value: &Value| -> Points {
         let points = value.as_array().into_iter().flatten();
         points
@@ -184,7 +185,7 @@ pub(super) fn latency(run: &Value, phases: &[Phase<'_>]) -> Option<String> {
         .iter()
         .map(|phase| {
             let points = curve(&phase.json["percentiles_us"]);
-            (phase.class(), phase.name.to_owned(), points)
+            (phase.css_class(), phase.name.to_owned(), points)
         })
         .collect();
     let synced = curve(&run["ceiling"]["sync_write_percentiles_us"]);
@@ -195,7 +196,7 @@ pub(super) fn latency(run: &Value, phases: &[Phase<'_>]) -> Option<String> {
         .iter()
         .flat_map(|(_, _, points)| points)
         .filter(|point| point.0 < 100.0)
-        .map(|point| nines(point.0))
+        .map(|point| count_nines(point.0))
         .fold(1.0, f64::max);
     let us = || curves.iter().flat_map(|(_, _, points)| points).map(|point| point.1);
     let (low, high) = (us().fold(f64::INFINITY, f64::min), us().fold(0.0, f64::max));
@@ -204,31 +205,34 @@ pub(super) fn latency(run: &Value, phases: &[Phase<'_>]) -> Option<String> {
     }
     let ticks = [50.0, 90.0, 99.0, 99.9, 99.99, 99.999, 99.9999]
         .into_iter()
-        .filter(|percent| nines(*percent) <= deepest + 1e-9)
-        .map(|percent| (nines(percent), format!("{percent} %")))
+        .filter(|percent| count_nines(*percent) <= deepest + 1e-9)
+        .map(|percent| (count_nines(percent), format!("{percent} %")))
         .collect();
     let x = Axis::with_ticks("percentile", 0.0, deepest, ticks);
     let mut plot = Plot::new(x, Axis::logarithmic("latency", low, high));
     for (class, name, points) in &curves {
-        let points: Vec<_> =
-            points.iter().filter(|point| point.0 < 100.0).map(|p| (nines(p.0), p.1)).collect();
+        let points: Vec<_> = points
+            .iter()
+            .filter(|point| point.0 < 100.0)
+            .map(|p| (count_nines(p.0), p.1))
+            .collect();
         plot.line(class, &points);
-        plot.name(class, name);
+        plot.add_legend_entry(class, name);
     }
     Some(plot.draw("Latency by percentile"))
 }
 
 /// How many nines a percentile has: 0, 1 for 90 %, 2 for 99 %.
-fn nines(percent: f64) -> f64 {
+fn count_nines(percent: f64) -> f64 {
     -(1.0 - percent / 100.0).max(1e-12).log10()
 }
 
 /// Bars of CPU time by phase, in percent of a core: user code and the kernel's.
-pub(super) fn cpu(phases: &[Phase<'_>]) -> Option<String> {
+pub(super) fn cpu_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let known: Vec<_> = phases
         .iter()
         .filter_map(|phase| {
-            let usage = |key: &str| number(phase.json, &format!("/usage/{key}"));
+            let usage = |key: &str| number_at(phase.json, &format!("/usage/{key}"));
             let wall = usage("wall_s").filter(|wall| *wall > 0.0)?;
             let percent = |key| Some(usage(key)? / wall * 100.0);
             Some((phase, percent("cpu_user_s")?, percent("cpu_system_s")?))
@@ -245,8 +249,8 @@ pub(super) fn cpu(phases: &[Phase<'_>]) -> Option<String> {
             escape(phase.name),
             user / full * 100.0,
             system / full * 100.0,
-            figure(*user),
-            figure(*system),
+            format_number(*user),
+            format_number(*system),
         );
     }
     (!known.is_empty()).then(|| {
@@ -255,7 +259,7 @@ pub(super) fn cpu(phases: &[Phase<'_>]) -> Option<String> {
              class=\"swatch user\"></span>user code</li><li><span class=\"swatch \
              system\"></span>kernel</li></ul>\n<p class=\"note\">A full bar is {} % of a core. \
              All threads of the process count, including the load generator.</p>\n",
-            figure(full)
+            format_number(full)
         )
     })
 }
@@ -267,39 +271,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_nine_takes_the_same_room() {
-        assert_eq!(nines(0.0), 0.0);
-        assert!((nines(90.0) - 1.0).abs() < 1e-9 && (nines(99.9) - 3.0).abs() < 1e-9);
-        assert!(nines(100.0).is_finite());
+    fn the_percentile_axis_spaces_each_additional_nine_evenly() {
+        assert_eq!(count_nines(0.0), 0.0);
+        assert!((count_nines(90.0) - 1.0).abs() < 1e-9 && (count_nines(99.9) - 3.0).abs() < 1e-9);
+        assert!(count_nines(100.0).is_finite());
     }
 
     #[test]
-    fn steps_are_work_over_the_time_of_their_interval() {
+    fn throughput_steps_divide_bytes_by_the_length_of_their_interval() {
         let round = json!({"elapsed_s": 0.15, "ceiling": 3.0, "series":
             {"interval_s": 0.1, "last_interval_s": 0.05, "bytes": [100_000_000, 50_000_000]}});
-        let points = steps(&round, 2.0);
+        let points = throughput_steps(&round, 2.0);
         assert_eq!(points.len(), 4);
         assert!(points.iter().all(|point| (point.1 - 1000.0).abs() < 1e-6), "{points:?}");
         assert_eq!((points[0].0, points[3].0), (2.0, 2.15));
         // Rounds follow each other without a gap, each with its ceiling.
         let phase = json!({"rounds": [round, round]});
-        let [engine, ceilings] =
-            behind_each_other(&Phase { name: "append", colour: 0, json: &phase });
+        let [engine, baselines] =
+            concatenate_rounds(&PhaseView { name: "append", colour: 0, json: &phase });
         assert_eq!((engine.len(), engine[4].0), (8, 0.15));
-        assert_eq!(ceilings, [(0.0, 3.0), (0.15, 3.0), (0.15, 3.0), (0.3, 3.0)]);
+        assert_eq!(baselines, [(0.0, 3.0), (0.15, 3.0), (0.15, 3.0), (0.3, 3.0)]);
         // A sliver is left out: a millisecond that answered a batch is not 100 times as fast.
         let mut sliver = round;
         sliver["series"]["last_interval_s"] = json!(0.001);
-        assert_eq!(steps(&sliver, 0.0).len(), 2);
-        assert!(steps(&json!({}), 0.0).is_empty());
+        assert_eq!(throughput_steps(&sliver, 0.0).len(), 2);
+        assert!(throughput_steps(&json!({}), 0.0).is_empty());
     }
 
     #[test]
-    fn without_data_there_is_no_chart() {
+    fn a_chart_without_data_is_omitted() {
         let run = json!({"phases": ["append", "poll", 3], "append": {}, "poll": null});
-        let phases = phases(&run);
+        let phases = measured_phases(&run);
         assert_eq!(phases.len(), 1);
-        assert!(throughput(&phases).is_none() && rounds(&phases).is_none());
-        assert!(latency(&run, &phases).is_none() && cpu(&phases).is_none());
+        assert!(throughput_chart(&phases).is_none() && rounds(&phases).is_none());
+        assert!(latency_chart(&run, &phases).is_none() && cpu_chart(&phases).is_none());
     }
 }

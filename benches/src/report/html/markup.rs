@@ -5,7 +5,7 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use crate::units;
-pub(super) use crate::units::figure;
+pub(super) use crate::units::format_number;
 
 /// A text that may stand between tags and in quoted attributes.
 pub(super) fn escape(text: &str) -> String {
@@ -31,17 +31,17 @@ pub(super) fn quantity(value: Option<f64>, unit: &str) -> String {
 }
 
 /// A number at a path of keys; None where there is none.
-pub(super) fn number(value: &Value, path: &str) -> Option<f64> {
+pub(super) fn number_at(value: &Value, path: &str) -> Option<f64> {
     value.pointer(path)?.as_f64().filter(|number| number.is_finite())
 }
 
 /// A text at a path of keys, not escaped; empty where there is none.
-pub(super) fn text<'a>(value: &'a Value, path: &str) -> &'a str {
+pub(super) fn string_at<'a>(value: &'a Value, path: &str) -> &'a str {
     value.pointer(path).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// A value of the environment or the settings in words, escaped; `null` is what null means there.
-pub(super) fn words(value: &Value, null: &str) -> String {
+pub(super) fn format_value(value: &Value, null: &str) -> String {
     match value {
         Value::Null => format!("<span class=\"unknown\">{null}</span>"),
         Value::Bool(true) => "yes".to_owned(),
@@ -49,11 +49,11 @@ pub(super) fn words(value: &Value, null: &str) -> String {
         Value::Number(number) => number
             .as_f64()
             .filter(|_| !number.is_u64() && !number.is_i64())
-            .map_or_else(|| escape(&number.to_string()), figure),
+            .map_or_else(|| escape(&number.to_string()), format_number),
         Value::String(text) => escape(text),
         Value::Array(all) if all.is_empty() => "none".to_owned(),
         Value::Array(all) => {
-            all.iter().map(|value| words(value, null)).collect::<Vec<_>>().join(", ")
+            all.iter().map(|value| format_value(value, null)).collect::<Vec<_>>().join(", ")
         }
         Value::Object(_) => escape(&value.to_string()),
     }
@@ -61,17 +61,17 @@ pub(super) fn words(value: &Value, null: &str) -> String {
 
 /// A table of names and values, one row a leaf; names of nested objects are joined. `null` is what
 /// null means there.
-pub(super) fn facts(value: &Value, null: &str) -> String {
+pub(super) fn key_value_table(value: &Value, null: &str) -> String {
     let mut rows = String::new();
-    fact_rows(&mut rows, "", value, null);
+    write_key_value_rows(&mut rows, "", value, null);
     format!("<table class=\"facts\"><tbody>{rows}</tbody></table>\n")
 }
 
-fn fact_rows(rows: &mut String, prefix: &str, value: &Value, null: &str) {
+fn write_key_value_rows(rows: &mut String, prefix: &str, value: &Value, null: &str) {
     for (key, value) in value.as_object().into_iter().flatten() {
         let name = if prefix.is_empty() { key.clone() } else { format!("{prefix}.{key}") };
         if value.is_object() {
-            fact_rows(rows, &name, value, null);
+            write_key_value_rows(rows, &name, value, null);
             continue;
         }
         // A curve is drawn, not listed.
@@ -81,16 +81,16 @@ fn fact_rows(rows: &mut String, prefix: &str, value: &Value, null: &str) {
         let time = value.as_f64().filter(|_| name.contains("_us") && key != "count");
         let shown = time
             .map(units::time)
-            .or_else(|| bytes_in_words(key, value))
-            .unwrap_or_else(|| words(value, null));
+            .or_else(|| format_large_bytes(key, value))
+            .unwrap_or_else(|| format_value(value, null));
         let _ = write!(rows, "<tr><th>{}</th><td>{shown}</td></tr>", escape(&name));
     }
 }
 
 /// Large numbers of bytes, with the unit that people read.
-fn bytes_in_words(key: &str, value: &Value) -> Option<String> {
+fn format_large_bytes(key: &str, value: &Value) -> Option<String> {
     let bytes = value.as_u64().filter(|bytes| *bytes >= 10_000)?;
-    key.ends_with("bytes").then(|| format!("{} ({bytes})", crate::size::human(bytes)))
+    key.ends_with("bytes").then(|| format!("{} ({bytes})", crate::size::format_bytes(bytes)))
 }
 
 #[cfg(test)]
@@ -100,17 +100,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_from_outside_is_markup() {
+    fn untrusted_keys_and_values_are_escaped() {
         let bad = "<script src='x'>&\"\u{1b}[31m";
         assert_eq!(escape(bad), "&lt;script src=&#39;x&#39;&gt;&amp;&quot;\u{fffd}[31m");
-        let table =
-            facts(&json!({ bad: bad, "a": { "b": [bad, 1], "curve": [[1, 2]] } }), "unknown");
+        let table = key_value_table(
+            &json!({ bad: bad, "a": { "b": [bad, 1], "curve": [[1, 2]] } }),
+            "unknown",
+        );
         assert!(!table.contains("<script") && table.contains("<th>a.b</th>"), "{table}");
         assert!(!table.contains("curve"), "{table}");
     }
 
     #[test]
-    fn figures_for_people() {
+    fn numbers_and_json_values_are_formatted_readably() {
         for (value, text) in [
             (0.0, "0"),
             (0.1234, "0.123"),
@@ -122,13 +124,15 @@ mod tests {
             (-1234.5, "-1,234"),
             (f64::NAN, "\u{2013}"),
         ] {
-            assert_eq!(figure(value), text, "{value}");
+            assert_eq!(format_number(value), text, "{value}");
         }
         assert_eq!(quantity(None, "us"), "\u{2013}");
-        assert_eq!(words(&json!(null), "not set"), "<span class=\"unknown\">not set</span>");
-        assert_eq!(words(&json!([]), ""), "none");
-        assert_eq!(words(&json!([1, "a<b"]), ""), "1, a&lt;b");
-        assert!(facts(&json!({"free_bytes": 20_000_000}), "").contains("20.00 MB (20000000)"));
-        assert!(facts(&json!({"a": {"b": null}}), "not set").contains(">not set<"));
+        assert_eq!(format_value(&json!(null), "not set"), "<span class=\"unknown\">not set</span>");
+        assert_eq!(format_value(&json!([]), ""), "none");
+        assert_eq!(format_value(&json!([1, "a<b"]), ""), "1, a&lt;b");
+        assert!(
+            key_value_table(&json!({"free_bytes": 20_000_000}), "").contains("20.00 MB (20000000)")
+        );
+        assert!(key_value_table(&json!({"a": {"b": null}}), "not set").contains(">not set<"));
     }
 }

@@ -16,13 +16,13 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::warnings::is_interrupted;
-use charts::{Phase, phases};
-use markup::{escape, facts, figure, number, quantity, text};
+use charts::{PhaseView, measured_phases};
+use markup::{escape, format_number, key_value_table, number_at, quantity, string_at};
 
 const STYLE: &str = include_str!("style.css");
 
 /// What the page explains at its end.
-const HOW_TO_READ: &str = "\
+const METHODOLOGY_HTML: &str = "\
 <p>Each engine phase alternates with the same I/O on a raw io_uring (the raw I/O baseline; \
 blocking threads where io_uring is unavailable) on the same disk, so changes in disk speed affect both. The percentage of raw speed is the engine&#39;s \
 median divided by the baseline&#39;s. For a latency it is the \
@@ -45,35 +45,35 @@ include other processes. System call counts exclude operations submitted through
 /// The whole page for the JSON of a run.
 pub(crate) fn page(run: &Value) -> String {
     let run = &without_duplicates(run);
-    let phases = phases(run);
+    let phases = measured_phases(run);
     let mut body = header(&title(run), run) + &cards::cards(run, &phases);
     if is_interrupted(run) {
-        body += &warning("The run was interrupted, so its results are partial.");
+        body += &warning_paragraph("The run was interrupted, so its results are partial.");
     }
-    body.extend(super::warnings::of_run(run).map(warning));
+    body.extend(super::warnings::run_warnings(run).map(warning_paragraph));
     let mut section = |title: &str, content: Option<String>| {
         if let Some(content) = content {
             let _ = writeln!(body, "<section><h2>{title}</h2>\n{content}</section>");
         }
     };
-    section("Throughput over time", charts::throughput(&phases));
+    section("Throughput over time", charts::throughput_chart(&phases));
     section("Percentage of the raw I/O baseline per round", charts::rounds(&phases));
-    section("Latency", charts::latency(run, &phases));
-    section("CPU", charts::cpu(&phases));
-    section("Figures", (!phases.is_empty()).then(|| figures(&phases)));
-    section("Resource usage", (!phases.is_empty()).then(|| costs(&phases)));
-    section("Settings", Some(facts(&run["settings"], "not set")));
-    section("Raw I/O baseline", Some(facts(&run["ceiling"], "not measured")));
-    section("Machine", Some(facts(&run["machine"], "unknown")));
-    section("Methodology", Some(HOW_TO_READ.to_owned()));
+    section("Latency", charts::latency_chart(run, &phases));
+    section("CPU", charts::cpu_chart(&phases));
+    section("Figures", (!phases.is_empty()).then(|| metrics_table(&phases)));
+    section("Resource usage", (!phases.is_empty()).then(|| resource_usage_table(&phases)));
+    section("Settings", Some(key_value_table(&run["settings"], "not set")));
+    section("Raw I/O baseline", Some(key_value_table(&run["ceiling"], "not measured")));
+    section("Machine", Some(key_value_table(&run["machine"], "unknown")));
+    section("Methodology", Some(METHODOLOGY_HTML.to_owned()));
     document(&title(run), &body)
 }
 
 /// The result with one value per quantity. The JSON has two medians of the raw synced write, and in
 /// a closed loop its service times repeat the latencies.
 fn without_duplicates(run: &Value) -> Value {
-    let mut shown = super::summarised(run.clone());
-    for Phase { name, json, .. } in phases(run) {
+    let mut shown = super::with_summaries(run.clone());
+    for PhaseView { name, json, .. } in measured_phases(run) {
         if json["loop"] == "closed" {
             shown[name]["service_latency_us"] = Value::Null;
         }
@@ -84,7 +84,7 @@ fn without_duplicates(run: &Value) -> Value {
     shown
 }
 
-fn warning(sentence: &str) -> String {
+fn warning_paragraph(sentence: &str) -> String {
     format!("<p class=\"doubt\">{}</p>\n", escape(sentence))
 }
 
@@ -100,7 +100,7 @@ fn document(title: &str, body: &str) -> String {
 
 fn title(run: &Value) -> String {
     let machine = &run["machine"];
-    let or = |path: &str, unknown: &'static str| match text(machine, path) {
+    let or = |path: &str, unknown: &'static str| match string_at(machine, path) {
         "" => unknown.to_owned(),
         known => known.to_owned(),
     };
@@ -115,14 +115,14 @@ fn header(title: &str, run: &Value) -> String {
     let mut header = format!("<header><h1>{}</h1>\n", escape(title));
     let known = |words: String| (!words.trim().is_empty()).then_some(words);
     let machine = &run["machine"];
-    let cpus = number(machine, "/cpus").map(|cpus| format!("{} x ", figure(cpus)));
-    let commit = known(format!(" {}", text(run, "/program/commit"))).unwrap_or_default();
+    let cpus = number_at(machine, "/cpus").map(|cpus| format!("{} x ", format_number(cpus)));
+    let commit = known(format!(" {}", string_at(run, "/program/commit"))).unwrap_or_default();
     let parts = [
-        number(run, "/started_unix_s").map(date),
-        known(format!("{}{}", cpus.unwrap_or_default(), text(machine, "/cpu_model"))),
-        known(text(machine, "/kernel").to_owned()).map(|kernel| format!("Linux {kernel}")),
-        known(text(machine, "/file_system_note").to_owned()),
-        known(format!("corelog-bench {}{commit}", text(run, "/program/version"))),
+        number_at(run, "/started_unix_s").map(format_date),
+        known(format!("{}{}", cpus.unwrap_or_default(), string_at(machine, "/cpu_model"))),
+        known(string_at(machine, "/kernel").to_owned()).map(|kernel| format!("Linux {kernel}")),
+        known(string_at(machine, "/file_system_note").to_owned()),
+        known(format!("corelog-bench {}{commit}", string_at(run, "/program/version"))),
         (run["settings"]["journal"] == true).then(|| "journal".to_owned()),
         is_interrupted(run).then(|| "interrupted".to_owned()),
     ];
@@ -132,16 +132,16 @@ fn header(title: &str, run: &Value) -> String {
 }
 
 /// A moment as `2026-11-30 10:48 UTC`.
-fn date(unix_s: f64) -> String {
+fn format_date(unix_s: f64) -> String {
     let since_epoch = jiff::SignedDuration::from_secs(unix_s.clamp(0.0, 253_402_300_799.0) as i64);
     let epoch = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0);
     epoch.saturating_add(since_epoch).strftime("%Y-%m-%d %H:%M UTC").to_string()
 }
 
 /// A row of a table over the phases: its words, and where the figure stands.
-type Row = (&'static str, &'static str);
+type TableRow = (&'static str, &'static str);
 
-const FIGURES: [Row; 17] = [
+const METRIC_ROWS: [TableRow; 17] = [
     ("MB/s with the final sync, median round", "/with_sync/mb_per_s"),
     ("% of raw speed with its sync", "/summary/with_sync/share"),
     ("MB/s, median round (append: burst)", "/mb_per_s"),
@@ -161,7 +161,7 @@ const FIGURES: [Row; 17] = [
     ("% of matched speed (append: burst)", "/summary/matched/share"),
 ];
 
-const COSTS: [Row; 26] = [
+const RESOURCE_USAGE_ROWS: [TableRow; 26] = [
     ("device operations per second", "/usage/device_operations_per_s"),
     ("IOPS used, %", "/limit/iops_share"),
     ("bandwidth used, %", "/limit/bandwidth_share"),
@@ -190,16 +190,16 @@ const COSTS: [Row; 26] = [
     ("instructions", "/usage/instructions"),
 ];
 
-fn figures(phases: &[Phase<'_>]) -> String {
-    table(phases, &FIGURES)
+fn metrics_table(phases: &[PhaseView<'_>]) -> String {
+    table(phases, &METRIC_ROWS)
 }
 
-fn costs(phases: &[Phase<'_>]) -> String {
-    table(phases, &COSTS)
+fn resource_usage_table(phases: &[PhaseView<'_>]) -> String {
+    table(phases, &RESOURCE_USAGE_ROWS)
 }
 
 /// From the unit of the JSON to that of the table: bytes to MB, fractions to percent.
-fn scale(path: &str) -> f64 {
+fn unit_factor(path: &str) -> f64 {
     if path.ends_with("bytes") {
         1e-6
     } else if path.ends_with("share") {
@@ -209,7 +209,7 @@ fn scale(path: &str) -> f64 {
     }
 }
 
-fn table(phases: &[Phase<'_>], rows: &[Row]) -> String {
+fn table(phases: &[PhaseView<'_>], rows: &[TableRow]) -> String {
     let mut table =
         String::from("<div class=\"wide\"><table class=\"figures\"><thead><tr><th></th>");
     for phase in phases {
@@ -217,13 +217,14 @@ fn table(phases: &[Phase<'_>], rows: &[Row]) -> String {
     }
     table.push_str("</tr></thead><tbody>");
     // A row that no phase has a figure for says nothing.
-    let is_known = |row: &&Row| phases.iter().any(|phase| number(phase.json, row.1).is_some());
+    let is_known =
+        |row: &&TableRow| phases.iter().any(|phase| number_at(phase.json, row.1).is_some());
     for (words, path) in rows.iter().filter(is_known) {
         let _ = write!(table, "<tr><th>{words}</th>");
         for phase in phases {
-            let cell = match number(phase.json, path) {
+            let cell = match number_at(phase.json, path) {
                 value if path.contains("latency_us") => quantity(value, "us"),
-                value => figure(value.map_or(f64::NAN, |value| value * scale(path))),
+                value => format_number(value.map_or(f64::NAN, |value| value * unit_factor(path))),
             };
             let _ = write!(table, "<td>{cell}</td>");
         }

@@ -3,18 +3,18 @@
 
 use std::fmt::Write;
 
-use super::markup::{escape, figure, quantity};
+use super::markup::{escape, format_number, quantity};
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 300.0;
-const LEFT: f64 = 64.0;
+const LEFT_MARGIN: f64 = 64.0;
 /// Half of the longest tick, which is centred below the end of the axis.
-const RIGHT: f64 = 28.0;
-const TOP: f64 = 14.0;
-const BOTTOM: f64 = 46.0;
+const RIGHT_MARGIN: f64 = 28.0;
+const TOP_MARGIN: f64 = 14.0;
+const BOTTOM_MARGIN: f64 = 46.0;
 
 /// Ticks of an axis at most, 0 not counted: fewer steps leave more of the paper empty.
-const TICKS: f64 = 6.0;
+const TICKS_MAX: f64 = 6.0;
 
 /// How values become places on an axis.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,10 +32,10 @@ impl Axis {
     /// From 0 to at least `high`, in round steps.
     pub(super) fn linear(title: &str, high: f64) -> Axis {
         let high = if high > 0.0 && high.is_normal() { high } else { 1.0 };
-        let step = round_step(high / TICKS);
+        let step = round_step(high / TICKS_MAX);
         let count = (high / step).ceil() as u32;
         let ticks = (0..=count).map(|tick| f64::from(tick) * step);
-        let ticks = ticks.map(|at| (at, tick(at))).collect();
+        let ticks = ticks.map(|at| (at, tick_label(at))).collect();
         Axis {
             title: title.to_owned(),
             low: 0.0,
@@ -65,7 +65,7 @@ impl Axis {
     }
 
     /// Where a value lies, 0 at the low end and 1 at the high one; values beyond are at the end.
-    fn place(&self, value: f64) -> f64 {
+    fn relative_position(&self, value: f64) -> f64 {
         let on = |value: f64| if self.is_log { value.max(1e-300).log10() } else { value };
         let (low, high) = (on(self.low), on(self.high));
         ((on(value) - low) / (high - low)).clamp(0.0, 1.0)
@@ -73,8 +73,8 @@ impl Axis {
 }
 
 /// A round value, without the zeros that a figure would end with.
-fn tick(at: f64) -> String {
-    match figure(at) {
+fn tick_label(at: f64) -> String {
+    match format_number(at) {
         text if text.contains('.') => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
         whole => whole,
     }
@@ -103,17 +103,20 @@ impl Plot {
         Plot { x, y, body: String::new(), legend: Vec::new() }
     }
 
-    fn at(&self, (x, y): (f64, f64)) -> (f64, f64) {
-        let width = WIDTH - LEFT - RIGHT;
-        let height = HEIGHT - TOP - BOTTOM;
-        (LEFT + self.x.place(x) * width, TOP + (1.0 - self.y.place(y)) * height)
+    fn svg_coordinates(&self, (x, y): (f64, f64)) -> (f64, f64) {
+        let width = WIDTH - LEFT_MARGIN - RIGHT_MARGIN;
+        let height = HEIGHT - TOP_MARGIN - BOTTOM_MARGIN;
+        (
+            LEFT_MARGIN + self.x.relative_position(x) * width,
+            TOP_MARGIN + (1.0 - self.y.relative_position(y)) * height,
+        )
     }
 
     /// A line through these points, which the caller has in order.
     pub(super) fn line(&mut self, class: &str, points: &[(f64, f64)]) {
         let mut path = String::new();
         for (number, point) in points.iter().enumerate() {
-            let (x, y) = self.at(*point);
+            let (x, y) = self.svg_coordinates(*point);
             let _ = write!(path, "{}{x:.1} {y:.1}", if number == 0 { "M" } else { "L" });
         }
         if !path.is_empty() {
@@ -123,7 +126,7 @@ impl Plot {
 
     /// A dot, with words that show when the pointer rests on it.
     pub(super) fn dot(&mut self, class: &str, point: (f64, f64), title: &str) {
-        let (x, y) = self.at(point);
+        let (x, y) = self.svg_coordinates(point);
         let title = escape(title);
         let _ = writeln!(
             self.body,
@@ -133,47 +136,47 @@ impl Plot {
     }
 
     /// Says what a class of lines or dots is.
-    pub(super) fn name(&mut self, class: &str, words: &str) {
+    pub(super) fn add_legend_entry(&mut self, class: &str, words: &str) {
         self.legend.push((class.to_owned(), words.to_owned()));
     }
 
     /// The finished figure; `what` is for those who cannot see it.
-    pub(super) fn draw(&self, what: &str) -> String {
+    pub(super) fn draw(&self, description: &str) -> String {
         let mut svg = format!(
             "<div class=\"plot\"><svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" \
              aria-label=\"{}\">\n",
-            escape(what)
+            escape(description)
         );
-        let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
+        let (right, bottom) = (WIDTH - RIGHT_MARGIN, HEIGHT - BOTTOM_MARGIN);
         for (value, words) in &self.y.ticks {
-            let (_, y) = self.at((self.x.low, *value));
+            let (_, y) = self.svg_coordinates((self.x.low, *value));
             let _ = writeln!(
                 svg,
-                "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{right}\"/><text class=\"tick end\" \
+                "<path class=\"grid\" d=\"M{LEFT_MARGIN} {y:.1}H{right}\"/><text class=\"tick end\" \
                  x=\"{:.1}\" y=\"{:.1}\">{}</text>",
-                LEFT - 8.0,
+                LEFT_MARGIN - 8.0,
                 y + 4.0,
                 escape(words)
             );
         }
         for (value, words) in &self.x.ticks {
-            let (x, _) = self.at((*value, self.y.low));
+            let (x, _) = self.svg_coordinates((*value, self.y.low));
             let _ = writeln!(
                 svg,
-                "<path class=\"grid\" d=\"M{x:.1} {TOP}V{bottom}\"/><text class=\"tick middle\" \
+                "<path class=\"grid\" d=\"M{x:.1} {TOP_MARGIN}V{bottom}\"/><text class=\"tick middle\" \
                  x=\"{x:.1}\" y=\"{:.1}\">{}</text>",
                 bottom + 18.0,
                 escape(words)
             );
         }
-        let middle = f64::midpoint(LEFT, right);
+        let middle = f64::midpoint(LEFT_MARGIN, right);
         let _ = writeln!(
             svg,
             "<text class=\"axis middle\" x=\"{middle}\" y=\"{:.1}\">{}</text><text class=\"axis \
              y middle\" transform=\"translate(14 {:.1}) rotate(-90)\">{}</text>",
             HEIGHT - 8.0,
             escape(&self.x.title),
-            f64::midpoint(TOP, bottom),
+            f64::midpoint(TOP_MARGIN, bottom),
             escape(&self.y.title)
         );
         svg.push_str(&self.body);
@@ -217,12 +220,19 @@ mod tests {
     }
 
     #[test]
-    fn values_find_their_places() {
+    fn an_axis_maps_values_to_positions_and_clamps_them() {
         let axis = Axis::linear("", 100.0);
-        assert_eq!((axis.place(0.0), axis.place(50.0), axis.place(100.0)), (0.0, 0.5, 1.0));
-        assert_eq!((axis.place(-1.0), axis.place(1e9)), (0.0, 1.0));
+        assert_eq!(
+            (
+                axis.relative_position(0.0),
+                axis.relative_position(50.0),
+                axis.relative_position(100.0)
+            ),
+            (0.0, 0.5, 1.0)
+        );
+        assert_eq!((axis.relative_position(-1.0), axis.relative_position(1e9)), (0.0, 1.0));
         let axis = Axis::logarithmic("", 1.0, 100.0);
-        assert!((axis.place(10.0) - 0.5).abs() < 1e-12);
-        assert_eq!(axis.place(0.0), 0.0);
+        assert!((axis.relative_position(10.0) - 0.5).abs() < 1e-12);
+        assert_eq!(axis.relative_position(0.0), 0.0);
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::markup::figure;
+use super::markup::format_number;
 use super::plot::{Axis, Plot};
 
 /// All charts; `points` are ordered by shard count.
@@ -37,8 +37,8 @@ fn chart(points: &[Value], title: &str, path: &str, per_shard: bool) -> String {
     let mut plot = Plot::new(x, Axis::linear("MB/s", high));
     for (class, name, dots) in lines {
         plot.line(class, &dots);
-        dots.iter().for_each(|dot| plot.dot(class, *dot, &figure(dot.1)));
-        plot.name(class, name);
+        dots.iter().for_each(|dot| plot.dot(class, *dot, &format_number(dot.1)));
+        plot.add_legend_entry(class, name);
     }
     format!("<section><h2>{title}</h2>\n{}</section>\n", plot.draw(title))
 }

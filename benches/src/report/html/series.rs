@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use super::markup::facts;
-use super::{document, header, scale, sweep, warning};
+use super::markup::key_value_table;
+use super::{document, header, scale, sweep, warning_paragraph};
 use crate::report::warnings;
 use crate::run::preset::Preset;
 
 /// The preset that wrote these elements, if any. Results before 0.1.4 do not name it.
-pub(crate) fn preset(points: &[Value]) -> Option<Preset> {
+pub(crate) fn detect_preset(points: &[Value]) -> Option<Preset> {
     let all_have = |key: &str| {
         !points.is_empty() && points.iter().all(|it| it[key].is_u64() && it["append"].is_object())
     };
@@ -22,10 +22,15 @@ pub(crate) fn page(preset: Preset, points: &[Value]) -> String {
         _ => ("Corelog sweep", sweep::charts(complete)),
     };
     let first = points.first().unwrap_or(&Value::Null);
-    let warnings: String = warnings::of_series(points).iter().map(|it| warning(it)).collect();
+    let warnings: String =
+        warnings::series_warnings(points).iter().map(|it| warning_paragraph(it)).collect();
     let machine = match &first["machine"] {
-        Value::Null => warning("This result records neither the machine nor any warnings."),
-        known => format!("<section><h2>Machine</h2>\n{}</section>\n", facts(known, "unknown")),
+        Value::Null => {
+            warning_paragraph("This result records neither the machine nor any warnings.")
+        }
+        known => {
+            format!("<section><h2>Machine</h2>\n{}</section>\n", key_value_table(known, "unknown"))
+        }
     };
     document(title, &[header(title, first), charts, warnings, machine].concat())
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::markup::{figure, number};
+use super::markup::{format_number, number_at};
 use super::plot::{Axis, Plot};
 
 /// All charts; `points` are ordered by batch size.
@@ -20,21 +20,21 @@ fn chart(points: &[Value], title: &str, unit: &str, path: &str) -> String {
     if points.iter().all(|point| point.pointer(path).is_none()) {
         return String::new();
     }
-    let value = |point: &Value| number(point, path).unwrap_or(f64::NAN);
+    let value = |point: &Value| number_at(point, path).unwrap_or(f64::NAN);
     let lines = || points.chunk_by(|a, b| a["batch_messages"] == b["batch_messages"]);
     let label = |point: &Value| format!("{} / {}", point["readers"], point["partitions"]);
-    let places = || (0..).map(f64::from);
+    let positions = || (0..).map(f64::from);
     let ticks: Vec<_> =
-        places().zip(lines().next().unwrap_or_default().iter().map(label)).collect();
+        positions().zip(lines().next().unwrap_or_default().iter().map(label)).collect();
     let x = Axis::with_ticks("readers / partitions", 0.0, ticks.len().max(2) as f64 - 1.0, ticks);
     let mut plot = Plot::new(x, Axis::linear(unit, points.iter().map(value).fold(0.0, f64::max)));
     for (number, line) in lines().enumerate() {
         let class = format!("c{number}");
         let dots: Vec<_> =
-            places().zip(line.iter().map(value)).filter(|(_, y)| y.is_finite()).collect();
+            positions().zip(line.iter().map(value)).filter(|(_, y)| y.is_finite()).collect();
         plot.line(&class, &dots);
-        dots.iter().for_each(|dot| plot.dot(&class, *dot, &figure(dot.1)));
-        plot.name(&class, &format!("{} messages per batch", line[0]["batch_messages"]));
+        dots.iter().for_each(|dot| plot.dot(&class, *dot, &format_number(dot.1)));
+        plot.add_legend_entry(&class, &format!("{} messages per batch", line[0]["batch_messages"]));
     }
     format!("<section><h2>{title}</h2>\n{}</section>\n", plot.draw(title))
 }

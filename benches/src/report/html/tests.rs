@@ -4,13 +4,13 @@ use serde_json::json;
 
 use super::*;
 
-fn golden() -> Value {
+fn golden_json() -> Value {
     serde_json::from_str(include_str!("../golden.json")).unwrap()
 }
 
 /// Checks that tags are nested and closed, attributes quoted, and nothing stands unescaped.
 fn check_well_formed(page: &str) -> Result<(), String> {
-    const VOID: [&str; 1] = ["meta"];
+    const VOID_ELEMENTS: [&str; 1] = ["meta"];
     let mut rest = page.strip_prefix("<!DOCTYPE html>\n").ok_or("no doctype")?;
     let mut open: Vec<String> = Vec::new();
     while let Some(at) = rest.find('<') {
@@ -29,7 +29,7 @@ fn check_well_formed(page: &str) -> Result<(), String> {
         let (name, attributes) = inner.split_once([' ', '\n']).unwrap_or((inner, ""));
         check_attributes(attributes.trim_end_matches('/'))
             .map_err(|error| format!("<{inner}>: {error}"))?;
-        if !inner.ends_with('/') && !VOID.contains(&name) {
+        if !inner.ends_with('/') && !VOID_ELEMENTS.contains(&name) {
             open.push(name.to_owned());
         }
         if name == "style" {
@@ -72,7 +72,7 @@ fn check_attributes(mut attributes: &str) -> Result<(), String> {
 }
 
 #[test]
-fn the_checker_sees_what_is_broken() {
+fn the_well_formedness_check_rejects_broken_html() {
     let doc = |body: &str| format!("<!DOCTYPE html>\n<html>{body}</html>");
     check_well_formed(&doc("<p class=\"a\">x &amp; y</p><meta charset=\"x\">")).unwrap();
     for broken in [
@@ -90,8 +90,8 @@ fn the_checker_sees_what_is_broken() {
 }
 
 #[test]
-fn the_page_is_well_formed_and_needs_nothing_from_outside() {
-    let page = page(&golden());
+fn the_page_is_well_formed_and_loads_no_external_resources() {
+    let page = page(&golden_json());
     check_well_formed(&page).unwrap();
     for reference in
         ["http:", "https:", "//", "src=", "href=", "url(", "@import", "<script", "<link", "<iframe"]
@@ -108,21 +108,21 @@ fn the_page_is_well_formed_and_needs_nothing_from_outside() {
 }
 
 #[test]
-fn what_comes_from_outside_is_shown_and_not_run() {
+fn markup_injected_into_the_json_is_escaped() {
     let attack = "</title><script>alert('x')</script>\"><img src=x onerror=alert(1)>&";
-    fn poison(value: &mut Value, attack: &str) {
+    fn inject_everywhere(value: &mut Value, attack: &str) {
         match value {
             Value::String(text) => *text = attack.to_owned(),
-            Value::Array(all) => all.iter_mut().for_each(|one| poison(one, attack)),
+            Value::Array(all) => all.iter_mut().for_each(|one| inject_everywhere(one, attack)),
             Value::Object(map) => {
-                map.values_mut().for_each(|one| poison(one, attack));
+                map.values_mut().for_each(|one| inject_everywhere(one, attack));
                 map.insert(attack.to_owned(), json!({ attack: attack }));
             }
             _ => {}
         }
     }
-    let mut run = golden();
-    poison(&mut run, attack);
+    let mut run = golden_json();
+    inject_everywhere(&mut run, attack);
     run["phases"] = json!(["append", attack]);
     let page = page(&run);
     check_well_formed(&page).unwrap();
@@ -131,11 +131,11 @@ fn what_comes_from_outside_is_shown_and_not_run() {
 }
 
 #[test]
-fn any_document_makes_a_page() {
+fn incomplete_or_malformed_results_still_render_a_well_formed_page() {
     for run in [json!(null), json!([]), json!({}), json!({"phases": 3, "machine": "x"})] {
         check_well_formed(&page(&run)).unwrap();
     }
-    let mut run = golden();
+    let mut run = golden_json();
     for key in ["/append/rounds", "/append/figure", "/poll/usage", "/ceiling", "/durable"] {
         *run.pointer_mut(key).unwrap() = Value::Null;
         check_well_formed(&page(&run)).unwrap();
@@ -143,15 +143,15 @@ fn any_document_makes_a_page() {
 }
 
 #[test]
-fn moments_are_dates() {
+fn unix_times_are_formatted_as_utc_dates() {
     for (unix_s, text) in [
         (0.0, "1970-01-01 00:00 UTC"),
         (951_827_696.0, "2000-02-29 12:34 UTC"),
         (1_796_035_699.5, "2026-11-30 10:48 UTC"),
         (4_102_444_800.0, "2100-01-01 00:00 UTC"),
     ] {
-        assert_eq!(date(unix_s), text);
+        assert_eq!(format_date(unix_s), text);
     }
-    date(f64::NAN);
-    date(f64::INFINITY);
+    format_date(f64::NAN);
+    format_date(f64::INFINITY);
 }

@@ -4,84 +4,90 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{Begin, Outcome, Runner, State, ring_rate, uninterrupted};
-use crate::ceiling::{Cadence, Matched, Measured};
-use crate::phases::follow::{self, Follow, From};
-use crate::phases::moved::Moved;
-use crate::phases::plan::Sent;
-use crate::phases::produce::{self, Go, Load, SendTimes};
+use super::{
+    RoundRunner, RoundState, RunResults, StartAccounting, combine_baseline_rates,
+    none_if_interrupted,
+};
+use crate::ceiling::{MatchedBaseline, Measured, SyncPlan};
+use crate::engine_adapter::{Engine, EngineOpener, Topic};
+use crate::phases::follow::{self, ConsumerSetup, StartPosition};
+use crate::phases::phase_stats::PhaseStats;
+use crate::phases::plan::SentCounts;
+use crate::phases::produce::{self, ProducerLoad, SendTimes, StartBarrier};
 use crate::phases::schedule::Schedule;
-use crate::results::EqualSyncs;
-use crate::run::NO_APPEND;
+use crate::results::EqualSyncBaseline;
+use crate::run::NO_APPEND_NOTE;
 use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
-use crate::subject::{Engine, Opener, Topic};
 
 /// How long after the end of a timed phase what was due in it is still sent.
-const LATE: Duration = Duration::from_secs(10);
+const OVERDUE_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Appends that a producer on a schedule has outstanding at most.
-const OPEN_APPENDS: usize = 1024;
+const OPEN_LOOP_APPENDS_MAX: usize = 1024;
 
 /// Bytes of them, of all producers together.
-const OPEN_BYTES: usize = 256 << 20;
+const OPEN_LOOP_BYTES_MAX: usize = 256 << 20;
 
 /// What the appends and those who followed them moved.
-struct Appended {
-    append: Moved,
-    tail: Option<Moved>,
-    catch_up: Option<Moved>,
+struct AppendMeasurements {
+    append: PhaseStats,
+    tail: Option<PhaseStats>,
+    catch_up: Option<PhaseStats>,
 }
 
 /// One run of the raw baseline.
-struct Raw {
+struct BaselineRun {
     written: Measured,
     /// Including the final sync, unless there were reads too.
     synced: Option<Measured>,
     read: Option<Measured>,
 }
 
-impl<O: Opener> Runner<'_, O> {
+impl<O: EngineOpener> RoundRunner<'_, O> {
     /// Producers, the consumers that follow them, and the ceiling of both.
-    pub(super) fn append(
+    pub(super) fn run_append_phase(
         &self,
-        state: &mut State<O::Engine>,
-        outcome: &mut Outcome,
+        state: &mut RoundState<O::Engine>,
+        outcome: &mut RunResults,
     ) -> Result<(), RunError> {
         let settings = self.settings;
-        if settings.catch_up > 0 {
+        if settings.catch_up_consumers > 0 {
             // What is caught up with comes from the disk: written before, and the engine reopened.
-            self.open(state)?;
+            self.ensure_engine_open(state)?;
             // With --duration the plan is as large as the disk, so the time must end the backlog too.
-            let load = Load { schedule: None, warm_up: Duration::ZERO, ..self.load() };
+            let load =
+                ProducerLoad { schedule: None, warm_up: Duration::ZERO, ..self.producer_load() };
             let stage = self.stage(state.number, &self.content);
             let engine = state.engine.as_ref().expect("opened above");
-            produce::run(engine, stage, load, &Go::new(&load), None, &mut state.sent)?;
-            self.close(state)?;
+            produce::run(engine, stage, load, &StartBarrier::new(&load), None, &mut state.sent)?;
+            self.close_engine(state)?;
             self.interrupt.check()?;
         }
-        self.open(state)?;
-        let shape = settings.shape;
-        let (wrote, matched, appended) = self.between(
+        self.ensure_engine_open(state)?;
+        let shape = settings.baseline_shape;
+        let (baseline_runs, matched, appended) = self.run_between_baselines(
             state.number,
-            Matched::write,
+            MatchedBaseline::write,
             || {
-                uninterrupted(match settings.catch_up {
-                    0 => self
-                        .ceiling
-                        .write_and_sync(self.ceiling_bytes, shape)
-                        .map(|(written, synced)| Raw { written, synced: Some(synced), read: None }),
-                    _ => self
-                        .ceiling
-                        .mixed_once(self.ceiling_bytes, shape)
-                        .map(|(written, read)| Raw { written, synced: None, read: Some(read) }),
+                none_if_interrupted(match settings.catch_up_consumers {
+                    0 => self.baseline.write_and_sync(self.baseline_bytes, shape).map(
+                        |(written, synced)| BaselineRun {
+                            written,
+                            synced: Some(synced),
+                            read: None,
+                        },
+                    ),
+                    _ => self.baseline.mixed_once(self.baseline_bytes, shape).map(
+                        |(written, read)| BaselineRun { written, synced: None, read: Some(read) },
+                    ),
                 })
             },
             || {
-                let State { number, engine, sent, .. } = state;
+                let RoundState { number, engine, sent, .. } = state;
                 let engine = engine.as_ref().expect("opened before");
-                let measured = self.measured(Some(engine), |begin| {
-                    self.produce_and_follow(engine, *number, sent, begin)
+                let measured = self.measure_usage(Some(engine), |begin| {
+                    self.run_producers_and_consumers(engine, *number, sent, begin)
                 })?;
                 let doing = "syncing".to_owned();
                 engine
@@ -90,20 +96,27 @@ impl<O: Opener> Runner<'_, O> {
                 Ok((measured, Instant::now()))
             },
         )?;
-        let ((Appended { append, tail, catch_up }, used), synced_at) = appended;
-        if let Some(raw) = wrote.first() {
-            outcome.granted = Some(raw.written.granted);
+        let ((AppendMeasurements { append, tail, catch_up }, used), synced_at) = appended;
+        if let Some(raw) = baseline_runs.first() {
+            outcome.granted_features = Some(raw.written.granted);
         }
-        let rates = |of: fn(&Raw) -> Option<Measured>| -> Vec<f64> {
-            wrote.iter().filter_map(of).map(|one| mb_per_s(one.bytes, one.elapsed)).collect()
+        let rates = |of: fn(&BaselineRun) -> Option<Measured>| -> Vec<f64> {
+            baseline_runs
+                .iter()
+                .filter_map(of)
+                .map(|one| mb_per_s(one.bytes, one.elapsed))
+                .collect()
         };
-        let written = ring_rate("append", &rates(|raw| Some(raw.written)), &mut outcome.notes);
-        let read = ring_rate("catch_up", &rates(|raw| raw.read), &mut outcome.notes);
+        let written =
+            combine_baseline_rates("append", &rates(|raw| Some(raw.written)), &mut outcome.notes);
+        let read = combine_baseline_rates("catch_up", &rates(|raw| raw.read), &mut outcome.notes);
         let synced = overall_rate(&rates(|raw| raw.synced)).map(|raw| {
             (mb_per_s(append.bytes, append.elapsed().max(synced_at - append.start())), raw)
         });
         let equal_syncs = match (synced, used.engine_syncs) {
-            (Some((_, raw)), Some(syncs)) => self.sync_as_often(syncs, append.bytes, raw)?,
+            (Some((_, raw)), Some(syncs)) => {
+                self.run_equal_syncs_baseline(syncs, append.bytes, raw)?
+            }
             _ => None,
         };
         let round = state.number + 1;
@@ -113,18 +126,19 @@ impl<O: Opener> Runner<'_, O> {
                  some space or use another --dir."
             ));
         }
-        if append.service.count() == 0 && !self.interrupt.is_raised() {
+        if append.service_time.count() == 0 && !self.interrupt.is_raised() {
             let length = if settings.duration.is_some() { "--duration" } else { "--total" };
-            outcome.notes.push(format!("In round {round}, {NO_APPEND}. Raise {length}."));
+            outcome.notes.push(format!("In round {round}, {NO_APPEND_NOTE}. Raise {length}."));
         }
         // The matched writes had the disk to themselves, unlike appends during a catch-up.
-        let matched = matched.filter(|_| settings.catch_up == 0);
-        if let Some(round) = self.add(outcome, "append", (append, used.clone()), written) {
-            (round.matched, round.synced, round.equal_syncs) = (matched, synced, equal_syncs);
+        let matched = matched.filter(|_| settings.catch_up_consumers == 0);
+        if let Some(round) = self.record_phase(outcome, "append", (append, used.clone()), written) {
+            (round.matched_mb_per_s, round.synced_mb_per_s, round.equal_syncs) =
+                (matched, synced, equal_syncs);
         }
         for (name, moved, ceiling) in [("tail", tail, written), ("catch_up", catch_up, read)] {
             if let Some(moved) = moved {
-                self.add(outcome, name, (moved, used.clone()), ceiling);
+                self.record_phase(outcome, name, (moved, used.clone()), ceiling);
             }
         }
         Ok(())
@@ -132,26 +146,27 @@ impl<O: Opener> Runner<'_, O> {
 
     /// Repeats the raw baseline with as many syncs per byte as the engine made. If that is none,
     /// the result is `synced_once`, the MB/s that it has already reached with only a final sync.
-    fn sync_as_often(
+    fn run_equal_syncs_baseline(
         &self,
         syncs: u64,
         engine_bytes: u64,
         synced_once: f64,
-    ) -> Result<Option<EqualSyncs>, RunError> {
-        let (settings, ceiling_bytes) = (self.settings, self.ceiling_bytes);
+    ) -> Result<Option<EqualSyncBaseline>, RunError> {
+        let (settings, ceiling_bytes) = (self.settings, self.baseline_bytes);
         if engine_bytes == 0 || settings.preset.is_series() || self.interrupt.is_raised() {
             return Ok(None);
         }
         let engine_syncs = (!settings.log.enforce_fsync).then_some(syncs);
         let cadence = match engine_syncs {
-            Some(syncs) => Cadence {
+            Some(syncs) => SyncPlan {
                 syncs: (syncs as f64 * ceiling_bytes as f64 / engine_bytes as f64).round() as u64,
                 // A partition has one sync in flight at a time.
-                concurrent: u64::from(settings.partitions).div_ceil(settings.shape.rings as u64),
+                in_flight_max: u64::from(settings.partitions)
+                    .div_ceil(settings.baseline_shape.rings as u64),
             },
-            None => Cadence { syncs: u64::MAX, concurrent: u64::MAX },
+            None => SyncPlan { syncs: u64::MAX, in_flight_max: u64::MAX },
         };
-        let result = |ceiling_mb_per_s, ceiling_syncs, ceiling_bytes| EqualSyncs {
+        let result = |ceiling_mb_per_s, ceiling_syncs, ceiling_bytes| EqualSyncBaseline {
             ceiling_mb_per_s,
             ceiling_syncs,
             ceiling_bytes,
@@ -162,39 +177,45 @@ impl<O: Opener> Runner<'_, O> {
         if cadence.syncs == 0 {
             return Ok(Some(result(synced_once, 0, ceiling_bytes)));
         }
-        self.ceiling.remove_files(settings.shape.rings)?;
-        self.place.settle()?;
-        let raw =
-            uninterrupted(self.ceiling.write_syncing(ceiling_bytes, settings.shape, cadence))?;
+        self.baseline.remove_files(settings.baseline_shape.rings)?;
+        self.work_dir.settle()?;
+        let raw = none_if_interrupted(self.baseline.write_with_periodic_syncs(
+            ceiling_bytes,
+            settings.baseline_shape,
+            cadence,
+        ))?;
         Ok(raw.map(|(raw, syncs)| result(mb_per_s(raw.bytes, raw.elapsed), syncs, raw.bytes)))
     }
 
-    fn produce_and_follow(
+    fn run_producers_and_consumers(
         &self,
         engine: &O::Engine,
         round: u32,
-        sent: &mut Sent,
-        begin: Begin<'_>,
-    ) -> Result<Appended, RunError> {
+        sent: &mut SentCounts,
+        begin: StartAccounting<'_>,
+    ) -> Result<AppendMeasurements, RunError> {
         let stage = self.stage(round, &self.content);
-        let load = Load { on_begin: Some(begin), ..self.load() };
-        let (go, times, is_over) = (Go::new(&load), SendTimes::default(), AtomicBool::new(false));
+        let load = ProducerLoad { on_begin: Some(begin), ..self.producer_load() };
+        let (go, times, is_over) =
+            (StartBarrier::new(&load), SendTimes::default(), AtomicBool::new(false));
         let before = sent.clone();
-        let follow = |from, consumers| Follow {
-            from,
+        let follow = |start_position, consumers| ConsumerSetup {
+            start_position,
             consumers,
             partitions: self.settings.partitions,
-            before: &before,
-            go: &go,
-            times: &times,
-            is_over: &is_over,
+            sent_before: &before,
+            start_barrier: &go,
+            send_times: &times,
+            producers_done: &is_over,
         };
-        let (tail, catch_up) = (self.settings.tail, self.settings.catch_up);
+        let (tail, catch_up) = (self.settings.tail_consumers, self.settings.catch_up_consumers);
         thread::scope(|scope| {
-            let followers = [(From::End, tail), (From::Start, catch_up)].map(|(from, count)| {
-                let follow = follow(from, count);
-                (count > 0).then(|| scope.spawn(move || follow::run(engine, stage, follow)))
-            });
+            let followers = [(StartPosition::End, tail), (StartPosition::Start, catch_up)].map(
+                |(start_position, count)| {
+                    let follow = follow(start_position, count);
+                    (count > 0).then(|| scope.spawn(move || follow::run(engine, stage, follow)))
+                },
+            );
             let noted = (tail > 0).then_some(&times);
             let append = produce::run(engine, stage, load, &go, noted, sent);
             is_over.store(true, Ordering::Release);
@@ -206,40 +227,40 @@ impl<O: Opener> Runner<'_, O> {
             if let Some(tail) = &mut tail {
                 tail.extend_to(append.start() + append.elapsed());
             }
-            Ok(Appended { append, tail, catch_up: catch_up? })
+            Ok(AppendMeasurements { append, tail, catch_up: catch_up? })
         })
     }
 
-    fn load(&self) -> Load<'_> {
+    fn producer_load(&self) -> ProducerLoad<'_> {
         let settings = self.settings;
-        let schedule = |per_s| Schedule {
-            per_s,
+        let schedule = |appends_per_s| Schedule {
+            appends_per_s,
             arrivals: settings.arrivals,
             burst: settings.burst,
             seed: settings.seed,
-            late: LATE,
+            grace_period: OVERDUE_GRACE_PERIOD,
         };
-        Load {
+        ProducerLoad {
             topic: Topic::Written,
             first_partition: 0,
             plan: &self.plan,
-            in_flight: self.in_flight(),
+            in_flight: self.in_flight_limit(),
             schedule: self.batches_per_s.map(schedule),
-            time: settings.duration.map(|time| settings.warm_up + time),
+            duration: settings.duration.map(|time| settings.warm_up + time),
             warm_up: settings.warm_up,
             on_begin: None,
-            on_answer: None,
+            on_ack: None,
         }
     }
 
     /// Appends that a producer may have outstanding. On a schedule as many as memory allows: the
     /// schedule decides, not the answers.
-    pub(super) fn in_flight(&self) -> usize {
+    pub(super) fn in_flight_limit(&self) -> usize {
         let given = usize::from(self.settings.in_flight);
         if self.batches_per_s.is_none() {
             return given;
         }
-        let each = OPEN_BYTES / usize::from(self.settings.producers);
-        (each / self.content.batch_len_max().max(1)).clamp(given, OPEN_APPENDS.max(given))
+        let each = OPEN_LOOP_BYTES_MAX / usize::from(self.settings.producers);
+        (each / self.content.batch_len_max().max(1)).clamp(given, OPEN_LOOP_APPENDS_MAX.max(given))
     }
 }

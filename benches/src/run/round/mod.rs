@@ -1,127 +1,137 @@
 //! One round: the steps of the workload on a data directory of its own.
 
 mod appends;
-mod durables;
-mod openings;
+mod durable_appends;
+mod startup;
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Instant;
 
 use super::preset::Step;
-use super::{Outcome, Settings};
-use crate::account::{Meter, Used};
-use crate::ceiling::pairs::{self, pair};
-use crate::ceiling::{Ceiling, CeilingError, Matched};
+use super::{RunResults, Settings};
+use crate::ceiling::pairs::{self, run_pair};
+use crate::ceiling::{Ceiling, CeilingError, MatchedBaseline};
 use crate::content::Content;
+use crate::engine_adapter::{Engine, EngineOpener, EngineRequirements};
 use crate::interrupt::Interrupt;
-use crate::live::Live;
-use crate::phases::files::{self, Written, topic_dir};
-use crate::phases::moved::Moved;
-use crate::phases::plan::{Plan, Sent};
-use crate::phases::{Stage, poll};
+use crate::live::LiveCounters;
+use crate::phases::files::{self, StoredTopic, topic_dir};
+use crate::phases::phase_stats::PhaseStats;
+use crate::phases::plan::{Plan, SentCounts};
+use crate::phases::{RoundContext, poll};
 use crate::place::Place;
-use crate::results::{Figure, PhaseRound};
-use crate::run::kept::Kept;
+use crate::results::{PhaseMetric, PhaseRound};
+use crate::run::kept_rounds::KeptRoundRecord;
 use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
-use crate::subject::{Demand, Engine, Opener};
+use crate::usage::{ResourceUsage, UsageMeter};
 
 /// How far the ring's figures before and after a phase may differ untold, as a share of the larger.
-const RING_CHANGED: f64 = 0.3;
+const BASELINE_CHANGE_MAX: f64 = 0.3;
 
 /// What all rounds share.
-pub(super) struct Runner<'a, O> {
+pub(super) struct RoundRunner<'a, O> {
     pub(super) opener: &'a O,
     pub(super) settings: &'a Settings,
-    pub(super) place: &'a Place,
+    pub(super) work_dir: &'a Place,
     pub(super) interrupt: &'a Interrupt,
-    pub(super) live: &'a Live,
+    pub(super) live: &'a LiveCounters,
     pub(super) content: Content,
     /// The batches of durable appends.
-    pub(super) small: Content,
+    pub(super) durable_content: Content,
     pub(super) plan: Plan,
     /// None in a closed loop.
     pub(super) batches_per_s: Option<f64>,
-    pub(super) ceiling: Ceiling,
+    pub(super) baseline: Ceiling,
     /// Bytes that the ceiling moves beside the appends and the polls.
-    pub(super) ceiling_bytes: u64,
-    pub(super) matched: Option<Matched>,
+    pub(super) baseline_bytes: u64,
+    pub(super) matched_baseline: Option<MatchedBaseline>,
     /// When the run began.
-    pub(super) begun: Instant,
+    pub(super) run_start: Instant,
 }
 
 /// What the steps of a round hand on.
-struct State<E> {
+struct RoundState<E> {
     number: u32,
     dir: PathBuf,
     /// None while it is closed.
     engine: Option<E>,
-    sent: Sent,
+    sent: SentCounts,
 }
 
 /// A phase calls it once, when what it does begins to count.
-type Begin<'a> = &'a (dyn Fn() + Sync);
+type StartAccounting<'a> = &'a (dyn Fn() + Sync);
 
-impl<O: Opener> Runner<'_, O> {
+impl<O: EngineOpener> RoundRunner<'_, O> {
     /// Runs a round. `note` is called as each step begins, with its number from 0 and its name.
-    pub(super) fn round(
+    pub(super) fn run_round(
         &self,
         number: u32,
-        outcome: &mut Outcome,
+        outcome: &mut RunResults,
         note: &mut dyn FnMut(usize, &str),
     ) -> Result<(), RunError> {
-        let mut state = State {
+        let mut state = RoundState {
             number,
-            dir: self.place.round_dir(number),
+            dir: self.work_dir.round_dir(number),
             engine: None,
-            sent: Sent::nothing(self.settings.producers, self.settings.partitions),
+            sent: SentCounts::empty(self.settings.producers, self.settings.partitions),
         };
-        for (place, step) in self.settings.steps.iter().enumerate() {
-            note(place, step.name());
+        for (step_index, step) in self.settings.steps.iter().enumerate() {
+            note(step_index, step.name());
             match step {
-                Step::Append => self.append(&mut state, outcome)?,
-                Step::Poll => self.poll(&mut state, outcome)?,
-                Step::Durable => self.durable(&mut state, outcome)?,
-                Step::DurableShared => self.durable_shared(&mut state, outcome)?,
-                Step::DurableSpread => self.durable_spread(&mut state, outcome)?,
-                Step::Opening => self.opening(&mut state, outcome)?,
-                Step::Verify => self.verify(&mut state, outcome)?,
+                Step::Append => self.run_append_phase(&mut state, outcome)?,
+                Step::Poll => self.run_poll_phase(&mut state, outcome)?,
+                Step::Durable => self.run_durable_phase(&mut state, outcome)?,
+                Step::DurableShared => self.run_durable_shared_phase(&mut state, outcome)?,
+                Step::DurableSpread => self.run_durable_spread_phase(&mut state, outcome)?,
+                Step::Startup => self.run_startup_phases(&mut state, outcome)?,
+                Step::Verify => self.run_verify_phase(&mut state, outcome)?,
             }
             self.interrupt.check()?;
         }
-        self.close(&mut state)?;
-        self.ceiling.remove_files(self.settings.shape.rings)?;
-        if let Some(matched) = self.matched {
-            matched.remove_files(&self.ceiling)?;
+        self.close_engine(&mut state)?;
+        self.baseline.remove_files(self.settings.baseline_shape.rings)?;
+        if let Some(matched) = self.matched_baseline {
+            matched.remove_files(&self.baseline)?;
         }
-        if self.place.keeps() && self.settings.has(Step::Append) {
-            self.kept(number, state.sent).save(self.place)?;
+        if self.work_dir.keeps() && self.settings.has_step(Step::Append) {
+            self.kept_round_record(number, state.sent).save(self.work_dir)?;
         }
-        Ok(self.place.remove_round(number)?)
+        Ok(self.work_dir.remove_round(number)?)
     }
 
     /// What `verify` has to know of the files that stay.
-    fn kept(&self, round: u32, sent: Sent) -> Kept {
+    fn kept_round_record(&self, round: u32, sent: SentCounts) -> KeptRoundRecord {
         let Settings { seed, ref sizes, ref log, .. } = *self.settings;
-        Kept { round, seed, sizes: sizes.clone(), is_retained: log.has_retention(), sent }
+        KeptRoundRecord {
+            round,
+            seed,
+            sizes: sizes.clone(),
+            has_retention: log.has_retention(),
+            sent,
+        }
     }
 
     /// Cold consumers: what was appended must come from the disk, not from the engine's memory.
     /// Closing also drains the journal.
-    fn poll(&self, state: &mut State<O::Engine>, outcome: &mut Outcome) -> Result<(), RunError> {
-        self.close(state)?;
+    fn run_poll_phase(
+        &self,
+        state: &mut RoundState<O::Engine>,
+        outcome: &mut RunResults,
+    ) -> Result<(), RunError> {
+        self.close_engine(state)?;
         let settings = self.settings;
         let stage = self.stage(state.number, &self.content);
-        self.open(state)?;
-        let State { number, engine, sent, .. } = state;
+        self.ensure_engine_open(state)?;
+        let RoundState { number, engine, sent, .. } = state;
         let engine = engine.as_ref().expect("opened before");
-        let (read, matched, polled) = self.between(
+        let (read, matched, polled) = self.run_between_baselines(
             *number,
-            Matched::read,
-            || self.read_ring(),
+            MatchedBaseline::read,
+            || self.measure_baseline_read(),
             || {
-                self.measured(Some(engine), |begin| {
+                self.measure_usage(Some(engine), |begin| {
                     begin();
                     let (partitions, consumers) = (settings.partitions, settings.consumers);
                     let is_retained = settings.log.has_retention();
@@ -129,38 +139,42 @@ impl<O: Opener> Runner<'_, O> {
                 })
             },
         )?;
-        let ceiling = ring_rate("poll", &read, &mut outcome.notes);
-        if let Some(round) = self.add(outcome, "poll", polled, ceiling) {
-            round.matched = matched;
+        let ceiling = combine_baseline_rates("poll", &read, &mut outcome.notes);
+        if let Some(round) = self.record_phase(outcome, "poll", polled, ceiling) {
+            round.matched_mb_per_s = matched;
         }
         Ok(())
     }
 
     /// The files read back without the engine.
-    fn verify(&self, state: &mut State<O::Engine>, outcome: &mut Outcome) -> Result<(), RunError> {
-        self.close(state)?;
+    fn run_verify_phase(
+        &self,
+        state: &mut RoundState<O::Engine>,
+        outcome: &mut RunResults,
+    ) -> Result<(), RunError> {
+        self.close_engine(state)?;
         let settings = self.settings;
         let stage = self.stage(state.number, &self.content);
-        let written = Written {
+        let written = StoredTopic {
             dir: &topic_dir(&state.dir, 0, 0),
             partitions: settings.partitions,
-            readers: settings.shape.rings as u32,
+            readers: settings.baseline_shape.rings as u32,
             sent: Some(&state.sent),
             producers: settings.producers,
-            is_retained: settings.log.has_retention(),
+            has_retention: settings.log.has_retention(),
         };
-        let (read, verified) = self.beside(
+        let (read, verified) = self.run_with_baseline(
             state.number,
-            || self.read_ring(),
+            || self.measure_baseline_read(),
             || {
-                self.measured(None, |begin| {
+                self.measure_usage(None, |begin| {
                     begin();
                     files::run(stage, written)
                 })
             },
         )?;
-        let ceiling = ring_rate("verify", &read, &mut outcome.notes);
-        self.add(outcome, "verify", verified, ceiling);
+        let ceiling = combine_baseline_rates("verify", &read, &mut outcome.notes);
+        self.record_phase(outcome, "verify", verified, ceiling);
         Ok(())
     }
 
@@ -168,36 +182,36 @@ impl<O: Opener> Runner<'_, O> {
     /// the ring cannot do as much as the engine: it works before the phase and after it then, so that
     /// a disk that tires or is throttled meanwhile lowers both. The ring's figures, none when the user
     /// stopped it.
-    fn beside<C, E>(
+    fn run_with_baseline<C, E>(
         &self,
         round: u32,
-        ring: impl Fn() -> Result<Option<C>, RunError>,
+        raw_baseline: impl Fn() -> Result<Option<C>, RunError>,
         engine: impl FnOnce() -> Result<E, RunError>,
     ) -> Result<(Vec<C>, E), RunError> {
-        let (figures, measured) = match self.settings.duration {
+        let (baseline_results, measured) = match self.settings.duration {
             None => {
-                let (one, measured) = pair(self.place, round, ring, engine)?;
+                let (one, measured) = run_pair(self.work_dir, round, raw_baseline, engine)?;
                 ([one, None], measured)
             }
-            Some(_) => pairs::around(self.place, ring, engine)?,
+            Some(_) => pairs::run_baseline_around(self.work_dir, raw_baseline, engine)?,
         };
-        Ok((figures.into_iter().flatten().collect(), measured))
+        Ok((baseline_results.into_iter().flatten().collect(), measured))
     }
 
     /// Like `beside`, with the matched baseline on the other side of the engine, so that both
     /// baselines are its neighbours in time.
-    fn between<C, E>(
+    fn run_between_baselines<C, E>(
         &self,
         round: u32,
-        transfer: fn(Matched, &Ceiling) -> Result<f64, CeilingError>,
-        ring: impl Fn() -> Result<Option<C>, RunError>,
+        transfer: fn(MatchedBaseline, &Ceiling) -> Result<f64, CeilingError>,
+        raw_baseline: impl Fn() -> Result<Option<C>, RunError>,
         engine: impl FnOnce() -> Result<E, RunError>,
     ) -> Result<(Vec<C>, Option<f64>, E), RunError> {
-        let others = || self.beside(round, ring, engine);
-        let (matched, (raw, measured)) = match self.matched {
+        let others = || self.run_with_baseline(round, raw_baseline, engine);
+        let (matched, (raw, measured)) = match self.matched_baseline {
             Some(matched) => {
-                let baseline = || uninterrupted(transfer(matched, &self.ceiling));
-                pair(self.place, round + 1, baseline, others)?
+                let baseline = || none_if_interrupted(transfer(matched, &self.baseline));
+                run_pair(self.work_dir, round + 1, baseline, others)?
             }
             None => (None, others()?),
         };
@@ -205,96 +219,114 @@ impl<O: Opener> Runner<'_, O> {
     }
 
     /// What the ring reads of the files that it has written.
-    fn read_ring(&self) -> Result<Option<f64>, RunError> {
-        let read = uninterrupted(self.ceiling.read_once(self.ceiling_bytes, self.settings.shape))?;
+    fn measure_baseline_read(&self) -> Result<Option<f64>, RunError> {
+        let read = none_if_interrupted(
+            self.baseline.read_once(self.baseline_bytes, self.settings.baseline_shape),
+        )?;
         Ok(read.map(|read| mb_per_s(read.bytes, read.elapsed)))
     }
 
     /// Runs a phase, and counts what it uses from the moment on at which it begins to count: what a
     /// warm-up costs is as little on the account as its bytes. `engine` works in it, if any.
-    fn measured<T>(
+    fn measure_usage<T>(
         &self,
         engine: Option<&O::Engine>,
-        phase: impl FnOnce(Begin<'_>) -> Result<T, RunError>,
-    ) -> Result<(T, Used), RunError> {
-        let (begun, dir) = (OnceLock::new(), self.place.path());
-        let syncs = || engine.and_then(Engine::syncs);
-        let journal = || engine.and_then(Engine::journal);
+        phase: impl FnOnce(StartAccounting<'_>) -> Result<T, RunError>,
+    ) -> Result<(T, ResourceUsage), RunError> {
+        let (begun, dir) = (OnceLock::new(), self.work_dir.path());
+        let syncs = || engine.and_then(Engine::sync_count);
+        let journal = || engine.and_then(Engine::journal_usage);
         let begin = || {
-            begun.get_or_init(|| (syncs(), journal(), Meter::start(dir)));
+            begun.get_or_init(|| (syncs(), journal(), UsageMeter::start(dir)));
         };
         let measured = phase(&begin)?;
-        let used = begun.get().map(|(synced, journaled, meter): &(_, _, Meter)| {
+        let used = begun.get().map(|(synced, journaled, meter): &(_, _, UsageMeter)| {
             let used = meter.stop();
             let journal = journal().zip(*journaled).map(|(after, before)| after.since(before));
-            Used { journal, ..used }.with_engine_syncs(*synced, syncs())
+            ResourceUsage { journal, ..used }.with_engine_syncs(*synced, syncs())
         });
         Ok((measured, used.unwrap_or_default()))
     }
 
-    fn stage<'b>(&'b self, round: u32, content: &'b Content) -> Stage<'b> {
+    fn stage<'b>(&'b self, round: u32, content: &'b Content) -> RoundContext<'b> {
         let poll_bytes = self.settings.poll_bytes;
-        Stage { content, round, poll_bytes, interrupt: self.interrupt, live: self.live }
+        RoundContext { content, round, poll_bytes, interrupt: self.interrupt, live: self.live }
     }
 
     /// Opens the engine unless it is open.
-    fn open<'b>(&self, state: &'b mut State<O::Engine>) -> Result<&'b O::Engine, RunError> {
+    fn ensure_engine_open<'b>(
+        &self,
+        state: &'b mut RoundState<O::Engine>,
+    ) -> Result<&'b O::Engine, RunError> {
         if state.engine.is_none() {
-            state.engine = Some(self.opened(&state.dir, false)?);
+            state.engine = Some(self.open_engine(&state.dir, false)?);
         }
         Ok(state.engine.as_ref().expect("opened above"))
     }
 
-    fn opened(&self, dir: &Path, after_kill: bool) -> Result<O::Engine, RunError> {
-        let demand = Demand { after_kill, ..self.settings.demand(&self.content, self.in_flight()) };
+    fn open_engine(&self, dir: &Path, after_kill: bool) -> Result<O::Engine, RunError> {
+        let requirements = EngineRequirements {
+            after_kill,
+            ..self.settings.engine_requirements(&self.content, self.in_flight_limit())
+        };
         self.opener
-            .open(dir, demand, self.interrupt)
-            .map_err(|source| RunError::opening(dir, source))
+            .open(dir, requirements, self.interrupt)
+            .map_err(|source| RunError::open_failed(dir, source))
     }
 
     /// Closes the engine if it is open.
-    fn close(&self, state: &mut State<O::Engine>) -> Result<(), RunError> {
+    fn close_engine(&self, state: &mut RoundState<O::Engine>) -> Result<(), RunError> {
         let Some(engine) = state.engine.take() else { return Ok(()) };
         let doing = || "closing the engine".to_owned();
         engine.close().map_err(|source| RunError::Engine { doing: doing(), source })
     }
 
     /// Adds a phase of this round, unless the user stopped it before anything was answered.
-    fn add<'b>(
+    fn record_phase<'b>(
         &self,
-        outcome: &'b mut Outcome,
+        outcome: &'b mut RunResults,
         name: &str,
-        (moved, used): (Moved, Used),
-        ceiling: Option<f64>,
+        (moved, usage): (PhaseStats, ResourceUsage),
+        baseline_value: Option<f64>,
     ) -> Option<&'b mut PhaseRound> {
         let mut phases = outcome.phases.iter_mut();
         let phase = phases.find(|phase| phase.name == name).expect("the workload has the phase");
-        if moved.service.count() == 0 {
+        if moved.service_time.count() == 0 {
             return None;
         }
         let elapsed = moved.elapsed();
-        let engine = match phase.figure {
-            Figure::MbPerS => mb_per_s(moved.bytes, elapsed),
-            Figure::OperationsPerS => moved.service.count() as f64 / elapsed.as_secs_f64(),
-            Figure::P50Us => moved.service.percentile_us(50.0),
-            Figure::Ms => elapsed.as_secs_f64() * 1e3,
+        let engine_value = match phase.metric {
+            PhaseMetric::MbPerS => mb_per_s(moved.bytes, elapsed),
+            PhaseMetric::OperationsPerS => {
+                moved.service_time.count() as f64 / elapsed.as_secs_f64()
+            }
+            PhaseMetric::P50Us => moved.service_time.percentile_us(50.0),
+            PhaseMetric::Ms => elapsed.as_secs_f64() * 1e3,
         };
-        let begun = moved.start().saturating_duration_since(self.begun);
-        let Moved { bytes, messages, service, response, series, seconds, .. } = moved;
+        let started_after = moved.start().saturating_duration_since(self.run_start);
+        let PhaseStats {
+            bytes,
+            messages,
+            service_time,
+            response_time,
+            series,
+            latency_by_second,
+            ..
+        } = moved;
         phase.rounds.push(PhaseRound {
-            begun,
+            started_after,
             elapsed,
             bytes,
             messages,
-            service,
-            response,
+            service_time,
+            response_time,
             series,
-            seconds,
-            used,
-            engine,
-            ceiling,
-            matched: None,
-            synced: None,
+            latency_by_second,
+            usage,
+            engine_value,
+            baseline_value,
+            matched_mb_per_s: None,
+            synced_mb_per_s: None,
             equal_syncs: None,
         });
         phase.rounds.last_mut()
@@ -303,9 +335,9 @@ impl<O: Opener> Runner<'_, O> {
 
 /// The ceiling of a phase from what the ring did before it and after it; where these differ, a
 /// reader is told.
-fn ring_rate(phase: &str, rates: &[f64], notes: &mut Vec<String>) -> Option<f64> {
+fn combine_baseline_rates(phase: &str, rates: &[f64], notes: &mut Vec<String>) -> Option<f64> {
     if let [before, after] = rates
-        && (before - after).abs() > RING_CHANGED * before.max(*after)
+        && (before - after).abs() > BASELINE_CHANGE_MAX * before.max(*after)
     {
         notes.push(format!(
             "The raw I/O baseline was {before:.0} MB/s before {phase} and {after:.0} MB/s after \
@@ -317,7 +349,7 @@ fn ring_rate(phase: &str, rates: &[f64], notes: &mut Vec<String>) -> Option<f64>
 }
 
 /// The ceiling's figure, or None when the user stopped it: what the engine did beside it counts.
-fn uninterrupted<C>(measured: Result<C, CeilingError>) -> Result<Option<C>, RunError> {
+fn none_if_interrupted<C>(measured: Result<C, CeilingError>) -> Result<Option<C>, RunError> {
     match measured.map_err(RunError::from) {
         Err(error) if error.is_interrupt() => Ok(None),
         measured => measured.map(Some),
@@ -329,14 +361,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ring_before_and_after_is_one_ceiling_and_its_change_is_told() {
+    fn baseline_rates_are_combined_and_a_large_difference_adds_a_note() {
         let mut notes = Vec::new();
-        assert_eq!(ring_rate("append", &[], &mut notes), None);
-        assert_eq!(ring_rate("append", &[500.0], &mut notes), Some(500.0));
-        assert_eq!(ring_rate("append", &[900.0, 900.0], &mut notes), Some(900.0));
+        assert_eq!(combine_baseline_rates("append", &[], &mut notes), None);
+        assert_eq!(combine_baseline_rates("append", &[500.0], &mut notes), Some(500.0));
+        assert_eq!(combine_baseline_rates("append", &[900.0, 900.0], &mut notes), Some(900.0));
         assert!(notes.is_empty());
         // A gigabyte each: 1 s and 9 s.
-        let rate = ring_rate("append", &[1000.0, 1000.0 / 9.0], &mut notes).unwrap();
+        let rate = combine_baseline_rates("append", &[1000.0, 1000.0 / 9.0], &mut notes).unwrap();
         assert!((rate - 200.0).abs() < 1e-9, "{rate}");
         assert!(notes[0].contains("1000 MB/s before append and 111 MB/s after"), "{notes:?}");
     }

@@ -21,8 +21,8 @@ struct Target {
     _broker: Broker,
     _directory: TempDir,
     socket: TcpStream,
-    number: u64,
-    client: u128,
+    request_number: u64,
+    client_id: u128,
     /// Logs in as root even after an input has changed its name or password.
     token: Vec<u8>,
 }
@@ -31,7 +31,7 @@ static TARGET: OnceLock<Mutex<Target>> = OnceLock::new();
 
 fuzz_target!(|input: &[u8]| {
     let mut target = TARGET.get_or_init(|| Mutex::new(Target::start())).lock().unwrap();
-    target.log_in();
+    target.ensure_logged_in();
     let mut rest = input;
     // What one input does to the disk has an end.
     for _ in 0..16 {
@@ -41,7 +41,7 @@ fuzz_target!(|input: &[u8]| {
         let code = u16::from_le_bytes([c0, c1]);
         let len = usize::from(u16::from_le_bytes([l0, l1])).min(behind.len());
         let (body, behind) = behind.split_at(len);
-        target.ask(operation, u32::from(code), body);
+        target.send_and_ping(operation, u32::from(code), body);
         rest = behind;
     }
 });
@@ -65,11 +65,11 @@ impl Target {
             _broker: broker,
             _directory: directory,
             socket,
-            number: 1,
-            client: 1,
+            request_number: 1,
+            client_id: 1,
             token: Vec::new(),
         };
-        target.register(format!("\x04iggy\x04{PASSWORD}").as_bytes());
+        target.log_in_with(format!("\x04iggy\x04{PASSWORD}").as_bytes());
         let name: Vec<u8> = (0..200).map(|at| b'a' + at % 23).collect();
         let reply = target.exchange(&target.frame(146, 0, &[&[200], &name[..], &[0; 8]].concat()));
         target.token = reply[HEADER + 4..].to_vec();
@@ -77,16 +77,16 @@ impl Target {
     }
 
     /// A login holds as long as nothing has ended it: a question tells.
-    fn log_in(&mut self) {
+    fn ensure_logged_in(&mut self) {
         if self.exchange(&self.frame(2, 32, &[]))[216] != 0 {
-            self.register(&self.token.clone());
+            self.log_in_with(&self.token.clone());
         }
     }
 
-    fn register(&mut self, secret: &[u8]) {
+    fn log_in_with(&mut self, secret: &[u8]) {
         let mut body = [&11_264_u32.to_le_bytes()[..], b"\x04fuzz\x011", secret].concat();
         body.extend_from_slice(&[0; 4]);
-        self.client += 1;
+        self.client_id += 1;
         let reply = self.exchange(&self.frame(1, 0, &body));
         assert_eq!(reply[60], 8, "no login");
     }
@@ -95,9 +95,9 @@ impl Target {
         let mut frame = vec![0; HEADER];
         frame[48..52].copy_from_slice(&((HEADER + body.len()) as u32).to_le_bytes());
         frame[60] = 5;
-        frame[128..144].copy_from_slice(&self.client.to_le_bytes());
+        frame[128..144].copy_from_slice(&self.client_id.to_le_bytes());
         if operation != 1 {
-            frame[168..176].copy_from_slice(&self.number.max(1).to_le_bytes());
+            frame[168..176].copy_from_slice(&self.request_number.max(1).to_le_bytes());
             frame[184] = 1;
         }
         frame[176] = operation;
@@ -107,13 +107,13 @@ impl Target {
     }
 
     /// Sends a frame and a greeting, and waits for the greeting's answer.
-    fn ask(&mut self, operation: u8, code: u32, body: &[u8]) {
-        self.number += 1;
+    fn send_and_ping(&mut self, operation: u8, code: u32, body: &[u8]) {
+        self.request_number += 1;
         let mut frames = self.frame(operation, code, body);
-        let mut greeting = self.frame(2, 1, &[]);
-        let mark = (1 << 50) + self.number;
-        greeting[160..168].copy_from_slice(&mark.to_le_bytes());
-        frames.extend(greeting);
+        let mut ping = self.frame(2, 1, &[]);
+        let mark = (1 << 50) + self.request_number;
+        ping[160..168].copy_from_slice(&mark.to_le_bytes());
+        frames.extend(ping);
         let mut reply = self.exchange(&frames);
         while reply[192..200] != mark.to_le_bytes() {
             reply = self.receive();

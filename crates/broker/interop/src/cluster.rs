@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::{Certificate, Endpoint, Node, Transport, wait_for};
 
 /// The longest that healthy nodes may take to elect a leader and catch up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A line of `--cluster status`.
 #[derive(Debug)]
@@ -36,14 +36,19 @@ impl Cluster {
     /// # Panics
     /// When the directory cannot be written.
     pub fn new(program: &str, directory: &Path, transport: Transport) -> Cluster {
-        Cluster::of(3, program, directory, transport)
+        Cluster::with_nodes(3, program, directory, transport)
     }
 
     /// As [`Cluster::new`], with `count` nodes.
     ///
     /// # Panics
     /// When the directory cannot be written.
-    pub fn of(count: usize, program: &str, directory: &Path, transport: Transport) -> Cluster {
+    pub fn with_nodes(
+        count: usize,
+        program: &str,
+        directory: &Path,
+        transport: Transport,
+    ) -> Cluster {
         let text = |path: &Path| path.display().to_string();
         let secret = directory.join("secret");
         std::fs::write(&secret, format!("the secret of {}", directory.display())).unwrap();
@@ -75,12 +80,12 @@ impl Cluster {
     /// A start or a command failed.
     pub fn form(&mut self, more: &[&str]) -> Result<(), String> {
         self.nodes.iter_mut().for_each(|node| node.spawn(more));
-        self.nodes.iter_mut().try_for_each(Node::listening)?;
+        self.nodes.iter_mut().try_for_each(Node::await_listening)?;
         self.command(0, &["init"])?;
         for node in &self.nodes[1..] {
             self.command(0, &["add", &node.advertised])?;
         }
-        self.ready().map(drop)
+        self.await_ready().map(drop)
     }
 
     /// Runs `--cluster WORDS` through a node and returns what it printed.
@@ -119,7 +124,7 @@ impl Cluster {
     ///
     /// # Errors
     /// It took too long.
-    pub fn ready(&self) -> Result<usize, String> {
+    pub fn await_ready(&self) -> Result<usize, String> {
         let leader = || {
             let mut leaders = Vec::new();
             for (number, node) in self.nodes.iter().enumerate().filter(|(_, n)| n.pid().is_some()) {
@@ -131,7 +136,7 @@ impl Cluster {
             }
             (leaders.len() == 1).then(|| leaders[0])
         };
-        wait_for("one leader and ready followers", PATIENCE, leader).map_err(|why| {
+        wait_for("one leader and ready followers", READY_TIMEOUT, leader).map_err(|why| {
             let bodies: Vec<_> = self.nodes.iter().map(Node::readiness).collect();
             format!("{why}; /ready says {bodies:?}")
         })
@@ -141,8 +146,8 @@ impl Cluster {
     ///
     /// # Errors
     /// It took too long.
-    pub fn level(&self) -> Result<u64, String> {
-        wait_for("equal applied indexes", PATIENCE, || {
+    pub fn await_caught_up(&self) -> Result<u64, String> {
+        wait_for("equal applied indexes", READY_TIMEOUT, || {
             let mut indexes = self.nodes.iter().map(|node| node.metric("applied_index"));
             let first = indexes.next()??;
             indexes.all(|index| index == Some(first)).then_some(first)

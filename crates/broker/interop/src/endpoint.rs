@@ -57,7 +57,7 @@ impl Endpoint {
     ///
     /// # Panics
     /// When it is not let in.
-    pub async fn root(&self) -> IggyClient {
+    pub async fn root_client(&self) -> IggyClient {
         let client = self.builder().build().unwrap();
         client.connect().await.unwrap();
         client.login_user(USER, PASSWORD).await.unwrap();

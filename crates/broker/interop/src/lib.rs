@@ -115,7 +115,7 @@ impl Broker {
     /// # Panics
     /// When it is not let in.
     pub async fn client(&self) -> IggyClient {
-        self.endpoint.root().await
+        self.endpoint.root_client().await
     }
 
     /// Runs a scenario of `python/scenarios.py` against it.
@@ -181,9 +181,9 @@ pub fn cpu_seconds(pid: u32) -> f64 {
     /// Of the kernel's figures, on every machine of today.
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let behind_name = stat.rsplit(')').next().unwrap();
+    let after_name = stat.rsplit(')').next().unwrap();
     let ticks: u64 =
-        behind_name.split_whitespace().skip(11).take(2).map(|t| t.parse::<u64>().unwrap()).sum();
+        after_name.split_whitespace().skip(11).take(2).map(|t| t.parse::<u64>().unwrap()).sum();
     ticks as f64 / TICKS_PER_SECOND
 }
 
@@ -214,7 +214,7 @@ pub struct Memory {
     /// Resident now.
     pub resident: u64,
     /// And at most so far.
-    pub most: u64,
+    pub peak: u64,
 }
 
 /// What memory a process has.
@@ -227,7 +227,7 @@ pub fn memory(pid: u32) -> Memory {
         let line = status.lines().find_map(|line| line.strip_prefix(key)).unwrap();
         1024 * line.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
     };
-    Memory { resident: of("VmRSS:"), most: of("VmHWM:") }
+    Memory { resident: of("VmRSS:"), peak: of("VmHWM:") }
 }
 
 /// `CORELOG_TEST_DIR`, or else below the crate's target, which is on a real file system where the repository is.

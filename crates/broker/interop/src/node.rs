@@ -11,7 +11,7 @@ use corelog_testkit::broker::{Launcher, Process, Signal};
 use crate::{PASSWORD, Port, wait_for};
 
 /// The longest that a start or a graceful stop may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node; its process is killed when this is dropped.
 pub struct Node {
@@ -79,9 +79,9 @@ impl Node {
     ///
     /// # Errors
     /// It ended, or took too long.
-    pub fn listening(&mut self) -> Result<(), String> {
+    pub fn await_listening(&mut self) -> Result<(), String> {
         let what = format!("the start in {}", self.log.display());
-        wait_for(&what, PATIENCE, || match self.alive() {
+        wait_for(&what, START_STOP_TIMEOUT, || match self.check_alive() {
             Ok(()) => self.output().contains("listening on ").then_some(Ok(())),
             ended => Some(ended),
         })?
@@ -101,8 +101,8 @@ impl Node {
     ///
     /// # Errors
     /// It has.
-    pub fn alive(&mut self) -> Result<(), String> {
-        self.ended().map_or(Ok(()), |status| Err(self.describe(status)))
+    pub fn check_alive(&mut self) -> Result<(), String> {
+        self.try_reap().map_or(Ok(()), |status| Err(self.describe_exit(status)))
     }
 
     /// Sends a signal to its process, if there is one.
@@ -123,10 +123,10 @@ impl Node {
     ///
     /// # Errors
     /// It failed, or took too long.
-    pub fn stopped(&mut self) -> Result<(), String> {
+    pub fn await_stopped(&mut self) -> Result<(), String> {
         let what = format!("the graceful stop in {}", self.log.display());
-        let status = wait_for(&what, PATIENCE, || self.ended())?;
-        if status.success() { Ok(()) } else { Err(self.describe(status)) }
+        let status = wait_for(&what, START_STOP_TIMEOUT, || self.try_reap())?;
+        if status.success() { Ok(()) } else { Err(self.describe_exit(status)) }
     }
 
     /// Its role, if it is ready.
@@ -160,13 +160,13 @@ impl Node {
         Some(reply)
     }
 
-    fn ended(&mut self) -> Option<ExitStatus> {
+    fn try_reap(&mut self) -> Option<ExitStatus> {
         let exit = self.process.take_if(|process| process.has_exited())?.wait();
         self.last_output = exit.text();
         Some(exit.status)
     }
 
-    fn describe(&self, status: ExitStatus) -> String {
+    fn describe_exit(&self, status: ExitStatus) -> String {
         let output = self.output();
         let last = output.lines().last().unwrap_or_default();
         format!("the process of {} ended with {status}: {last}", self.log.display())

@@ -4,8 +4,8 @@ use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Below the range from which the kernel gives ports to outgoing connections.
-const FIRST: u32 = 20_000;
-const COUNT: u32 = 10_000;
+const FIRST_PORT: u32 = 20_000;
+const PORT_COUNT: u32 = 10_000;
 
 /// A TCP port. The UDP port of the same number is held, so that concurrent runs pass it over.
 pub struct Port(UdpSocket);
@@ -19,12 +19,12 @@ impl Port {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let start = std::process::id() % 100 * 100;
         let reserve = |_| {
-            let number = FIRST + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
+            let number = FIRST_PORT + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
             let address = format!("127.0.0.1:{number}");
             let held = UdpSocket::bind(&address).ok()?;
             TcpListener::bind(&address).ok().map(|_| Port(held))
         };
-        (0..COUNT).find_map(reserve).expect("no port is free")
+        (0..PORT_COUNT).find_map(reserve).expect("no port is free")
     }
 
     /// Host and port.

@@ -32,8 +32,8 @@ pub async fn until_async<T: Debug>(
 pub fn wait_for<T>(
     what: &str,
     limit: Duration,
-    look: impl FnMut() -> Option<T>,
+    probe: impl FnMut() -> Option<T>,
 ) -> Result<T, String> {
-    let found = within(limit, look, Option::is_some).ok().flatten();
+    let found = within(limit, probe, Option::is_some).ok().flatten();
     found.ok_or_else(|| format!("waited {limit:?} for {what}"))
 }

@@ -17,41 +17,41 @@ use tokio::time::timeout;
 over_tcp_and_tls!(a_client_of_a_follower_finds_the_leader, a_producer_and_a_group_survive_a_kill);
 
 /// A cluster with the topic `shop/orders`.
-struct Shop {
+struct ShopCluster {
     cluster: Cluster,
     directory: TempDir,
 }
 
-impl Shop {
-    async fn open(transport: Transport, partitions: u32) -> Shop {
+impl ShopCluster {
+    async fn open(transport: Transport, partitions: u32) -> ShopCluster {
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
         let mut cluster = Cluster::new(&program("CORELOG_BROKER"), directory.path(), transport);
         cluster.form(&["--shards", "1"]).unwrap();
-        let client = cluster.endpoint(0).root().await;
+        let client = cluster.endpoint(0).root_client().await;
         let options =
             TopicCreateOptions { partitions_count: Some(partitions), ..Default::default() };
         client.create_stream("shop").await.unwrap();
         client.create_topic(&id("shop"), "orders", &options).await.unwrap();
-        Shop { cluster, directory }
+        ShopCluster { cluster, directory }
     }
 
     /// A running follower, once there is a leader.
     fn follower(&self) -> Endpoint {
-        let leader = self.cluster.ready().unwrap();
+        let leader = self.cluster.await_ready().unwrap();
         let follows = |&node: &usize| node != leader && self.cluster.nodes[node].pid().is_some();
         self.cluster.endpoint((0..3).find(follows).unwrap())
     }
 
     fn kill_leader(&mut self) {
-        let leader = self.cluster.ready().unwrap();
+        let leader = self.cluster.await_ready().unwrap();
         self.cluster.nodes[leader].kill();
     }
 }
 
 async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
-    let shop = Shop::open(transport, 1).await;
-    let client = shop.follower().root().await;
-    let leader = shop.cluster.endpoint(shop.cluster.ready().unwrap()).address;
+    let shop = ShopCluster::open(transport, 1).await;
+    let client = shop.follower().root_client().await;
+    let leader = shop.cluster.endpoint(shop.cluster.await_ready().unwrap()).address;
     assert_eq!(client.get_connection_info().await.server_address, leader);
     let nodes = client.get_cluster_metadata().await.unwrap().nodes;
     let leaders = nodes.iter().filter(|node| node.role == ClusterNodeRole::Leader);
@@ -75,9 +75,10 @@ async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
 
 /// Delivery is at least once, so messages may repeat, but none may be missing.
 async fn a_producer_and_a_group_survive_a_kill(transport: Transport) {
-    const ALL: usize = 200;
-    let mut shop = Shop::open(transport, 2).await;
-    let (sending, receiving) = (shop.follower().root().await, shop.follower().root().await);
+    const MESSAGE_COUNT: usize = 200;
+    let mut shop = ShopCluster::open(transport, 2).await;
+    let (sending, receiving) =
+        (shop.follower().root_client().await, shop.follower().root_client().await);
     let producer = sending.producer("shop", "orders").unwrap();
     let producer = producer.partitioning(Partitioning::balanced()).build();
     producer.init().await.unwrap();
@@ -94,34 +95,38 @@ async fn a_producer_and_a_group_survive_a_kill(transport: Transport) {
     consumer.init().await.unwrap();
     let consumed = Cell::new(0);
     let produce = async {
-        for number in 0..ALL {
+        for number in 0..MESSAGE_COUNT {
             producer.send(messages(&[&number.to_string()])).await.unwrap();
             // The producer stays close to the consumer, so that the kill interrupts both.
-            until_async("the consumer", async || consumed.get(), |count| number < count + ALL / 4)
-                .await;
+            until_async(
+                "the consumer",
+                async || consumed.get(),
+                |count| number < count + MESSAGE_COUNT / 4,
+            )
+            .await;
         }
     };
     let mut seen = BTreeSet::<usize>::new();
     let consume = async {
-        while seen.len() < ALL {
+        while seen.len() < MESSAGE_COUNT {
             // The consumer reports the broken connection, and goes on.
             let Ok(received) = consumer.next().await.unwrap() else { continue };
             let number = std::str::from_utf8(&received.message.payload).unwrap().parse().unwrap();
-            if seen.insert(number) && seen.len() == ALL / 4 {
+            if seen.insert(number) && seen.len() == MESSAGE_COUNT / 4 {
                 shop.kill_leader();
             }
             consumed.set(seen.len());
         }
     };
     let both = timeout(Duration::from_secs(90), async { tokio::join!(produce, consume) }).await;
-    assert_eq!(seen, (0..ALL).collect());
+    assert_eq!(seen, (0..MESSAGE_COUNT).collect());
     both.expect("the producer hangs");
 }
 
 #[tokio::test]
 async fn the_command_line_client_works_through_a_follower_and_after_a_kill() {
-    let mut shop = Shop::open(Transport::Tcp, 1).await;
-    let iggy = |shop: &Shop, args: &str| {
+    let mut shop = ShopCluster::open(Transport::Tcp, 1).await;
+    let iggy = |shop: &ShopCluster, args: &str| {
         let home = shop.directory.path();
         let mut command = Command::new(program("CORELOG_IGGY_CLI"));
         command.env_clear().env("HOME", home);
@@ -145,9 +150,9 @@ async fn the_command_line_client_works_through_a_follower_and_after_a_kill() {
 
 #[tokio::test]
 async fn the_python_client_works_through_a_follower_and_after_a_kill() {
-    let mut shop = Shop::open(Transport::Tcp, 1).await;
+    let mut shop = ShopCluster::open(Transport::Tcp, 1).await;
     // The scenario asserts that the partition holds its other arguments, and then the first.
-    let send_and_poll = |shop: &Shop, payloads: &[&str]| {
+    let send_and_poll = |shop: &ShopCluster, payloads: &[&str]| {
         let mut command = Command::new(program("CORELOG_PYTHON"));
         command.args(["-I", concat!(env!("CARGO_MANIFEST_DIR"), "/python/scenarios.py")]);
         command.env("BROKER_ADDRESS", shop.follower().address).env("BROKER_PASSWORD", PASSWORD);

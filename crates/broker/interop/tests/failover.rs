@@ -3,51 +3,51 @@
 mod scene;
 
 use corelog_testkit::wait::until;
-use scene::{Route, Scene};
+use scene::{FailoverFixture, Route};
 
 #[tokio::test]
 async fn clients_leave_an_isolated_leader() {
-    let scene = Scene::new(Route::Direct).await;
-    scene.isolate_leader();
-    scene.resumes_within(8, "isolated").await;
-    assert!(scene.admits_within(30, "isolated").await);
+    let fixture = FailoverFixture::new(Route::Direct).await;
+    fixture.isolate_leader();
+    fixture.assert_resumes_within(8, "isolated").await;
+    assert!(fixture.serves_new_client_within(30, "isolated").await);
 }
 
 #[tokio::test]
 async fn clients_leave_a_removed_leader() {
-    let scene = Scene::new(Route::Direct).await;
-    let peer = &scene.cluster.nodes[scene.leader].advertised;
-    scene.cluster.command(scene.leader, &["remove", peer]).unwrap();
-    scene.resumes_within(8, "removed").await;
+    let fixture = FailoverFixture::new(Route::Direct).await;
+    let peer = &fixture.cluster.nodes[fixture.leader].advertised;
+    fixture.cluster.command(fixture.leader, &["remove", peer]).unwrap();
+    fixture.assert_resumes_within(8, "removed").await;
 }
 
 #[tokio::test]
 async fn clients_leave_a_leader_that_became_a_follower() {
-    let scene = Scene::new(Route::Direct).await;
-    scene.isolate_leader();
+    let fixture = FailoverFixture::new(Route::Direct).await;
+    fixture.isolate_leader();
     let leads = |node: usize| {
-        scene.cluster.nodes[node].get("/leader").is_some_and(|it| it.contains(" 200 "))
+        fixture.cluster.nodes[node].get("/leader").is_some_and(|it| it.contains(" 200 "))
     };
-    let successor = || (0..3).find(|node| *node != scene.leader && leads(*node));
+    let successor = || (0..3).find(|node| *node != fixture.leader && leads(*node));
     until("a successor", successor, Option::is_some);
-    assert!(!leads(scene.leader));
-    scene.isolated.lock().unwrap().take();
-    scene.cluster.ready().unwrap();
-    scene.resumes_within(8, "deposed").await;
+    assert!(!leads(fixture.leader));
+    fixture.isolated.lock().unwrap().take();
+    fixture.cluster.await_ready().unwrap();
+    fixture.assert_resumes_within(8, "deposed").await;
 }
 
 #[tokio::test]
 async fn a_proxy_moves_clients_off_a_frozen_leader() {
-    let scene = Scene::new(Route::ProxyWithoutPacing).await;
-    scene.freeze_leader();
-    scene.resumes_within(8, "frozen, with a proxy").await;
-    assert!(scene.admits_within(8, "frozen, with a proxy").await);
+    let fixture = FailoverFixture::new(Route::ProxyWithoutPacing).await;
+    fixture.freeze_leader();
+    fixture.assert_resumes_within(8, "frozen, with a proxy").await;
+    assert!(fixture.serves_new_client_within(8, "frozen, with a proxy").await);
 }
 
 #[tokio::test]
-async fn a_proxy_hides_a_dead_node() {
-    let mut scene = Scene::new(Route::ProxyWithoutPacing).await;
-    scene.cluster.nodes[scene.leader].kill();
-    scene.resumes_within(8, "killed, with a proxy").await;
-    assert!(scene.admits_within(8, "killed, with a proxy").await);
+async fn a_proxy_moves_clients_off_a_killed_leader() {
+    let mut fixture = FailoverFixture::new(Route::ProxyWithoutPacing).await;
+    fixture.cluster.nodes[fixture.leader].kill();
+    fixture.assert_resumes_within(8, "killed, with a proxy").await;
+    assert!(fixture.serves_new_client_within(8, "killed, with a proxy").await);
 }

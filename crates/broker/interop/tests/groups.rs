@@ -7,7 +7,7 @@ use iggy::prelude::*;
 
 over_tcp_and_tls!(nothing_is_lost_or_seen_twice_when_a_member_leaves);
 
-async fn group(broker: &Broker, partitions: u32) -> IggyClient {
+async fn create_group(broker: &Broker, partitions: u32) -> IggyClient {
     let client = broker.client().await;
     client.create_stream("shop").await.unwrap();
     let options =
@@ -22,34 +22,34 @@ async fn join(client: &IggyClient) {
 }
 
 /// Partitions of each member, by member.
-async fn members(client: &IggyClient) -> Vec<Vec<u32>> {
+async fn assignments(client: &IggyClient) -> Vec<Vec<u32>> {
     let group = client.get_consumer_group(&id("shop"), &id("orders"), &id("g")).await;
     group.unwrap().unwrap().members.into_iter().map(|member| member.partitions).collect()
 }
 
 #[tokio::test]
-async fn three_members_share_and_one_leaves() {
+async fn partitions_are_rebalanced_when_one_of_three_members_leaves() {
     let broker = Broker::start();
-    let a = group(&broker, 4).await;
+    let a = create_group(&broker, 4).await;
     let (b, c) = (broker.client().await, broker.client().await);
     for client in [&a, &b, &c] {
         join(client).await;
     }
-    assert_eq!(members(&a).await, [vec![0, 1], vec![3], vec![2]]);
+    assert_eq!(assignments(&a).await, [vec![0, 1], vec![3], vec![2]]);
     a.leave_consumer_group(&id("shop"), &id("orders"), &id("g")).await.unwrap();
-    assert_eq!(members(&b).await, [vec![0, 2], vec![1, 3]]);
+    assert_eq!(assignments(&b).await, [vec![0, 2], vec![1, 3]]);
 }
 
 /// Every message once, whoever of the members polls it, while one of them leaves in between.
 async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport) {
-    const EACH: u64 = 20;
+    const MESSAGES_PER_PARTITION: u64 = 20;
     let broker = Broker::start_over(transport);
-    let a = group(&broker, 3).await;
+    let a = create_group(&broker, 3).await;
     let (b, c) = (broker.client().await, broker.client().await);
     for client in [&a, &b, &c] {
         join(client).await;
     }
-    for number in 0..EACH {
+    for number in 0..MESSAGES_PER_PARTITION {
         for partition in 0..3 {
             let text = format!("{partition}/{number}");
             let to = Partitioning::partition_id(partition);
@@ -62,7 +62,7 @@ async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport
     let count = |seen: &BTreeMap<u32, Vec<u64>>| seen.values().map(Vec::len).sum::<usize>();
     let poll = async || {
         for client in &members {
-            let polled = next(client).await;
+            let polled = poll_next(client).await;
             let offsets = polled.messages.iter().map(|message| message.header.offset);
             seen.entry(polled.partition_id).or_default().extend(offsets);
         }
@@ -73,24 +73,27 @@ async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport
         seen.clone()
     };
     // Members ask which partitions are theirs with their heartbeat, every five seconds.
-    let seen = until_async("all messages", poll, |seen| count(seen) >= 3 * EACH as usize).await;
-    let all: Vec<u64> = (0..EACH).collect();
+    let seen = until_async("all messages", poll, |seen| {
+        count(seen) >= 3 * MESSAGES_PER_PARTITION as usize
+    })
+    .await;
+    let all: Vec<u64> = (0..MESSAGES_PER_PARTITION).collect();
     for partition in 0..3 {
         assert_eq!(seen[&partition], all, "partition {partition}");
     }
 }
 
 /// One message of whichever partition the client takes in turn, stored as done.
-async fn next(client: &IggyClient) -> PolledMessages {
+async fn poll_next(client: &IggyClient) -> PolledMessages {
     let (stream, topic, group) = (id("shop"), id("orders"), Consumer::group(id("g")));
     let next = PollingStrategy::next();
     client.poll_messages(&stream, &topic, None, &group, &next, 1, true).await.unwrap()
 }
 
 #[tokio::test]
-async fn who_is_no_member_is_told_so() {
+async fn leaving_without_membership_and_joining_an_unknown_group_fail() {
     let broker = Broker::start();
-    let a = group(&broker, 1).await;
+    let a = create_group(&broker, 1).await;
     let leave = a.leave_consumer_group(&id("shop"), &id("orders"), &id("g")).await.unwrap_err();
     assert_eq!(leave.as_code(), 5006);
     let unknown = a.join_consumer_group(&id("shop"), &id("orders"), &id("h")).await.unwrap_err();

@@ -6,10 +6,10 @@ use corelog_interop::{Broker, messages};
 use futures_util::StreamExt;
 use iggy::prelude::*;
 
-const ALL: usize = 500;
+const MESSAGE_COUNT: usize = 500;
 
 #[tokio::test]
-async fn a_producer_sends_and_a_group_receives() {
+async fn a_group_receives_every_message_of_a_high_level_producer() {
     let broker = Broker::start();
     let client = broker.client().await;
     let producer = client
@@ -19,7 +19,7 @@ async fn a_producer_sends_and_a_group_receives() {
         .partitioning(Partitioning::balanced())
         .build();
     producer.init().await.unwrap();
-    for number in 0..ALL / 10 {
+    for number in 0..MESSAGE_COUNT / 10 {
         let texts: Vec<String> = (0..10).map(|i| format!("{}", number * 10 + i)).collect();
         let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
         producer.send(messages(&texts)).await.unwrap();
@@ -37,18 +37,18 @@ async fn a_producer_sends_and_a_group_receives() {
         .build();
     consumer.init().await.unwrap();
     let mut seen: Vec<usize> = Vec::new();
-    while seen.len() < ALL {
+    while seen.len() < MESSAGE_COUNT {
         let received = tokio::time::timeout(Duration::from_secs(30), consumer.next());
         let received = received.await.expect("no message in 30 s").unwrap().unwrap();
         seen.push(std::str::from_utf8(&received.message.payload).unwrap().parse().unwrap());
     }
     seen.sort_unstable();
-    assert_eq!(seen, (0..ALL).collect::<Vec<_>>());
+    assert_eq!(seen, (0..MESSAGE_COUNT).collect::<Vec<_>>());
     consumer.shutdown().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_consumer_of_one_partition_goes_on_where_it_was() {
+async fn a_consumer_resumes_at_its_stored_offset_after_a_broker_kill() {
     let mut broker = Broker::start();
     {
         let client = broker.client().await;

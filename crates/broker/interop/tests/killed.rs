@@ -13,10 +13,10 @@ const PARTITIONS: u32 = 4;
 
 /// What one partition's clients know.
 #[derive(Default)]
-struct Known {
+struct Progress {
     /// Messages that were sent, and those whose send was answered.
-    asked: AtomicU64,
-    answered: AtomicU64,
+    sent: AtomicU64,
+    acknowledged: AtomicU64,
     /// The last offset that was to be stored, plus 1, and the last one whose store was answered.
     storing: AtomicU64,
     stored: AtomicU64,
@@ -27,40 +27,40 @@ fn text(partition: u32, number: u64) -> String {
 }
 
 /// Sends until the broker is gone, in batches of 1 to 50.
-async fn produce(client: IggyClient, partition: u32, known: Arc<Known>) {
+async fn produce(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
     let to = Partitioning::partition_id(partition);
     for round in 0_u64.. {
-        let from = known.asked.load(Ordering::Relaxed);
+        let from = recorded.sent.load(Ordering::Relaxed);
         let end = from + 1 + (round * 7 + u64::from(partition)) % 50;
         let texts: Vec<String> = (from..end).map(|number| text(partition, number)).collect();
         let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
         let mut batch = corelog_interop::messages(&texts);
-        known.asked.store(end, Ordering::Relaxed);
+        recorded.sent.store(end, Ordering::Relaxed);
         let sent = client.send_messages(&id("shop"), &id("orders"), &to, &mut batch).await;
         if sent.is_err() {
             return;
         }
-        known.answered.store(end, Ordering::Relaxed);
+        recorded.acknowledged.store(end, Ordering::Relaxed);
     }
 }
 
 /// Polls, checks and stores until the broker is gone.
-async fn consume(client: IggyClient, partition: u32, known: Arc<Known>) {
+async fn consume(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
     let me = Consumer::new(id("me"));
     loop {
-        let next = known.storing.load(Ordering::Relaxed);
+        let next = recorded.storing.load(Ordering::Relaxed);
         let Ok(polled) = poll(&client, partition, next).await else { return };
         check(&polled, partition, next);
         let Some(last) = polled.messages.last() else { continue };
         let offset = last.header.offset;
-        known.storing.store(offset + 1, Ordering::Relaxed);
+        recorded.storing.store(offset + 1, Ordering::Relaxed);
         let stored = client
             .store_consumer_offset(&me, &id("shop"), &id("orders"), Some(partition), offset)
             .await;
         if stored.is_err() {
             return;
         }
-        known.stored.store(offset + 1, Ordering::Relaxed);
+        recorded.stored.store(offset + 1, Ordering::Relaxed);
     }
 }
 
@@ -77,7 +77,7 @@ fn check(polled: &PolledMessages, partition: u32, from: u64) {
 }
 
 /// All of a partition, and what its consumer has stored, against what its clients know.
-async fn compare(client: &IggyClient, partition: u32, known: &Known) {
+async fn compare(client: &IggyClient, partition: u32, recorded: &Progress) {
     let mut found = 0;
     loop {
         let polled = poll(client, partition, found).await.unwrap();
@@ -87,34 +87,34 @@ async fn compare(client: &IggyClient, partition: u32, known: &Known) {
         }
         found += polled.messages.len() as u64;
     }
-    let (answered, asked) =
-        (known.answered.load(Ordering::Relaxed), known.asked.load(Ordering::Relaxed));
+    let (acknowledged, requested) =
+        (recorded.acknowledged.load(Ordering::Relaxed), recorded.sent.load(Ordering::Relaxed));
     assert!(
-        (answered..=asked).contains(&found),
-        "partition {partition} has {found} messages; {answered} were answered, {asked} sent"
+        (acknowledged..=requested).contains(&found),
+        "partition {partition} has {found} messages; {acknowledged} were answered, {requested} sent"
     );
     // The next round's producer goes on behind what there is.
-    known.asked.store(found, Ordering::Relaxed);
-    known.answered.store(found, Ordering::Relaxed);
+    recorded.sent.store(found, Ordering::Relaxed);
+    recorded.acknowledged.store(found, Ordering::Relaxed);
     let me = Consumer::new(id("me"));
     let stored = client
         .get_consumer_offset(&me, &id("shop"), &id("orders"), Some(partition))
         .await
         .unwrap()
         .map_or(0, |info| info.stored_offset + 1);
-    let (answered, asked) =
-        (known.stored.load(Ordering::Relaxed), known.storing.load(Ordering::Relaxed));
+    let (acknowledged, requested) =
+        (recorded.stored.load(Ordering::Relaxed), recorded.storing.load(Ordering::Relaxed));
     assert!(
-        (answered..=asked).contains(&stored),
-        "partition {partition} has offset {stored} (plus 1) stored; {answered} was answered, \
-         {asked} asked for"
+        (acknowledged..=requested).contains(&stored),
+        "partition {partition} has offset {stored} (plus 1) stored; {acknowledged} was answered, \
+         {requested} asked for"
     );
-    known.storing.store(stored, Ordering::Relaxed);
-    known.stored.store(stored, Ordering::Relaxed);
+    recorded.storing.store(stored, Ordering::Relaxed);
+    recorded.stored.store(stored, Ordering::Relaxed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_that_was_answered_is_lost() {
+async fn acknowledged_messages_and_offsets_survive_kills() {
     let mut broker = Broker::start();
     let client = broker.client().await;
     client.create_stream("shop").await.unwrap();
@@ -126,21 +126,22 @@ async fn nothing_that_was_answered_is_lost() {
     };
     client.create_topic(&id("shop"), "orders", &options).await.unwrap();
     drop(client);
-    let all: Vec<Arc<Known>> = (0..PARTITIONS).map(|_| Arc::default()).collect();
-    let sum = |of: fn(&Known) -> &AtomicU64| -> u64 {
-        all.iter().map(|known| of(known).load(Ordering::Relaxed)).sum()
+    let all: Vec<Arc<Progress>> = (0..PARTITIONS).map(|_| Arc::default()).collect();
+    let sum = |of: fn(&Progress) -> &AtomicU64| -> u64 {
+        all.iter().map(|recorded| of(recorded).load(Ordering::Relaxed)).sum()
     };
     let mut before = 0;
     for round in 0..ROUNDS {
         let mut tasks = Vec::new();
-        for (partition, known) in (0..).zip(&all) {
+        for (partition, recorded) in (0..).zip(&all) {
             let (producer, consumer) = (broker.client().await, broker.client().await);
-            tasks.push(tokio::spawn(produce(producer, partition, Arc::clone(known))));
-            tasks.push(tokio::spawn(consume(consumer, partition, Arc::clone(known))));
+            tasks.push(tokio::spawn(produce(producer, partition, Arc::clone(recorded))));
+            tasks.push(tokio::spawn(consume(consumer, partition, Arc::clone(recorded))));
         }
         // Each round is killed at a different point. The tasks run on other threads than this wait.
         let goal = before + 3_000 + 1_700 * round;
-        let progress = || (sum(|known| &known.answered), sum(|known| &known.stored));
+        let progress =
+            || (sum(|recorded| &recorded.acknowledged), sum(|recorded| &recorded.stored));
         until("sends and stored offsets", progress, |(sent, stored)| {
             *sent > goal && *stored > before
         });
@@ -151,9 +152,9 @@ async fn nothing_that_was_answered_is_lost() {
             task.await.unwrap_or_else(|error| assert!(error.is_cancelled(), "{error}"));
         }
         let client = broker.client().await;
-        for (partition, known) in (0..).zip(&all) {
-            compare(&client, partition, known).await;
+        for (partition, recorded) in (0..).zip(&all) {
+            compare(&client, partition, recorded).await;
         }
-        before = sum(|known| &known.answered);
+        before = sum(|recorded| &recorded.acknowledged);
     }
 }

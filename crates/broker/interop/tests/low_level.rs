@@ -8,7 +8,7 @@ use iggy::prelude::*;
 
 const PARTITION: Option<u32> = Some(0);
 
-async fn topic(client: &IggyClient, partitions: u32) {
+async fn create_stream_and_topic(client: &IggyClient, partitions: u32) {
     client.create_stream("shop").await.unwrap();
     let options =
         TopicCreateOptions { partitions_count: Some(partitions), ..TopicCreateOptions::default() };
@@ -32,10 +32,10 @@ async fn poll(
 }
 
 #[tokio::test]
-async fn messages_go_in_and_come_out_also_after_a_kill() {
+async fn messages_headers_and_offsets_survive_a_kill() {
     let mut broker = Broker::start();
     let client = broker.client().await;
-    topic(&client, 1).await;
+    create_stream_and_topic(&client, 1).await;
     let key = HeaderKey::from_str("kind").unwrap();
     let value = HeaderValue::from_str("bill").unwrap();
     let headers = BTreeMap::from([(key.clone(), value.clone())]);
@@ -70,10 +70,10 @@ async fn messages_go_in_and_come_out_also_after_a_kill() {
 }
 
 #[tokio::test]
-async fn every_strategy_and_every_partitioning() {
+async fn every_polling_strategy_and_partitioning_works() {
     let broker = Broker::start();
     let client = broker.client().await;
-    topic(&client, 3).await;
+    create_stream_and_topic(&client, 3).await;
     let key = Partitioning::messages_key_str("key1").unwrap();
     for partitioning in [Partitioning::balanced(), Partitioning::balanced(), key] {
         send(&client, &partitioning, &["x"]).await;
@@ -106,13 +106,13 @@ async fn every_strategy_and_every_partitioning() {
 }
 
 #[tokio::test]
-async fn streams_and_topics_are_made_changed_and_taken_away() {
+async fn streams_and_topics_can_be_created_updated_and_deleted() {
     let broker = Broker::start();
     let client = broker.client().await;
     let stream = client.create_stream("shop").await.unwrap();
     assert_eq!((stream.id, stream.topics_count), (0, 0));
     assert_eq!(client.create_stream("shop").await.unwrap_err().as_code(), 1012);
-    topic_in(&client, "shop").await;
+    create_topic_in(&client, "shop").await;
     client.update_stream(&id("shop"), "store", &StreamUpdateOptions::default()).await.unwrap();
     assert!(client.get_stream(&id("shop")).await.unwrap().is_none());
     let stream = client.get_stream(&id("store")).await.unwrap().unwrap();
@@ -131,13 +131,13 @@ async fn streams_and_topics_are_made_changed_and_taken_away() {
     assert!(matches!(gone, IggyError::StreamIdNotFound(_)), "{gone:?}");
 }
 
-async fn topic_in(client: &IggyClient, stream: &str) {
+async fn create_topic_in(client: &IggyClient, stream: &str) {
     let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
     client.create_topic(&id(stream), "orders", &options).await.unwrap();
 }
 
 #[tokio::test]
-async fn the_broker_tells_of_itself() {
+async fn the_broker_reports_its_clients_stats_options_and_users() {
     let broker = Broker::start();
     let client = broker.client().await;
     client.ping().await.unwrap();

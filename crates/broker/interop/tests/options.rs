@@ -6,7 +6,7 @@ use corelog_interop::{Broker, id};
 use iggy::prelude::*;
 
 #[tokio::test]
-async fn every_option_is_taken_told_and_kept() {
+async fn topic_options_are_accepted_reported_and_survive_a_kill() {
     let mut broker = Broker::start();
     let client = broker.client().await;
     client.create_stream("shop").await.unwrap();
@@ -47,7 +47,7 @@ fn check(topic: &TopicDetails) {
 }
 
 #[tokio::test]
-async fn what_is_not_allowed_is_refused_by_name() {
+async fn invalid_topic_options_are_refused_with_their_error_codes() {
     let broker = Broker::start();
     let client = broker.client().await;
     client.create_stream("shop").await.unwrap();

@@ -3,9 +3,13 @@
 use corelog_interop::{Broker, Transport, over_tcp_and_tls};
 use iggy::prelude::*;
 
-over_tcp_and_tls!(users_and_permissions, tokens, messages_and_a_group);
+over_tcp_and_tls!(
+    users_and_permissions_survive_a_kill,
+    only_an_existing_token_logs_in,
+    messages_can_be_sent_and_consumed_in_a_group
+);
 
-async fn users_and_permissions(transport: Transport) {
+async fn users_and_permissions_survive_a_kill(transport: Transport) {
     let mut broker = Broker::start_over(transport);
     broker.run_python("users_before_a_kill", &[]);
     broker.kill_and_restart();
@@ -13,7 +17,7 @@ async fn users_and_permissions(transport: Transport) {
 }
 
 /// The Python client can log in with a token, but has no methods to manage tokens.
-async fn tokens(transport: Transport) {
+async fn only_an_existing_token_logs_in(transport: Transport) {
     let broker = Broker::start_over(transport);
     let root = broker.client().await;
     let create = |name| root.create_personal_access_token(name, IggyExpiry::NeverExpire);
@@ -22,11 +26,11 @@ async fn tokens(transport: Transport) {
     broker.run_python("tokens", &[&kept.token, &deleted.token]);
 }
 
-async fn messages_and_a_group(transport: Transport) {
+async fn messages_can_be_sent_and_consumed_in_a_group(transport: Transport) {
     Broker::start_over(transport).run_python("messages_and_a_group", &[]);
 }
 
 #[test]
-fn an_untrusted_certificate() {
+fn the_python_client_rejects_an_untrusted_certificate() {
     Broker::start_over(Transport::Tls).run_python("an_untrusted_certificate", &[]);
 }

@@ -37,7 +37,7 @@ async fn a_large_batch_comes_back_unchanged(transport: Transport) {
 }
 
 #[tokio::test]
-async fn only_a_client_that_trusts_the_certificate_gets_in() {
+async fn only_a_client_that_trusts_the_certificate_can_connect() {
     let broker = Broker::start_over(Transport::Tls);
     let trusting = broker.endpoint();
     let directory = tempfile::tempdir().unwrap();

@@ -21,7 +21,7 @@ const NEW: &str = "CORELOG_BROKER";
 const OPTIONS: [&str; 4] = ["--shards", "1", "--cluster-checkpoint", "1s"];
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The first never expires. The second does, but a consumer holds all of it.
-const KEPT: [&str; 2] = ["lasting", "held"];
+const RETAINED_TOPICS: [&str; 2] = ["lasting", "held"];
 
 /// The payload of message `number`. Every eighth is large enough to be stored by reference.
 fn payload(number: u64) -> String {
@@ -39,7 +39,7 @@ struct Load {
     client: IggyClient,
     rounds: u64,
     /// The message numbers by offset, as last read.
-    read: RefCell<BTreeMap<&'static str, Vec<u64>>>,
+    last_read: RefCell<BTreeMap<&'static str, Vec<u64>>>,
     /// The highest start that the expiring topic has had.
     start: Cell<u64>,
 }
@@ -48,8 +48,9 @@ impl Load {
     /// Works until `audits` is closed, and checks everything whenever it is asked to.
     #[tokio::main(flavor = "current_thread")]
     async fn run(endpoint: Endpoint, audits: mpsc::Receiver<mpsc::Sender<u64>>) {
-        let client = endpoint.root().await;
-        let mut load = Load { client, rounds: 0, read: RefCell::default(), start: Cell::new(0) };
+        let client = endpoint.root_client().await;
+        let mut load =
+            Load { client, rounds: 0, last_read: RefCell::default(), start: Cell::new(0) };
         load.client.create_stream("s").await.unwrap();
         load.create("lasting", "none").await;
         load.create("held", "2s").await;
@@ -132,7 +133,7 @@ impl Load {
 
     async fn audit(&self) {
         let (client, s, me) = (&self.client, id("s"), Consumer::default());
-        for (topic, stored) in KEPT.into_iter().zip([self.rounds - 1, 0]) {
+        for (topic, stored) in RETAINED_TOPICS.into_iter().zip([self.rounds - 1, 0]) {
             let mut numbers = Vec::new();
             while let polled @ [_, ..] = &self.poll(topic, numbers.len() as u64).await[..] {
                 for (offset, text) in polled {
@@ -144,7 +145,7 @@ impl Load {
                     numbers.push(number);
                 }
             }
-            let before = self.read.borrow_mut().insert(topic, numbers.clone());
+            let before = self.last_read.borrow_mut().insert(topic, numbers.clone());
             assert!(numbers.starts_with(&before.unwrap_or_default()), "{topic} has changed");
             // A repeated send may be stored twice.
             numbers.dedup();
@@ -164,7 +165,7 @@ impl Load {
 }
 
 /// A cluster whose program is a link to either release.
-struct Mixed {
+struct MixedCluster {
     cluster: Cluster,
     link: PathBuf,
     releases: [&'static str; 3],
@@ -173,15 +174,15 @@ struct Mixed {
     audits: mpsc::Sender<mpsc::Sender<u64>>,
 }
 
-fn select(link: &Path, release: &str) {
+fn select_release(link: &Path, release: &str) {
     let _ = fs::remove_file(link);
     std::os::unix::fs::symlink(program(release), link).unwrap();
 }
 
-impl Mixed {
+impl MixedCluster {
     /// Has the client check everything, and returns the leader.
     fn audit(&self) -> usize {
-        let (leader, (done, audited)) = (self.cluster.ready().unwrap(), mpsc::channel());
+        let (leader, (done, audited)) = (self.cluster.await_ready().unwrap(), mpsc::channel());
         self.audits.send(done).unwrap();
         let rounds = audited.recv_timeout(TIMEOUT).expect("the audit failed, or nothing expires");
         println!("{:?}, node {leader} leads: {rounds} rounds are intact", self.releases);
@@ -190,13 +191,13 @@ impl Mixed {
 
     fn restart(&mut self, node: usize, release: &'static str, away: Duration) {
         self.cluster.nodes[node].signal(Signal::TERM);
-        self.cluster.nodes[node].stopped().unwrap();
-        self.cluster.ready().unwrap();
+        self.cluster.nodes[node].await_stopped().unwrap();
+        self.cluster.await_ready().unwrap();
         std::thread::sleep(away);
-        select(&self.link, release);
+        select_release(&self.link, release);
         self.releases[node] = release;
         self.cluster.nodes[node].spawn(&OPTIONS);
-        self.cluster.nodes[node].listening().unwrap();
+        self.cluster.nodes[node].await_listening().unwrap();
         let applied = |node: usize| self.cluster.nodes[node].metric("applied_index");
         let goal = applied(self.audit());
         until("the node to catch up", || applied(node), |index| *index >= goal);
@@ -213,7 +214,7 @@ impl Mixed {
     }
 
     fn raise_level(&self, through: usize) -> Result<String, String> {
-        select(&self.link, NEW);
+        select_release(&self.link, NEW);
         self.cluster.command(through, &["upgrade"])
     }
 
@@ -227,7 +228,7 @@ impl Mixed {
 }
 
 /// The segments of a topic's partition, concatenated.
-fn stored(data: &Path, topic: usize) -> Vec<u8> {
+fn segment_bytes(data: &Path, topic: usize) -> Vec<u8> {
     let files = fs::read_dir(data.join(format!("streams/0/topics/{topic}/partitions/0"))).unwrap();
     let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
@@ -240,13 +241,13 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     let directory = tempfile::tempdir_in(directory_for_data()).unwrap().keep();
     println!("after a failure, the nodes' logs are in {}", directory.display());
     let link = directory.join("corelog-broker");
-    select(&link, OLD);
+    select_release(&link, OLD);
     let mut cluster = Cluster::new(link.to_str().unwrap(), &directory, Transport::Tcp);
     cluster.form(&OPTIONS).unwrap();
     let (endpoint, (audits, requests)) = (cluster.endpoint(0), mpsc::channel());
     let load = std::thread::spawn(|| Load::run(endpoint, requests));
     let is_level_one = !cluster.command(0, &["status"]).unwrap().contains("Level 2");
-    let mut mixed = Mixed { cluster, link, releases: [OLD; 3], is_level_one, audits };
+    let mut mixed = MixedCluster { cluster, link, releases: [OLD; 3], is_level_one, audits };
     mixed.audit();
 
     mixed.restart_from_snapshot(1, NEW);
@@ -266,7 +267,7 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     assert!(status.contains("Level 2"), "{status}");
     let leader = mixed.audit();
     mixed.cluster.nodes[leader].kill();
-    select(&mixed.link, OLD);
+    select_release(&mixed.link, OLD);
     mixed.cluster.nodes[leader].spawn(&OPTIONS);
     if is_level_one {
         let node = &mut mixed.cluster.nodes[leader];
@@ -278,21 +279,22 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
         mixed.releases[leader] = NEW;
     }
     mixed.cluster.nodes[leader].kill();
-    select(&mixed.link, NEW);
+    select_release(&mixed.link, NEW);
     mixed.cluster.nodes[leader].spawn(&OPTIONS);
     mixed.audit();
 
-    let Mixed { mut cluster, audits, .. } = mixed;
+    let MixedCluster { mut cluster, audits, .. } = mixed;
     drop(audits);
     load.join().unwrap();
-    cluster.level().unwrap();
+    cluster.await_caught_up().unwrap();
     for node in &mut cluster.nodes {
         node.signal(Signal::TERM);
-        node.stopped().unwrap();
+        node.await_stopped().unwrap();
         assert!(!fs::read_to_string(&node.log).unwrap().contains("node_suspect"));
     }
-    for (topic, name) in KEPT.iter().enumerate() {
-        let logs: Vec<_> = cluster.nodes.iter().map(|node| stored(&node.data, topic)).collect();
+    for (topic, name) in RETAINED_TOPICS.iter().enumerate() {
+        let logs: Vec<_> =
+            cluster.nodes.iter().map(|node| segment_bytes(&node.data, topic)).collect();
         assert!(logs.iter().all(|log| !log.is_empty() && *log == logs[0]), "{name} differs");
     }
     fs::remove_dir_all(directory).unwrap();

@@ -5,18 +5,22 @@ use std::collections::BTreeMap;
 use corelog_interop::{Broker, Transport, id, messages, over_tcp_and_tls, texts};
 use iggy::prelude::*;
 
-over_tcp_and_tls!(a_user_from_creation_to_deletion, permissions_apply_at_once, tokens);
+over_tcp_and_tls!(
+    a_user_can_be_created_updated_and_deleted,
+    permissions_apply_at_once,
+    tokens_survive_a_kill_and_work_until_deleted
+);
 
 const UNAUTHORIZED: u32 = 41;
 const INVALID_CREDENTIALS: u32 = 42;
 const INVALID_TOKEN: u32 = 53;
 
 /// The error code, or 0.
-fn code<T>(result: Result<T, IggyError>) -> u32 {
+fn error_code<T>(result: Result<T, IggyError>) -> u32 {
     result.map_or_else(|error| error.as_code(), |_| 0)
 }
 
-async fn names(client: &IggyClient) -> Vec<String> {
+async fn user_names(client: &IggyClient) -> Vec<String> {
     client.get_users().await.unwrap().into_iter().map(|user| user.username).collect()
 }
 
@@ -24,16 +28,19 @@ async fn update(root: &IggyClient, user: &str, name: Option<&str>, status: Optio
     root.update_user(&id(user), name, status, &UserUpdateOptions::default()).await.unwrap();
 }
 
-async fn a_user_from_creation_to_deletion(transport: Transport) {
+async fn a_user_can_be_created_updated_and_deleted(transport: Transport) {
     let mut broker = Broker::start_over(transport);
     let root = broker.client().await;
     let made = root.create_user("ada", "first", UserStatus::Active, None).await.unwrap();
-    assert_eq!(code(root.create_user("ada", "other", UserStatus::Active, None).await), 46);
-    assert_eq!(names(&root).await, ["iggy", "ada"]);
+    assert_eq!(error_code(root.create_user("ada", "other", UserStatus::Active, None).await), 46);
+    assert_eq!(user_names(&root).await, ["iggy", "ada"]);
     let ada = broker.endpoint().login("ada", "first").await.unwrap();
     assert_eq!(ada.get_user(&id("ada")).await.unwrap().unwrap().id, made.id);
-    assert_eq!(code(ada.get_users().await), UNAUTHORIZED);
-    assert_eq!(code(ada.change_password(&id("ada"), "wrong", "second").await), INVALID_CREDENTIALS);
+    assert_eq!(error_code(ada.get_users().await), UNAUTHORIZED);
+    assert_eq!(
+        error_code(ada.change_password(&id("ada"), "wrong", "second").await),
+        INVALID_CREDENTIALS
+    );
     ada.change_password(&id("ada"), "first", "second").await.unwrap();
     update(&root, "ada", Some("grace"), Some(UserStatus::Inactive)).await;
 
@@ -44,21 +51,21 @@ async fn a_user_from_creation_to_deletion(transport: Transport) {
     let kept = root.get_user(&id("grace")).await.unwrap().unwrap();
     assert_eq!((kept.id, kept.created_at), (made.id, made.created_at));
     assert_eq!((kept.status, kept.permissions), (UserStatus::Inactive, None));
-    assert_eq!(code(endpoint.login("grace", "second").await), INVALID_CREDENTIALS);
+    assert_eq!(error_code(endpoint.login("grace", "second").await), INVALID_CREDENTIALS);
     update(&root, "grace", None, Some(UserStatus::Active)).await;
-    assert_eq!(code(endpoint.login("grace", "first").await), INVALID_CREDENTIALS);
+    assert_eq!(error_code(endpoint.login("grace", "first").await), INVALID_CREDENTIALS);
     let grace = endpoint.login("grace", "second").await.unwrap();
 
     root.delete_user(&id("grace")).await.unwrap();
-    assert_ne!(code(grace.get_personal_access_tokens().await), 0, "on the open connection");
-    assert_eq!(code(endpoint.login("grace", "second").await), INVALID_CREDENTIALS);
-    assert_eq!(code(root.delete_user(&id("iggy")).await), 48);
-    assert_eq!(names(&root).await, ["iggy"]);
+    assert_ne!(error_code(grace.get_personal_access_tokens().await), 0, "on the open connection");
+    assert_eq!(error_code(endpoint.login("grace", "second").await), INVALID_CREDENTIALS);
+    assert_eq!(error_code(root.delete_user(&id("iggy")).await), 48);
+    assert_eq!(user_names(&root).await, ["iggy"]);
 }
 
 async fn send(client: &IggyClient, topic: &str, text: &str) -> u32 {
     let to = Partitioning::partition_id(0);
-    code(client.send_messages(&id("shop"), &id(topic), &to, &mut messages(&[text])).await)
+    error_code(client.send_messages(&id("shop"), &id(topic), &to, &mut messages(&[text])).await)
 }
 
 async fn poll(client: &IggyClient, topic: &str) -> Result<Vec<String>, u32> {
@@ -104,7 +111,7 @@ async fn permissions_apply_at_once(transport: Transport) {
     assert_eq!(poll(&ada, "orders").await, Err(UNAUTHORIZED));
 }
 
-async fn tokens(transport: Transport) {
+async fn tokens_survive_a_kill_and_work_until_deleted(transport: Transport) {
     let mut broker = Broker::start_over(transport);
     let root = broker.client().await;
     let global = GlobalPermissions { read_streams: true, ..Default::default() };
@@ -115,7 +122,7 @@ async fn tokens(transport: Transport) {
     let brief = ada.create_personal_access_token("brief", hour).await.unwrap().token;
     let never = IggyExpiry::NeverExpire;
     let lasting = ada.create_personal_access_token("lasting", never).await.unwrap().token;
-    assert_eq!(code(ada.create_personal_access_token("brief", hour).await), 51);
+    assert_eq!(error_code(ada.create_personal_access_token("brief", hour).await), 51);
     assert!(root.get_personal_access_tokens().await.unwrap().is_empty(), "they are per user");
 
     drop((root, ada));
@@ -127,10 +134,10 @@ async fn tokens(transport: Transport) {
     let listed: Vec<_> = listed.iter().map(|it| (&*it.name, it.expiry_at.is_some())).collect();
     assert_eq!(listed, [("brief", true), ("lasting", false)]);
     by_brief.get_streams().await.unwrap();
-    assert_eq!(code(by_brief.create_stream("shop").await), UNAUTHORIZED);
+    assert_eq!(error_code(by_brief.create_stream("shop").await), UNAUTHORIZED);
 
     by_lasting.delete_personal_access_token("brief").await.unwrap();
-    assert_ne!(code(by_brief.get_streams().await), 0, "on the open connection");
-    assert_eq!(code(endpoint.login_with_token(&brief).await), INVALID_TOKEN);
+    assert_ne!(error_code(by_brief.get_streams().await), 0, "on the open connection");
+    assert_eq!(error_code(endpoint.login_with_token(&brief).await), INVALID_TOKEN);
     by_lasting.get_streams().await.unwrap();
 }

@@ -22,7 +22,7 @@ use corelog::tier::Tier;
 use corelog_cluster::{Cluster, expected_in_backup};
 
 pub use scrub::{ScrubError, scrub};
-pub(crate) use server::Server;
+pub(crate) use server::ControlServer;
 
 use crate::{Config, private_dir};
 
@@ -47,9 +47,9 @@ pub struct BackupReport {
 }
 
 /// A backup to be written.
-struct Request {
+struct BackupRequest {
     /// An absolute path.
-    to: PathBuf,
+    destination: PathBuf,
     is_self_contained: bool,
 }
 
@@ -80,10 +80,10 @@ impl fmt::Display for BackupReport {
 /// Why [`back_up`] failed.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct BackupError(Cause);
+pub struct BackupError(BackupErrorKind);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Cause {
+pub(crate) enum BackupErrorKind {
     #[error("cannot {action} {}: {source}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("{} is not a data directory: it has no catalog; check --data", .0.display())]
@@ -113,8 +113,8 @@ pub(crate) enum Cause {
     Close(#[source] CloseError),
 }
 
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Cause {
-    move |source| Cause::Io { action, path: path.to_owned(), source }
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupErrorKind {
+    move |source| BackupErrorKind::Io { action, path: path.to_owned(), source }
 }
 
 /// Backs up `config.data` to `to`, which must be new or empty, and waits for the result.
@@ -137,29 +137,34 @@ pub fn back_up_self_contained(config: &Config, to: &Path) -> Result<BackupReport
     run(config, to, true).map_err(BackupError)
 }
 
-fn run(config: &Config, to: &Path, is_self_contained: bool) -> Result<BackupReport, Cause> {
+fn run(
+    config: &Config,
+    destination: &Path,
+    is_self_contained: bool,
+) -> Result<BackupReport, BackupErrorKind> {
     // The broker has another working directory.
-    let to = std::path::absolute(to).map_err(failed("resolve", to))?;
-    let request = Request { to, is_self_contained };
+    let destination = std::path::absolute(destination).map_err(io_error("resolve", destination))?;
+    let request = BackupRequest { destination, is_self_contained };
     match socket::connect(&config.data)? {
-        Some(broker) => socket::request(broker, &request),
+        Some(broker) => socket::request_backup(broker, &request),
         None => offline::back_up(config, &request),
     }
 }
 
 /// Writes a backup. The error is the text for the operator.
-fn write(
+fn write_backup(
     client: &Client,
     cluster: Option<&Cluster>,
     data: &Path,
     tier: Option<&Tier>,
-    request: &Request,
+    request: &BackupRequest,
 ) -> Result<BackupReport, String> {
     use corelog::error::BackupError::{Closed, Incomplete, Io, NoTier};
-    let to = &request.to;
+    let to = &request.destination;
     let expected = expected_in_backup(data, client, cluster);
     let backup = || client.backup_expecting(to, request.is_self_contained, tier, expected);
-    match private_dir::create_for(to, private_dir::mode_of_copy(data), Io, || backup().wait()) {
+    match private_dir::create_and_fill(to, private_dir::mode_of_copy(data), Io, || backup().wait())
+    {
         Ok(done) => Ok(BackupReport {
             path: done.path,
             partitions: done.partitions,
@@ -169,7 +174,7 @@ fn write(
             omitted_messages: done.omitted_messages,
             omitted_bytes: done.omitted_bytes,
         }),
-        Err(Closed) => Err(Cause::Interrupted(to.to_owned()).to_string()),
+        Err(Closed) => Err(BackupErrorKind::Interrupted(to.to_owned()).to_string()),
         Err(error) => Err(match &error {
             Io(IoError { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
                 let user = rustix::process::geteuid().as_raw();

@@ -13,11 +13,14 @@ use corelog::tier::Tier;
 use corelog::{Engine, EngineBuilder};
 use rustix::process::geteuid;
 
-use super::{BackupReport, Cause, Request, failed, write};
+use super::{BackupErrorKind, BackupReport, BackupRequest, io_error, write_backup};
 use crate::Config;
 use crate::file_owner::run_as_owner;
 
-pub(super) fn back_up(config: &Config, request: &Request) -> Result<BackupReport, Cause> {
+pub(super) fn back_up(
+    config: &Config,
+    request: &BackupRequest,
+) -> Result<BackupReport, BackupErrorKind> {
     as_owner(config, || open_and_copy(config, request))?
 }
 
@@ -25,34 +28,34 @@ pub(super) fn back_up(config: &Config, request: &Request) -> Result<BackupReport
 pub(crate) fn as_owner<T: Send>(
     config: &Config,
     work: impl FnOnce() -> T + Send,
-) -> Result<T, Cause> {
-    let catalog = catalog(&config.data)?;
+) -> Result<T, BackupErrorKind> {
+    let catalog = catalog_metadata(&config.data)?;
     if config.raise_soft_limits {
         raise_soft_limits();
     }
     let user = geteuid();
     if user.as_raw() != catalog.uid() && !user.is_root() {
-        return Err(Cause::Permission(config.data.clone()));
+        return Err(BackupErrorKind::Permission(config.data.clone()));
     }
     // Opening creates files, which the broker's user must own.
-    run_as_owner(&catalog, work).map_err(failed("switch to the owner of", &config.data))
+    run_as_owner(&catalog, work).map_err(io_error("switch to the owner of", &config.data))
 }
 
 /// Opening a directory without a catalog would create an empty one.
-fn catalog(data: &Path) -> Result<Metadata, Cause> {
-    fs::read_dir(data).map_err(failed("open the data directory", data))?;
+fn catalog_metadata(data: &Path) -> Result<Metadata, BackupErrorKind> {
+    fs::read_dir(data).map_err(io_error("open the data directory", data))?;
     if data.join(INCOMPLETE_BACKUP_FILE).exists() {
-        return Err(Cause::Open(OpenError::IncompleteBackup { path: data.to_owned() }));
+        return Err(BackupErrorKind::Open(OpenError::IncompleteBackup { path: data.to_owned() }));
     }
     let path = data.join("catalog.redb");
     fs::metadata(&path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => Cause::NoCatalog(data.to_owned()),
-        _ => failed("read", &path)(error),
+        ErrorKind::NotFound => BackupErrorKind::NoCatalog(data.to_owned()),
+        _ => io_error("read", &path)(error),
     })
 }
 
 /// Opens an engine that serves nobody, and only reads `tier`.
-pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, Cause> {
+pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, BackupErrorKind> {
     // Nothing is served, so one shard with the default cache and no new journal is enough.
     let config = Config {
         shards: config.shards.or(Some(1)),
@@ -61,24 +64,30 @@ pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, Cause>
         open_lazily: Some(false),
         ..config.clone()
     };
-    let builder = tier.into_iter().fold(config.builder(Resources::detect()), EngineBuilder::tier);
+    let builder =
+        tier.into_iter().fold(config.engine_builder(Resources::detect()), EngineBuilder::tier);
     builder.pause_tier().open().map_err(|error| match error {
-        OpenError::Lock(LockError::Held { dir, pid }) => Cause::NoSocket { data: dir, pid },
-        error => Cause::Open(error),
+        OpenError::Lock(LockError::Held { dir, pid }) => {
+            BackupErrorKind::NoSocket { data: dir, pid }
+        }
+        error => BackupErrorKind::Open(error),
     })
 }
 
-fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cause> {
+fn open_and_copy(
+    config: &Config,
+    request: &BackupRequest,
+) -> Result<BackupReport, BackupErrorKind> {
     let tier = match request.is_self_contained {
-        true => config.tier.open().map_err(Cause::Tier)?,
+        true => config.tier.open().map_err(BackupErrorKind::Tier)?,
         false => None,
     };
     let engine = open(config, None)?;
-    let outcome = write(&engine.client(), None, &config.data, tier.as_ref(), request);
+    let outcome = write_backup(&engine.client(), None, &config.data, tier.as_ref(), request);
     let closed = engine.close_blocking();
-    let report = outcome.map_err(Cause::Failed)?;
+    let report = outcome.map_err(BackupErrorKind::Failed)?;
     match closed {
-        Err(error) if !is_disk_unwritable(&error) => Err(Cause::Close(error)),
+        Err(error) if !is_disk_unwritable(&error) => Err(BackupErrorKind::Close(error)),
         _ => Ok(report),
     }
 }

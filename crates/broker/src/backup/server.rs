@@ -11,63 +11,75 @@ use std::time::{Duration, Instant};
 use corelog::Client;
 use corelog::repair::Scrubber;
 
-use super::socket::{self, Command};
-use super::{scrub, write};
+use super::socket::{self, ControlCommand};
+use super::{scrub, write_backup};
 use crate::losses::service::execute;
-use crate::shared::Shared;
+use crate::shared::SharedState;
 
 /// The pause after a failed accept, usually for lack of descriptors.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Time for an interrupted backup to report its outcome.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Commands that wait at a time, each on a thread.
-const WAITING_MAX: usize = 16;
+const CONCURRENT_COMMANDS_MAX: usize = 16;
 
 /// Listens until it is dropped. That must precede closing the engine, after which the socket's name
 /// may belong to the next broker.
-pub(crate) struct Server {
+pub(crate) struct ControlServer {
     listener: Arc<UnixListener>,
     path: PathBuf,
     stop: Option<mpsc::Sender<()>>,
     /// Disconnected when all threads have ended.
-    ended: Option<oneshot::Receiver<()>>,
+    threads_finished: Option<oneshot::Receiver<()>>,
 }
 
 /// What the server's threads share.
-struct Context {
+struct ControlContext {
     client: Client,
     scrubber: Arc<Scrubber>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     _running: oneshot::Sender<()>,
 }
 
-impl Server {
+impl ControlServer {
     /// Logs a failure and returns `None`: the broker can serve without the socket.
     pub(crate) fn start(
         client: Client,
         scrubber: Arc<Scrubber>,
-        shared: &Arc<Shared>,
-    ) -> Option<Server> {
+        shared: &Arc<SharedState>,
+    ) -> Option<ControlServer> {
         let report = |error: &io::Error| {
-            shared.events.control_unavailable(&shared.data.join(socket::NAME), error);
+            shared.events.control_unavailable(&shared.data.join(socket::FILE_NAME), error);
         };
-        Server::listen(client, scrubber, shared).inspect_err(report).ok()
+        ControlServer::listen(client, scrubber, shared).inspect_err(report).ok()
     }
 
-    fn listen(client: Client, scrubber: Arc<Scrubber>, shared: &Arc<Shared>) -> io::Result<Server> {
-        let path = std::path::absolute(shared.data.join(socket::NAME))?;
+    fn listen(
+        client: Client,
+        scrubber: Arc<Scrubber>,
+        shared: &Arc<SharedState>,
+    ) -> io::Result<ControlServer> {
+        let path = std::path::absolute(shared.data.join(socket::FILE_NAME))?;
         let listener = Arc::new(socket::bind(&shared.data)?);
         let ((stop, stopped), (running, ended)) = (mpsc::channel(), oneshot::channel());
-        let server =
-            Server { listener: Arc::clone(&listener), path, stop: Some(stop), ended: Some(ended) };
-        let context =
-            Arc::new(Context { client, scrubber, shared: Arc::clone(shared), _running: running });
+        let server = ControlServer {
+            listener: Arc::clone(&listener),
+            path,
+            stop: Some(stop),
+            threads_finished: Some(ended),
+        };
+        let context = Arc::new(ControlContext {
+            client,
+            scrubber,
+            shared: Arc::clone(shared),
+            _running: running,
+        });
         thread::Builder::new().name("broker-control".to_owned()).spawn(move || {
             loop {
                 match listener.accept() {
                     Ok((peer, _)) => context.serve(peer),
-                    Err(_) => match stopped.recv_timeout(RETRY_AFTER) {
+                    Err(_) => match stopped.recv_timeout(ACCEPT_RETRY_DELAY) {
                         Err(mpsc::RecvTimeoutError::Timeout) => {}
                         _ => break,
                     },
@@ -79,7 +91,7 @@ impl Server {
 
     /// Stops listening, runs `close`, and lets a backup that it interrupts log its outcome and reply.
     pub(crate) fn stop_then<T>(mut self, close: impl FnOnce() -> T) -> T {
-        let ended = self.ended.take();
+        let ended = self.threads_finished.take();
         drop(self);
         let closed = close();
         let _ = ended.map(|ended| ended.recv_timeout(REPORT_TIMEOUT));
@@ -87,7 +99,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for ControlServer {
     fn drop(&mut self) {
         // The next start replaces a socket that remains.
         let _ = fs::remove_file(&self.path);
@@ -97,14 +109,14 @@ impl Drop for Server {
     }
 }
 
-impl Context {
+impl ControlContext {
     /// Computes a reply on another thread. `None` means that the broker is stopping.
     fn reply_later(
         self: &Arc<Self>,
         peer: &UnixStream,
-        reply: impl FnOnce(&Context) -> Option<String> + Send + 'static,
+        reply: impl FnOnce(&ControlContext) -> Option<String> + Send + 'static,
     ) -> io::Result<()> {
-        if Arc::strong_count(self) > WAITING_MAX {
+        if Arc::strong_count(self) > CONCURRENT_COMMANDS_MAX {
             return Err(io::Error::other(
                 "too many commands are waiting; retry when they have finished",
             ));
@@ -119,17 +131,21 @@ impl Context {
     fn serve(self: &Arc<Self>, peer: UnixStream) {
         let refuse = |peer: &UnixStream, error: io::Error| {
             self.shared.events.control_refused(&error);
-            socket::reply(peer, &Err(format!("the broker refused the request: {error}")));
+            socket::send_backup_reply(
+                peer,
+                &Err(format!("the broker refused the request: {error}")),
+            );
         };
         let request = match socket::read_request(&peer) {
-            Ok(Command::Backup(request)) => request,
-            Ok(Command::Scrub) => {
-                let reply = |context: &Context| context.scrubber.scrub_now().map(scrub::encode);
+            Ok(ControlCommand::Backup(request)) => request,
+            Ok(ControlCommand::Scrub) => {
+                let reply =
+                    |context: &ControlContext| context.scrubber.scrub_now().map(scrub::encode);
                 return self.reply_later(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));
             }
-            Ok(Command::Losses(request)) => {
-                let reply = move |context: &Context| {
-                    let Shared { cluster, data, .. } = &*context.shared;
+            Ok(ControlCommand::Losses(request)) => {
+                let reply = move |context: &ControlContext| {
+                    let SharedState { cluster, data, .. } = &*context.shared;
                     let reply = execute(&context.client, cluster.as_ref(), data, &request);
                     Some(serde_json::to_string(&reply).ok()? + "\n")
                 };
@@ -141,14 +157,15 @@ impl Context {
         let (context, waiting) = (Arc::clone(self), Arc::clone(&peer));
         let spawned = thread::Builder::new().name("broker-backup".to_owned()).spawn(move || {
             let (events, began) = (&context.shared.events, Instant::now());
-            events.backup_started(&request.to);
-            let Shared { cluster, data, tier, .. } = &*context.shared;
-            let outcome = write(&context.client, cluster.as_ref(), data, tier.as_ref(), &request);
+            events.backup_started(&request.destination);
+            let SharedState { cluster, data, tier, .. } = &*context.shared;
+            let outcome =
+                write_backup(&context.client, cluster.as_ref(), data, tier.as_ref(), &request);
             match &outcome {
                 Ok(report) => events.backup_completed(report, began.elapsed()),
-                Err(error) => events.backup_failed(&request.to, error),
+                Err(error) => events.backup_failed(&request.destination, error),
             }
-            socket::reply(&waiting, &outcome);
+            socket::send_backup_reply(&waiting, &outcome);
         });
         if let Err(error) = spawned {
             refuse(&peer, error);

@@ -24,14 +24,14 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
-use super::{BackupReport, Cause, Request, failed};
+use super::{BackupErrorKind, BackupReport, BackupRequest, io_error};
 use crate::losses::service as losses;
 
-pub(crate) const NAME: &str = "control.sock";
-pub(super) const SCRUB: &[u8] = b"scrub\0";
-const LOSSES: &[u8] = b"losses\0";
-const BACKUP: &[u8] = b"backup\0";
-const SELF_CONTAINED: &[u8] = b"self-contained\0";
+pub(crate) const FILE_NAME: &str = "control.sock";
+pub(super) const SCRUB_VERB: &[u8] = b"scrub\0";
+const LOSSES_VERB: &[u8] = b"losses\0";
+const BACKUP_VERB: &[u8] = b"backup\0";
+const SELF_CONTAINED_VERB: &[u8] = b"self-contained\0";
 /// Linux's limit, including the final NUL.
 const PATH_MAX: usize = 4096;
 /// Enough to accept the longest list of losses.
@@ -41,13 +41,16 @@ const REPLY_MAX: u64 = 64 << 20;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Calls `with` on the socket's address, through a descriptor of `data` if the path is too long for one.
-fn at<T>(data: &Path, with: impl FnOnce(&SocketAddr) -> io::Result<T>) -> io::Result<T> {
-    if let Ok(address) = SocketAddr::from_pathname(data.join(NAME)) {
+fn with_socket_address<T>(
+    data: &Path,
+    with: impl FnOnce(&SocketAddr) -> io::Result<T>,
+) -> io::Result<T> {
+    if let Ok(address) = SocketAddr::from_pathname(data.join(FILE_NAME)) {
         return with(&address);
     }
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let dir = rustix::fs::open(data, flags, Mode::empty())?;
-    with(&SocketAddr::from_pathname(format!("/proc/self/fd/{}/{NAME}", dir.as_raw_fd()))?)
+    with(&SocketAddr::from_pathname(format!("/proc/self/fd/{}/{FILE_NAME}", dir.as_raw_fd()))?)
 }
 
 /// The name of the abstract socket for `data`.
@@ -66,24 +69,26 @@ pub(super) fn bind(data: &Path) -> io::Result<UnixListener> {
 
 /// The caller holds the data directory's lock, so a socket that exists is stale.
 fn bind_file(data: &Path) -> io::Result<UnixListener> {
-    let path = data.join(NAME);
+    let path = data.join(FILE_NAME);
     if fs::symlink_metadata(&path).is_ok_and(|found| found.file_type().is_socket()) {
         fs::remove_file(&path)?;
     }
-    let listener = at(data, UnixListener::bind_addr)?;
+    let listener = with_socket_address(data, UnixListener::bind_addr)?;
     // Some file systems have no permissions; `read_request` checks every peer regardless.
     let _ = fs::set_permissions(&path, fs::Permissions::from_mode(0o600));
     Ok(listener)
 }
 
 /// `None` if no broker listens.
-pub(crate) fn connect(data: &Path) -> Result<Option<UnixStream>, Cause> {
-    at(data, UnixStream::connect_addr).map(Some).or_else(|error| match error.kind() {
-        ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => {
-            Ok(connect_abstract(data).ok())
+pub(crate) fn connect(data: &Path) -> Result<Option<UnixStream>, BackupErrorKind> {
+    with_socket_address(data, UnixStream::connect_addr).map(Some).or_else(|error| {
+        match error.kind() {
+            ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => {
+                Ok(connect_abstract(data).ok())
+            }
+            ErrorKind::PermissionDenied => Err(BackupErrorKind::Permission(data.to_owned())),
+            _ => Err(io_error("connect to", &data.join(FILE_NAME))(error)),
         }
-        ErrorKind::PermissionDenied => Err(Cause::Permission(data.to_owned())),
-        _ => Err(failed("connect to", &data.join(NAME))(error)),
     })
 }
 
@@ -114,12 +119,19 @@ pub(super) fn exchange(mut broker: UnixStream, request: &[u8]) -> Option<String>
 }
 
 /// Requests a backup and waits for as long as it takes.
-pub(super) fn request(broker: UnixStream, request: &Request) -> Result<BackupReport, Cause> {
-    let (to, verb) = (&request.to, if request.is_self_contained { SELF_CONTAINED } else { BACKUP });
+pub(super) fn request_backup(
+    broker: UnixStream,
+    request: &BackupRequest,
+) -> Result<BackupReport, BackupErrorKind> {
+    let (to, verb) = (
+        &request.destination,
+        if request.is_self_contained { SELF_CONTAINED_VERB } else { BACKUP_VERB },
+    );
     let request = [verb, to.as_os_str().as_bytes(), b"\0"].concat();
-    let reply = exchange(broker, &request).ok_or_else(|| Cause::Interrupted(to.to_owned()))?;
+    let reply =
+        exchange(broker, &request).ok_or_else(|| BackupErrorKind::Interrupted(to.to_owned()))?;
     if let Some(text) = reply.strip_prefix("error ") {
-        return Err(Cause::Failed(text.to_owned()));
+        return Err(BackupErrorKind::Failed(text.to_owned()));
     }
     let report = || {
         let mut numbers = reply.strip_prefix("ok ")?.split(' ');
@@ -133,19 +145,24 @@ pub(super) fn request(broker: UnixStream, request: &Request) -> Result<BackupRep
             omitted_bytes: numbers.next().unwrap_or("0").parse().ok()?,
         })
     };
-    report().ok_or_else(|| Cause::Failed(format!("unexpected reply from the broker: {reply:?}")))
+    report().ok_or_else(|| {
+        BackupErrorKind::Failed(format!("unexpected reply from the broker: {reply:?}"))
+    })
 }
 
 /// `None` if the broker stops first.
-pub(crate) fn ask_losses(broker: UnixStream, request: &losses::Request) -> Option<losses::Reply> {
-    let reply = exchange(broker, &[LOSSES, &serde_json::to_vec(request).ok()?].concat())?;
+pub(crate) fn request_losses(
+    broker: UnixStream,
+    request: &losses::Request,
+) -> Option<losses::Reply> {
+    let reply = exchange(broker, &[LOSSES_VERB, &serde_json::to_vec(request).ok()?].concat())?;
     let refusal = |_| losses::Reply::Failed(reply.trim_start_matches("error ").to_owned());
     Some(serde_json::from_str(&reply).unwrap_or_else(refusal))
 }
 
-pub(super) enum Command {
+pub(super) enum ControlCommand {
     Losses(losses::Request),
-    Backup(Request),
+    Backup(BackupRequest),
     Scrub,
 }
 
@@ -160,7 +177,7 @@ fn uid_of(peer: &UnixStream) -> io::Result<u32> {
 }
 
 /// What `peer` requests, if it is root or this process's user.
-pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Command> {
+pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> {
     let user = uid_of(peer)?;
     if user != 0 && user != rustix::process::geteuid().as_raw() {
         return Err(io::Error::other(format!("uid {user} is neither the broker's user nor root")));
@@ -178,31 +195,31 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Command> {
             Err(e) if matches!(e.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
             Err(error) => return Err(error),
         }
-        if request.starts_with(LOSSES) {
+        if request.starts_with(LOSSES_VERB) {
             if request.len() > LOSSES_BYTES_MAX {
                 return Err(io::Error::other("too many losses; accept fewer at a time"));
             }
-        } else if request.len() > SELF_CONTAINED.len() + PATH_MAX {
+        } else if request.len() > SELF_CONTAINED_VERB.len() + PATH_MAX {
             return Err(io::Error::other(format!("the path is longer than {PATH_MAX} bytes")));
         }
     }
-    if let Some(json) = request.strip_prefix(LOSSES) {
-        return Ok(Command::Losses(serde_json::from_slice(json)?));
+    if let Some(json) = request.strip_prefix(LOSSES_VERB) {
+        return Ok(ControlCommand::Losses(serde_json::from_slice(json)?));
     }
-    if request == SCRUB {
-        return Ok(Command::Scrub);
+    if request == SCRUB_VERB {
+        return Ok(ControlCommand::Scrub);
     }
-    let is_self_contained = request.starts_with(SELF_CONTAINED);
-    let verb = if is_self_contained { SELF_CONTAINED } else { BACKUP };
+    let is_self_contained = request.starts_with(SELF_CONTAINED_VERB);
+    let verb = if is_self_contained { SELF_CONTAINED_VERB } else { BACKUP_VERB };
     let path = request.strip_prefix(verb).and_then(|rest| rest.strip_suffix(b"\0"));
     let path = path.map(|path| PathBuf::from(OsStr::from_bytes(path)));
     path.filter(|path| path.is_absolute())
-        .map(|to| Command::Backup(Request { to, is_self_contained }))
+        .map(|destination| ControlCommand::Backup(BackupRequest { destination, is_self_contained }))
         .ok_or_else(|| io::Error::other("unknown request; use corelog-broker backup"))
 }
 
 /// A peer that has disconnected misses the reply; the log has the outcome too.
-pub(super) fn reply(peer: &UnixStream, outcome: &Result<BackupReport, String>) {
+pub(super) fn send_backup_reply(peer: &UnixStream, outcome: &Result<BackupReport, String>) {
     let reply = match outcome {
         Ok(done) => {
             let tiered = match (done.downloaded_bytes, done.omitted_messages, done.omitted_bytes) {

@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
-const EXAMPLES: &str = "expected an address such as 127.0.0.1:8090, localhost:8090 or [::]:8090";
+const EXAMPLES_HINT: &str =
+    "expected an address such as 127.0.0.1:8090, localhost:8090 or [::]:8090";
 
 /// Resolves a host name once, preferring IPv4.
 pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
@@ -12,7 +13,7 @@ pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// An address for others to dial. A host name stays as it is.
-pub(super) fn dialled(text: &str) -> Result<String, String> {
+pub(super) fn parse_advertised(text: &str) -> Result<String, String> {
     let is_name = |host: &str| host.len() < 256 && is_name(host);
     let is_valid = match (text.parse::<SocketAddr>(), text.rsplit_once(':')) {
         (Ok(address), _) => address.port() != 0 && !address.ip().is_unspecified(),
@@ -37,10 +38,10 @@ fn resolve(text: &str) -> Result<SocketAddr, String> {
         }
         Some(parts) if !text.ends_with(']') => parts,
         None if text.parse::<u16>().is_ok() => ("", text),
-        _ => return Err(format!("the port is missing; {EXAMPLES}")),
+        _ => return Err(format!("the port is missing; {EXAMPLES_HINT}")),
     };
     let port: u16 =
-        port.parse().map_err(|_| format!("the port is not from 0 to 65535; {EXAMPLES}"))?;
+        port.parse().map_err(|_| format!("the port is not from 0 to 65535; {EXAMPLES_HINT}"))?;
     if matches!(host, "" | "*") {
         return Err(format!(
             "the host is missing; use 127.0.0.1:{port} for this machine only, or 0.0.0.0:{port} \
@@ -48,13 +49,13 @@ fn resolve(text: &str) -> Result<SocketAddr, String> {
         ));
     }
     if !is_name(host) {
-        return Err(EXAMPLES.to_owned());
+        return Err(EXAMPLES_HINT.to_owned());
     }
     let found = (host, port).to_socket_addrs();
-    choose(found.map_err(|error| format!("cannot resolve {host}: {error}"))?.collect())
+    choose_address(found.map_err(|error| format!("cannot resolve {host}: {error}"))?.collect())
 }
 
-fn choose(mut found: Vec<SocketAddr>) -> Result<SocketAddr, String> {
+fn choose_address(mut found: Vec<SocketAddr>) -> Result<SocketAddr, String> {
     if found.iter().any(SocketAddr::is_ipv4) {
         found.retain(SocketAddr::is_ipv4);
     }
@@ -72,7 +73,7 @@ mod tests {
 
     #[test]
     fn ipv4_is_preferred_and_several_addresses_are_ambiguous() {
-        let of = |all: &[&str]| choose(all.iter().map(|it| it.parse().unwrap()).collect());
+        let of = |all: &[&str]| choose_address(all.iter().map(|it| it.parse().unwrap()).collect());
         let chosen = of(&["[::1]:1", "127.0.0.1:1", "127.0.0.1:1"]).unwrap();
         assert_eq!(chosen.to_string(), "127.0.0.1:1");
         assert_eq!(of(&["[::1]:1"]).unwrap().to_string(), "[::1]:1");

@@ -10,7 +10,7 @@ use super::ConfigError;
 use super::options::{self, OPTIONS};
 
 /// Longest file, bytes.
-const LEN_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A value in the file.
 pub(super) struct Entry {
@@ -27,10 +27,11 @@ pub(super) struct Entry {
 pub(super) fn read(path: &Path) -> Result<Vec<Entry>, ConfigError> {
     let failed = |line, why| ConfigError::File { path: path.to_owned(), line, why };
     let mut bytes = Vec::new();
-    let file = File::open(path).and_then(|file| file.take(LEN_MAX + 1).read_to_end(&mut bytes));
+    let file =
+        File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     file.map_err(|error| failed(None, error.to_string()))?;
-    if bytes.len() as u64 > LEN_MAX {
-        return Err(failed(None, format!("the file is larger than {LEN_MAX} bytes")));
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(failed(None, format!("the file is larger than {FILE_BYTES_MAX} bytes")));
     }
     if matches!(bytes[..], [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..]) {
         return Err(failed(None, "the file is UTF-16; save it as UTF-8".to_owned()));
@@ -58,11 +59,12 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
     let mut entries: Vec<Entry> = Vec::new();
     for (key, value) in pairs {
         let (line, key, value) = (line_at(key.span().start), key.get_ref(), value.get_ref());
-        let option = options::find(&canonical(key)).ok_or_else(|| (line, unknown(key, value)))?;
+        let option = options::find(&canonical_key(key))
+            .ok_or_else(|| (line, unknown_key_message(key, value)))?;
         if let Some(first) = entries.iter().find(|entry| entry.option == option) {
             return Err((line, format!("{key}: already set on line {}", first.line)));
         }
-        let text = match (value, OPTIONS[option].value) {
+        let text = match (value, OPTIONS[option].value_name) {
             (DeValue::Boolean(flag), "BOOL") => Ok(flag.to_string()),
             (DeValue::Array(items), "LIST") => {
                 let items = items.iter().map(|item| scalar(item.get_ref()));
@@ -96,12 +98,12 @@ fn scalar(value: &DeValue<'_>) -> Result<String, String> {
 }
 
 /// A key may be spelled like its flag, and in any case.
-fn canonical(key: &str) -> String {
+fn canonical_key(key: &str) -> String {
     key.to_ascii_lowercase().replace('-', "_")
 }
 
-fn unknown(key: &str, value: &DeValue<'_>) -> String {
-    let name = canonical(key);
+fn unknown_key_message(key: &str, value: &DeValue<'_>) -> String {
+    let name = canonical_key(key);
     let advice = match name.strip_prefix("corelog_").unwrap_or(&name) {
         "root_password" | "password" => {
             "set the password with the CORELOG_ROOT_PASSWORD variable, or name a file with root_password_file".to_owned()
@@ -109,7 +111,7 @@ fn unknown(key: &str, value: &DeValue<'_>) -> String {
         _ if value.is_table() => {
             "the file has no sections; write flat keys such as engine_cache_bytes".to_owned()
         }
-        name => match closest(name) {
+        name => match closest_key(name) {
             Some(known) => format!("did you mean {known:?}?"),
             None => "see corelog-broker --help".to_owned(),
         },
@@ -118,7 +120,7 @@ fn unknown(key: &str, value: &DeValue<'_>) -> String {
 }
 
 /// The most similar key, if any is similar.
-fn closest(name: &str) -> Option<&'static str> {
+fn closest_key(name: &str) -> Option<&'static str> {
     let scores = OPTIONS.iter().map(|option| {
         let short = option.key.trim_start_matches("engine_");
         (strsim::jaro(name, option.key).max(strsim::jaro(name, short)), option.key)
@@ -130,35 +132,35 @@ fn closest(name: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    fn refused(text: &str) -> (usize, String) {
+    fn parse_error(text: &str) -> (usize, String) {
         parse(text).err().expect("something is wrong with it")
     }
 
     #[test]
-    fn values_are_told_with_their_lines() {
+    fn values_are_parsed_with_their_line_numbers() {
         let text =
             "# a broker\nlisten = \"127.0.0.1:1\"\n\nshards = 0x2\nframe_bytes = \"1 MiB\"\n";
         let entries = parse(text).unwrap();
-        let told = entries
+        let parsed = entries
             .iter()
             .map(|entry| (options::OPTIONS[entry.option].key, entry.line, entry.text.as_str()));
         let expected =
             [("listen", 2, "127.0.0.1:1"), ("shards", 4, "2"), ("frame_bytes", 5, "1 MiB")];
-        assert_eq!(told.collect::<Vec<_>>(), expected);
+        assert_eq!(parsed.collect::<Vec<_>>(), expected);
     }
 
     #[test]
-    fn what_is_wrong_is_told_by_name_and_line() {
-        let (line, why) = refused("shards = 1\n\nzeta = 1\nlisen = \"x\"\n");
+    fn an_invalid_entry_is_reported_with_its_key_and_line() {
+        let (line, why) = parse_error("shards = 1\n\nzeta = 1\nlisen = \"x\"\n");
         assert_eq!((line, why.contains("\"zeta\"")), (3, true), "{why}");
-        let (line, why) = refused("\nroot_password = \"secret\"\n");
+        let (line, why) = parse_error("\nroot_password = \"secret\"\n");
         assert_eq!(line, 2);
         assert!(why.contains("CORELOG_ROOT_PASSWORD") && !why.contains("secret"), "{why}");
-        assert_eq!(refused("[engine]\nshards = 1\n").0, 1);
-        assert_eq!(refused("shards = 1\nshards = 2\n").0, 2);
-        assert_eq!(refused("shards = 1\nlisten = \n").0, 2);
-        assert!(refused("shards = [1]").1.contains("array"));
-        assert!(refused("shards = true").1.contains("boolean"));
-        assert!(refused("shards = 1.5").1.contains("float"));
+        assert_eq!(parse_error("[engine]\nshards = 1\n").0, 1);
+        assert_eq!(parse_error("shards = 1\nshards = 2\n").0, 2);
+        assert_eq!(parse_error("shards = 1\nlisten = \n").0, 2);
+        assert!(parse_error("shards = [1]").1.contains("array"));
+        assert!(parse_error("shards = true").1.contains("boolean"));
+        assert!(parse_error("shards = 1.5").1.contains("float"));
     }
 }

@@ -9,33 +9,35 @@ use corelog::TopicConfig;
 use corelog::tier::OnDivergence;
 use corelog_cluster::Action;
 
+use super::legacy_flags::{self, Translation};
 use super::options::OPTIONS;
-use super::released_flags::{self, Translation};
 use super::subcommands::Subcommand;
 use super::{ConfigError, Settings, address, grammar};
 use crate::credentials::Hasher;
 use crate::{LossOptions, PASSWORD_VARIABLE, RootPassword, TierDecision};
 
-pub(super) struct Flags {
+pub(super) struct CommandLine {
     command: &'static Subcommand,
     /// The arguments of the program, and then those of each word of the command.
     levels: Vec<ArgMatches>,
     /// No subcommand was named, so the command line must work as it did in earlier releases.
-    is_released_form: bool,
+    is_legacy_form: bool,
     prints_config: bool,
     pub(super) warnings: Vec<String>,
 }
 
-impl Flags {
+impl CommandLine {
     /// # Errors
     /// The command line is invalid, or requests the help, the version or a document.
-    pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Flags, ConfigError> {
+    pub(super) fn parse(
+        args: impl IntoIterator<Item = OsString>,
+    ) -> Result<CommandLine, ConfigError> {
         let mut parser = grammar::parser();
-        let mut program = parser.try_get_matches_from_mut(complete_switches(args))?;
-        let Translation { words, prints_config, warnings } = released_flags::translate(&program)
+        let mut program = parser.try_get_matches_from_mut(add_explicit_switch_values(args))?;
+        let Translation { words, prints_config, warnings } = legacy_flags::translate(&program)
             .map_err(|why| parser.error(ErrorKind::ArgumentConflict, why))?;
         let mut subcommand = program.remove_subcommand();
-        let is_released_form = subcommand.is_none();
+        let is_legacy_form = subcommand.is_none();
         if !words.is_empty() {
             let args = [grammar::PROGRAM.into()].into_iter().chain(words);
             subcommand = parser.try_get_matches_from_mut(args)?.remove_subcommand();
@@ -48,15 +50,15 @@ impl Flags {
         }
         let command = Subcommand::find(&path.join(" "));
         let prints_config = prints_config || command.path == "print-config";
-        let mut flags = Flags { command, levels, is_released_form, prints_config, warnings };
-        flags.reject(flags.unused())?;
-        flags.document()?.map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
+        let mut flags = CommandLine { command, levels, is_legacy_form, prints_config, warnings };
+        flags.reject(flags.describe_unused_flags())?;
+        flags.generated_document()?.map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
     }
 
     /// Fails because of `mistake`, if there is one. A released form only gets a warning.
     pub(super) fn reject(&mut self, mistake: Option<String>) -> Result<(), clap::Error> {
         match mistake {
-            Some(why) if !self.is_released_form => {
+            Some(why) if !self.is_legacy_form => {
                 let why =
                     format!("{why}; see `{} {} --help`\n", grammar::PROGRAM, self.command.path);
                 return Err(clap::Error::raw(ErrorKind::ArgumentConflict, why));
@@ -69,11 +71,11 @@ impl Flags {
 
     /// Describes the flags that the command would ignore. The environment and the file are not checked,
     /// because a command shares them with the server.
-    fn unused(&self) -> Option<String> {
+    fn describe_unused_flags(&self) -> Option<String> {
         let keys = ["config"].into_iter().chain(OPTIONS.iter().map(|option| option.key));
         let given = keys.filter(|key| self.levels.iter().any(|level| level.contains_id(key)));
         let unused = given.filter_map(|key| match key {
-            "tier" if self.command.path == "backup" && !self.has("self-contained") => {
+            "tier" if self.command.path == "backup" && !self.has_switch("self-contained") => {
                 Some("--tier (unless you add --self-contained)".to_owned())
             }
             _ => (!self.command.uses(key)).then(|| format!("--{}", key.replace('_', "-"))),
@@ -84,27 +86,30 @@ impl Flags {
     }
 
     /// The output of a command that only describes the program.
-    fn document(&self) -> Result<Option<String>, clap::Error> {
+    fn generated_document(&self) -> Result<Option<String>, clap::Error> {
         match self.command.path {
-            "completions" => Ok(self.own().get_one("shell").copied().map(grammar::completions)),
-            "man" => {
-                grammar::manual_page(self.own().get_many("command").into_iter().flatten()).map(Some)
+            "completions" => {
+                Ok(self.command_matches().get_one("shell").copied().map(grammar::completions))
             }
+            "man" => grammar::manual_page(
+                self.command_matches().get_many("command").into_iter().flatten(),
+            )
+            .map(Some),
             _ => Ok(None),
         }
     }
 
     /// The arguments of the command itself.
-    fn own(&self) -> &ArgMatches {
+    fn command_matches(&self) -> &ArgMatches {
         self.levels.last().expect("the program is the first level")
     }
 
-    fn has(&self, switch: &str) -> bool {
-        self.own().get_flag(switch)
+    fn has_switch(&self, switch: &str) -> bool {
+        self.command_matches().get_flag(switch)
     }
 
-    fn word(&self, argument: &str) -> &str {
-        self.own().get_one::<String>(argument).expect("clap requires it").trim()
+    fn required_argument(&self, argument: &str) -> &str {
+        self.command_matches().get_one::<String>(argument).expect("clap requires it").trim()
     }
 
     /// The last value of an option, before or after the command.
@@ -112,7 +117,7 @@ impl Flags {
         self.levels.iter().rev().find_map(|level| level.get_one(key))
     }
 
-    pub(super) fn config(&self) -> Option<&PathBuf> {
+    pub(super) fn config_path(&self) -> Option<&PathBuf> {
         self.levels.iter().rev().find_map(|level| level.get_one("config"))
     }
 
@@ -130,25 +135,27 @@ impl Flags {
         settings.serves = self.command.path.is_empty() && !self.prints_config;
         match self.command.path {
             "backup" => {
-                settings.backup = self.own().get_one("destination").cloned();
-                settings.self_contained = self.has("self-contained");
+                settings.backup = self.command_matches().get_one("destination").cloned();
+                settings.self_contained = self.has_switch("self-contained");
             }
             "scrub" => settings.scrub = true,
             "losses" => {
-                let ids = self.own().get_many::<String>("accept").into_iter().flatten();
+                let ids = self.command_matches().get_many::<String>("accept").into_iter().flatten();
                 let accept = ids.map(|id| id.trim().to_ascii_lowercase()).collect();
-                let timeout = self.own().get_one("timeout").copied();
-                settings.losses = Some(LossOptions { full: self.has("full"), accept, timeout });
-                settings.yes = self.has("yes");
+                let timeout = self.command_matches().get_one("timeout").copied();
+                settings.losses =
+                    Some(LossOptions { full: self.has_switch("full"), accept, timeout });
+                settings.yes = self.has_switch("yes");
             }
             "rebuild-catalog" => {
-                let enforce_fsync = self.word("durability").eq_ignore_ascii_case("persisted");
+                let enforce_fsync =
+                    self.required_argument("durability").eq_ignore_ascii_case("persisted");
                 settings.rebuild = Some(TopicConfig { enforce_fsync, ..TopicConfig::default() });
             }
             "tier restore" => {
-                (settings.restore, settings.read_only) = (true, self.has("read-only"))
+                (settings.restore, settings.read_only) = (true, self.has_switch("read-only"))
             }
-            "tier take-over" if self.has("keep-local") => {
+            "tier take-over" if self.has_switch("keep-local") => {
                 settings.take_over = Some(OnDivergence::KeepLocal);
             }
             "tier take-over" => settings.take_over = Some(OnDivergence::Refuse),
@@ -157,18 +164,18 @@ impl Flags {
             "tier claim" => settings.tier_decision = Some(TierDecision::Claim),
             "tier discard" => {
                 settings.tier_decision = Some(TierDecision::Discard);
-                settings.yes = self.has("yes");
+                settings.yes = self.has_switch("yes");
             }
             _ => {}
         }
     }
 
-    pub(super) fn cluster(
+    pub(super) fn cluster_action(
         &self,
         password: Option<&RootPassword>,
     ) -> Result<Option<Action>, ConfigError> {
-        let node = || self.word("node").to_owned();
-        let address = || address::dialled(self.word("address"));
+        let node = || self.required_argument("node").to_owned();
+        let address = || address::parse_advertised(self.required_argument("address"));
         let action = match self.command.path {
             "cluster status" => Ok(Action::Status),
             "cluster init" => Ok(Action::Init),
@@ -193,9 +200,9 @@ impl Flags {
 }
 
 /// Turns `--journal backup` into `--journal=true backup`, because clap would take the command as the value.
-fn complete_switches(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+fn add_explicit_switch_values(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut args: Vec<_> = args.into_iter().collect();
-    let switches = OPTIONS.iter().filter(|option| option.value == "BOOL");
+    let switches = OPTIONS.iter().filter(|option| option.value_name == "BOOL");
     let switches: Vec<OsString> = switches.map(|it| format!("--{}", it.flag()).into()).collect();
     let is_command = |word: &OsString| Subcommand::find("").children().any(|it| word == it.path);
     for next in 1..args.len() {

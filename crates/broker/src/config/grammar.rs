@@ -6,8 +6,8 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command, ValueHint};
 use clap_complete::Shell;
 
+use super::legacy_flags;
 use super::options::{HEADINGS, OPTIONS, defaults};
-use super::released_flags;
 use super::subcommands::Subcommand;
 
 pub(super) const PROGRAM: &str = "corelog-broker";
@@ -46,13 +46,13 @@ const MAIN_OPTIONS: [(&str, &str); 11] = [
 /// The tree that parses a command line. Every level accepts every option, so that options can stand before or
 /// after a command, and so that one without effect gets a better error than "unexpected argument".
 pub(super) fn parser() -> Command {
-    released_flags::add_to(tree(true))
+    legacy_flags::add_to(command_tree(true))
 }
 
 /// The completion script for `shell`.
 pub(super) fn completions(shell: Shell) -> String {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut tree(false), PROGRAM, &mut script);
+    clap_complete::generate(shell, &mut command_tree(false), PROGRAM, &mut script);
     String::from_utf8_lossy(&script).into_owned()
 }
 
@@ -60,7 +60,7 @@ pub(super) fn completions(shell: Shell) -> String {
 pub(super) fn manual_page<'a>(
     words: impl Iterator<Item = &'a String>,
 ) -> Result<String, clap::Error> {
-    let mut command = tree(false);
+    let mut command = command_tree(false);
     command.build();
     for word in words {
         let Some(found) = command.find_subcommand(word) else {
@@ -74,7 +74,7 @@ pub(super) fn manual_page<'a>(
     Ok(String::from_utf8_lossy(&page).into_owned())
 }
 
-fn tree(accepts_unused: bool) -> Command {
+fn command_tree(accepts_unused: bool) -> Command {
     let server = Subcommand::find("");
     build(server, &options(), accepts_unused)
         .name(PROGRAM)
@@ -113,8 +113,8 @@ fn options() -> Vec<Arg> {
     let mut options: Vec<_> = OPTIONS.iter().collect();
     options.sort_by_key(|option| option.heading());
     let options = options.into_iter().map(|option| {
-        let arg = Arg::new(option.key).long(option.flag()).value_name(option.value);
-        let arg = match option.value {
+        let arg = Arg::new(option.key).long(option.flag()).value_name(option.value_name);
+        let arg = match option.value_name {
             "BOOL" => arg.num_args(0..=1).default_missing_value("true"),
             "DIR" => arg.value_hint(ValueHint::DirPath),
             "FILE" => arg.value_hint(ValueHint::FilePath),
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tree_is_consistent() {
+    fn the_clap_command_tree_is_consistent() {
         parser().debug_assert();
         assert!(SERVER_DETAILS.contains(crate::PASSWORD_VARIABLE));
         assert!(MAIN_OPTIONS.iter().all(|(key, _)| OPTIONS.iter().any(|it| it.key == *key)));

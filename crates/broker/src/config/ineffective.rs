@@ -3,78 +3,80 @@
 
 use super::options::{OPTIONS, defaults};
 use super::subcommands::Subcommand;
-use super::{Settings, Source};
+use super::{OptionSource, Settings};
 use crate::Config;
 use crate::backup::socket;
-use crate::tier_decision::records_bucket;
+use crate::tier_decision::has_bucket_record;
 
 /// Options that depend on a feature.
-struct Dependency {
+struct FeatureDependency {
     prefixes: &'static [&'static str],
     is_on: fn(&Config) -> bool,
     /// What turns the feature on.
-    needs: &'static str,
+    enabling_flag: &'static str,
 }
 
-const DEPENDENCIES: [Dependency; 4] = [
-    Dependency {
+const DEPENDENCIES: [FeatureDependency; 4] = [
+    FeatureDependency {
         prefixes: &["metrics_"],
         is_on: |config| config.metrics.is_some(),
-        needs: "--metrics",
+        enabling_flag: "--metrics",
     },
-    Dependency {
+    FeatureDependency {
         prefixes: &["tier_"],
         is_on: |config| config.tier.location.is_some(),
-        needs: "--tier",
+        enabling_flag: "--tier",
     },
-    Dependency {
+    FeatureDependency {
         prefixes: &["cluster_second_secret_file", "cluster_election", "cluster_checkpoint"],
         is_on: |config| config.cluster.listen.is_some(),
-        needs: "--cluster-listen",
+        enabling_flag: "--cluster-listen",
     },
-    Dependency {
+    FeatureDependency {
         prefixes: &["journal_bytes"],
         is_on: |config| config.journal || config.journals_on_demand(),
-        needs: "--journal true or auto",
+        enabling_flag: "--journal true or auto",
     },
 ];
 
 pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String> {
     let data = &settings.broker.data;
     let why = match command.path {
-        "" | "print-config" => return of_features(settings),
+        "" | "print-config" => return disabled_feature_warnings(settings),
         // The socket may be stale, so the warning is conditional.
-        "backup" | "losses" if data.join(socket::NAME).exists() => {
+        "backup" | "losses" if data.join(socket::FILE_NAME).exists() => {
             "if a broker is running, because it then does the work with its own options"
         }
-        "tier confirm" | "tier claim" | "tier discard" if records_bucket(data) => {
+        "tier confirm" | "tier claim" | "tier discard" if has_bucket_record(data) => {
             "because the decision applies to the bucket that this directory's broker uses"
         }
         _ => return Vec::new(),
     };
     let flags = OPTIONS.iter().zip(&settings.sources).filter(|(option, source)| {
         let is_local = option.key == "data" || option.key.starts_with("log_");
-        **source == Source::CommandLine && command.uses(option.key) && !is_local
+        **source == OptionSource::CommandLine && command.uses(option.key) && !is_local
     });
     flags.map(|(option, _)| format!("--{} has no effect {why}", option.flag())).collect()
 }
 
 /// One warning for each option of a feature that is off. A file that `print-config` wrote lists the
 /// defaults, which get none.
-fn of_features(settings: &Settings) -> Vec<String> {
+fn disabled_feature_warnings(settings: &Settings) -> Vec<String> {
     let defaults = defaults();
     let chosen = OPTIONS.iter().zip(&settings.sources).filter(|(option, source)| {
-        **source == Source::CommandLine || (option.show)(settings) != (option.show)(&defaults)
+        **source == OptionSource::CommandLine
+            || (option.to_toml)(settings) != (option.to_toml)(&defaults)
     });
     let warnings = chosen.filter_map(|(option, source)| {
-        let covers = |it: &&Dependency| it.prefixes.iter().any(|key| option.key.starts_with(key));
+        let covers =
+            |it: &&FeatureDependency| it.prefixes.iter().any(|key| option.key.starts_with(key));
         let off = DEPENDENCIES.iter().find(covers).filter(|it| !(it.is_on)(&settings.broker))?;
         let name = match source {
-            Source::CommandLine => format!("--{}", option.flag()),
-            Source::Environment => option.variable(),
-            Source::File { .. } | Source::Default => option.key.to_owned(),
+            OptionSource::CommandLine => format!("--{}", option.flag()),
+            OptionSource::Environment => option.variable(),
+            OptionSource::File { .. } | OptionSource::Default => option.key.to_owned(),
         };
-        Some(format!("{name} has no effect without {}", off.needs))
+        Some(format!("{name} has no effect without {}", off.enabling_flag))
     });
     warnings.collect()
 }

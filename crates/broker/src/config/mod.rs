@@ -26,14 +26,14 @@ mod file;
 mod flags;
 mod grammar;
 mod ineffective;
-mod kinds;
+mod legacy_flags;
 mod options;
 mod overlap;
 mod password;
 mod path;
 mod read;
-mod released_flags;
 mod subcommands;
+mod values;
 mod variables;
 
 use std::path::PathBuf;
@@ -59,7 +59,7 @@ pub struct Settings {
     /// The file with the root password.
     password_file: Option<PathBuf>,
     /// Where each option is from, in the order of the table.
-    sources: Vec<Source>,
+    sources: Vec<OptionSource>,
     /// The command line names no command.
     serves: bool,
     /// Options that have no effect.
@@ -94,7 +94,7 @@ pub struct Settings {
 
 /// Where the value of an option is from. The last one that has any holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Source {
+enum OptionSource {
     Default,
     File { line: usize },
     Environment,

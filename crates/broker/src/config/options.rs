@@ -10,22 +10,22 @@ use corelog::machine::{DirectIo, Resources, Runtime};
 use corelog_tier::Location;
 
 use super::Settings;
-use super::kinds::{Kind, Open, Size, Word};
+use super::values::{OptionValue, OptionalLimit, Size, Textual};
 use crate::{Config, LogFormat, LogLevel};
 
 /// An option.
-pub(super) struct Opt {
+pub(super) struct OptionSpec {
     /// As the file has it; flag and variable follow from it.
     pub(super) key: &'static str,
     /// What its value is, in a word.
-    pub(super) value: &'static str,
+    pub(super) value_name: &'static str,
     pub(super) help: &'static str,
     pub(super) set: fn(&mut Settings, &str) -> Result<(), String>,
     /// Its value as it stands in a file; `None` where that says it by saying nothing.
-    pub(super) show: fn(&Settings) -> Option<String>,
+    pub(super) to_toml: fn(&Settings) -> Option<String>,
 }
 
-impl Opt {
+impl OptionSpec {
     /// `--log-level`, without the dashes in front.
     pub(super) fn flag(&self) -> String {
         self.key.replace('_', "-")
@@ -53,7 +53,7 @@ impl Opt {
     pub(super) fn long_help(&self, defaults: &Settings) -> String {
         let mut help = self.help.to_owned();
         // The data directory of the defaults is nobody's.
-        if let Some(default) = (self.show)(defaults).filter(|_| self.key != "data") {
+        if let Some(default) = (self.to_toml)(defaults).filter(|_| self.key != "data") {
             let _ = write!(help, " [default: {}]", default.trim_matches('"'));
         }
         help + " [env: " + &self.variable() + "]"
@@ -88,7 +88,7 @@ pub(super) fn defaults() -> Settings {
         log_level: LogLevel::default(),
         log_format: LogFormat::default(),
         stop_timeout: Duration::from_secs(10),
-        sources: vec![super::Source::Default; OPTIONS.len()],
+        sources: vec![super::OptionSource::Default; OPTIONS.len()],
         password_file: None,
         serves: true,
         warnings: Vec::new(),
@@ -114,8 +114,8 @@ macro_rules! option {
         $key:literal, $value:literal or $none:literal, in $wrap:ident, $($field:ident).+,
         $help:literal
     ) => {
-        Opt {
-            key: $key, value: $value, help: $help,
+        OptionSpec {
+            key: $key, value_name: $value, help: $help,
             set: |settings, text| {
                 settings.$($field).+ = match text.eq_ignore_ascii_case($none) {
                     true => None,
@@ -123,44 +123,44 @@ macro_rules! option {
                 };
                 Ok(())
             },
-            show: |settings| settings.$($field).+.map($wrap).show(),
+            to_toml: |settings| settings.$($field).+.map($wrap).to_toml(),
         }
     };
     ($key:literal, $value:literal or $none:literal, $kind:ty, $($field:ident).+, $help:literal) => {
-        Opt {
-            key: $key, value: $value, help: $help,
+        OptionSpec {
+            key: $key, value_name: $value, help: $help,
             set: |settings, text| {
                 settings.$($field).+ = match text.eq_ignore_ascii_case($none) {
                     true => None,
-                    false => <$kind as Kind>::parse(text)?,
+                    false => <$kind as OptionValue>::parse(text)?,
                 };
                 Ok(())
             },
             // Omitting an option that was turned off would bring its default back.
-            show: |settings| {
+            to_toml: |settings| {
                 let none = || defaults().$($field).+.map(|_| format!("{:?}", $none));
-                settings.$($field).+.show().or_else(none)
+                settings.$($field).+.to_toml().or_else(none)
             },
         }
     };
     ($key:literal, $value:literal, in $wrap:ident, $($field:ident).+, $help:literal) => {
-        Opt {
-            key: $key, value: $value, help: $help,
+        OptionSpec {
+            key: $key, value_name: $value, help: $help,
             set: |settings, text| {
                 settings.$($field).+ = $wrap::parse(text)?.0;
                 Ok(())
             },
-            show: |settings| $wrap(settings.$($field).+).show(),
+            to_toml: |settings| $wrap(settings.$($field).+).to_toml(),
         }
     };
     ($key:literal, $value:literal, $kind:ty, $($field:ident).+, $help:literal) => {
-        Opt {
-            key: $key, value: $value, help: $help,
+        OptionSpec {
+            key: $key, value_name: $value, help: $help,
             set: |settings, text| {
-                settings.$($field).+ = <$kind as Kind>::parse(text)?;
+                settings.$($field).+ = <$kind as OptionValue>::parse(text)?;
                 Ok(())
             },
-            show: |settings| settings.$($field).+.show(),
+            to_toml: |settings| settings.$($field).+.to_toml(),
         }
     };
 }
@@ -172,15 +172,15 @@ fn set_journal(settings: &mut Settings, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn show_journal(settings: &Settings) -> Option<String> {
+fn journal_to_toml(settings: &Settings) -> Option<String> {
     match settings.broker.journal || !settings.broker.journal_on_demand? {
-        true => settings.broker.journal.show(),
+        true => settings.broker.journal.to_toml(),
         false => Some("\"auto\"".to_owned()),
     }
 }
 
 #[rustfmt::skip]
-pub(super) const OPTIONS: &[Opt] = &[
+pub(super) const OPTIONS: &[OptionSpec] = &[
     option!("data", "DIR", PathBuf, broker.data,
         "Data directory, created if missing"),
     option!("listen", "ADDRESS", SocketAddr, broker.listen,
@@ -212,7 +212,7 @@ pub(super) const OPTIONS: &[Opt] = &[
         "I/O runtime: ring, glommio or epoll; by default ring, or epoll without io_uring"),
     option!("sync_interval", "TIME" or "off", Option<Duration>, broker.sync_interval,
         "Make every message durable about this long after it was sent; at least 10ms, or off"),
-    Opt { key: "journal", value: "BOOL", set: set_journal, show: show_journal,
+    OptionSpec { key: "journal", value_name: "BOOL", set: set_journal, to_toml: journal_to_toml,
         help: "Share one write among small batches to many partitions: true, false or auto (when \
                it pays); by default auto in a data directory that was created without this option" },
     option!("journal_bytes", "SIZE" or "auto", in Size, broker.journal_bytes,
@@ -255,15 +255,15 @@ pub(super) const OPTIONS: &[Opt] = &[
         "Let polls skip all damage, present and future. Prefer `corelog-broker losses`, which accepts chosen losses"),
     option!("retention_ignores_consumers", "BOOL", bool, broker.retention_ignores_consumers,
         "Let retention delete messages that consumers have not read"),
-    option!("log_level", "LEVEL", in Word, log_level,
+    option!("log_level", "LEVEL", in Textual, log_level,
         "Log level: off, error, warn, info, debug or trace"),
-    option!("log_format", "FORMAT", in Word, log_format,
+    option!("log_format", "FORMAT", in Textual, log_format,
         "Log format: text or json; one line per event, on standard error"),
     option!("stop_timeout", "TIME", Duration, stop_timeout,
         "Time that connections get to finish their requests during shutdown"),
     option!("connections", "N", usize, broker.clients.connections,
         "Maximum number of connections, capped at half of the open file limit"),
-    option!("connections_per_shard", "N", in Open, broker.clients.connections_per_shard,
+    option!("connections_per_shard", "N", in OptionalLimit, broker.clients.connections_per_shard,
         "Maximum number of connections per shard; no separate limit by default"),
     option!("frame_bytes", "SIZE", in Size, broker.clients.frame_bytes,
         "Maximum request frame size, up to 64 MiB"),
@@ -272,7 +272,7 @@ pub(super) const OPTIONS: &[Opt] = &[
          grows with the number of shards"),
     option!("reply_memory", "SIZE", in Size, broker.clients.reply_memory,
         "Total memory for unsent replies; the default grows with the number of shards"),
-    option!("failed_logins", "N", in Word, broker.clients.failed_logins,
+    option!("failed_logins", "N", in Textual, broker.clients.failed_logins,
         "Failed logins allowed per address per minute; further attempts are rejected"),
     option!("login_timeout", "TIME", Duration, broker.clients.login_timeout,
         "Close a connection that has not logged in within this time"),
@@ -320,7 +320,7 @@ mod tests {
 
     /// What an option shows can be set, and is the same then.
     #[test]
-    fn what_is_shown_can_be_read() {
+    fn every_formatted_option_parses_back_to_the_same_value() {
         let mut settings = defaults();
         settings.broker.data = "/data".into();
         settings.broker.metrics = Some(SocketAddr::from(([127, 0, 0, 1], 1)));
@@ -329,10 +329,10 @@ mod tests {
         settings.broker.journal_bytes = Some(1 << 20);
         settings.broker.open_lazily = Some(false);
         for option in OPTIONS {
-            let Some(shown) = (option.show)(&settings) else { continue };
+            let Some(shown) = (option.to_toml)(&settings) else { continue };
             let mut again = settings.clone();
             (option.set)(&mut again, shown.trim_matches('"')).unwrap();
-            assert_eq!((option.show)(&again), Some(shown), "{}", option.key);
+            assert_eq!((option.to_toml)(&again), Some(shown), "{}", option.key);
         }
     }
 

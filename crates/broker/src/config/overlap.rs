@@ -8,13 +8,13 @@ use super::Settings;
 pub(super) fn find(settings: &Settings) -> Option<String> {
     let bucket = settings.broker.tier.location.as_ref()?.directory()?;
     let output = settings.backup.as_ref().or(settings.restore.then_some(&settings.broker.data))?;
-    resolved(output)?.starts_with(resolved(bucket)?).then(|| {
+    resolve_existing_prefix(output)?.starts_with(resolve_existing_prefix(bucket)?).then(|| {
         format!("{output:?} is inside the bucket {bucket:?}; choose a directory outside it")
     })
 }
 
 /// The absolute path, with the links of its existing part followed.
-fn resolved(path: &Path) -> Option<PathBuf> {
+fn resolve_existing_prefix(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
     let resolve = |part: &Path| Some(part.canonicalize().ok()?.join(path.strip_prefix(part).ok()?));
     path.ancestors().find_map(resolve)

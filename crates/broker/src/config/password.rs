@@ -6,10 +6,10 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use super::options::find;
-use super::{ConfigError, Settings, Source};
+use super::{ConfigError, OptionSource, Settings};
 use crate::{PASSWORD_VARIABLE, RootPassword};
 
-const OPTION: &str = "root_password_file";
+const PASSWORD_FILE_OPTION: &str = "root_password_file";
 const FILE_BYTES_MAX: u64 = 4096;
 
 /// Sets the password from `variable` or from the file, whichever has the higher precedence. The file is
@@ -20,10 +20,10 @@ pub(super) fn resolve(
     is_needed: bool,
 ) -> Result<(), ConfigError> {
     let failed = |name: &str, why| ConfigError::Value { name: name.to_owned(), why };
-    let source = find(OPTION).map(|option| settings.sources[option]);
-    if let Some(text) = variable.filter(|_| source != Some(Source::CommandLine)) {
+    let source = find(PASSWORD_FILE_OPTION).map(|option| settings.sources[option]);
+    if let Some(text) = variable.filter(|_| source != Some(OptionSource::CommandLine)) {
         let password = match text.to_str() {
-            _ if source == Some(Source::Environment) => {
+            _ if source == Some(OptionSource::Environment) => {
                 Err(format!("{PASSWORD_VARIABLE}_FILE is set too; unset one of them"))
             }
             Some(text) => RootPassword::new(text).map_err(|error| error.to_string()),
@@ -32,7 +32,8 @@ pub(super) fn resolve(
         settings.broker.password = Some(password.map_err(|why| failed(PASSWORD_VARIABLE, why))?);
         settings.password_file = None;
     } else if let Some(path) = settings.password_file.as_ref().filter(|_| is_needed) {
-        let unusable = |error| failed(OPTION, format!("cannot use {}: {error}", path.display()));
+        let unusable =
+            |error| failed(PASSWORD_FILE_OPTION, format!("cannot use {}: {error}", path.display()));
         settings.broker.password = Some(read(path).map_err(unusable)?);
     }
     Ok(())

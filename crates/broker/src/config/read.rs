@@ -3,9 +3,9 @@
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
 
-use super::flags::Flags;
-use super::options::{OPTIONS, Opt, defaults};
-use super::{ConfigError, Settings, Source, file, ineffective, overlap, password, path};
+use super::flags::CommandLine;
+use super::options::{OPTIONS, OptionSpec, defaults};
+use super::{ConfigError, OptionSource, Settings, file, ineffective, overlap, password, path};
 use crate::PASSWORD_VARIABLE;
 use crate::log::Events;
 
@@ -18,7 +18,7 @@ pub fn read(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Settings, ConfigError> {
-    let mut flags = Flags::parse(args)?;
+    let mut flags = CommandLine::parse(args)?;
     let mut settings = defaults();
     flags.select_command(&mut settings);
     let expand = |name: &str, text: &OsStr| {
@@ -26,38 +26,41 @@ pub fn read(
         expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })
     };
     settings.backup = settings.backup.map(|to| expand("backup", to.as_os_str())).transpose()?;
-    let named = match flags.config() {
+    let named = match flags.config_path() {
         Some(path) => Some(expand("--config", path.as_os_str())),
         None => variable("CORELOG_CONFIG").map(|text| expand("CORELOG_CONFIG", &text)),
     };
-    let mut set = |place: usize, source, text: &OsStr| {
-        settings.sources[place] = source;
-        set(&mut settings, &OPTIONS[place], text, variable("HOME"))
+    let mut set = |index: usize, source, text: &OsStr| {
+        settings.sources[index] = source;
+        set(&mut settings, &OPTIONS[index], text, variable("HOME"))
     };
     if let Some(path) = named.transpose()? {
         for file::Entry { option, line, text } in file::read(&path)? {
-            set(option, Source::File { line }, text.as_ref()).map_err(|why| ConfigError::File {
-                path: path.clone(),
-                line: Some(line),
-                why: format!("{}: {why}", OPTIONS[option].key),
+            set(option, OptionSource::File { line }, text.as_ref()).map_err(|why| {
+                ConfigError::File {
+                    path: path.clone(),
+                    line: Some(line),
+                    why: format!("{}: {why}", OPTIONS[option].key),
+                }
             })?;
         }
     }
-    for (place, option) in OPTIONS.iter().enumerate() {
+    for (index, option) in OPTIONS.iter().enumerate() {
         if let Some(text) = variable(&option.variable()) {
-            set(place, Source::Environment, &text)
+            set(index, OptionSource::Environment, &text)
                 .map_err(|why| ConfigError::Value { name: option.variable(), why })?;
         }
         if let Some(text) = flags.option(option.key) {
-            set(place, Source::CommandLine, text.as_ref())
+            set(index, OptionSource::CommandLine, text.as_ref())
                 .map_err(|why| ConfigError::Value { name: format!("--{}", option.flag()), why })?;
         }
     }
-    let given = OPTIONS.iter().zip(&settings.sources).filter(|(_, it)| **it != Source::Default);
-    settings.broker.explicit = given.map(|(option, _)| option.key).collect();
-    settings.broker.grow_cache = !settings.broker.explicit.contains(&"engine_cache_bytes");
+    let given =
+        OPTIONS.iter().zip(&settings.sources).filter(|(_, it)| **it != OptionSource::Default);
+    settings.broker.explicit_options = given.map(|(option, _)| option.key).collect();
+    settings.broker.grow_cache = !settings.broker.explicit_options.contains(&"engine_cache_bytes");
     password::resolve(&mut settings, variable(PASSWORD_VARIABLE), flags.needs_password())?;
-    settings.cluster = flags.cluster(settings.broker.password.as_ref())?;
+    settings.cluster = flags.cluster_action(settings.broker.password.as_ref())?;
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
     }
@@ -70,12 +73,12 @@ pub fn read(
 /// Expands a path, and trims any other value.
 fn set(
     settings: &mut Settings,
-    option: &Opt,
+    option: &OptionSpec,
     text: &OsStr,
     home: Option<OsString>,
 ) -> Result<(), String> {
     let invalid = || "the value is not valid UTF-8".to_owned();
-    match option.value {
+    match option.value_name {
         "DIR" | "FILE" | "URL" => {
             (option.set)(settings, path::expand(text, home)?.to_str().ok_or_else(invalid)?)
         }
@@ -104,22 +107,22 @@ impl Settings {
         let mut out = String::from(
             "# Effective configuration. Each comment names the source of the value.\n",
         );
-        let from = |option: &Opt, source| match source {
-            Source::Default => "default".to_owned(),
-            Source::File { line } => format!("config file, line {line}"),
-            Source::Environment => option.variable(),
-            Source::CommandLine => format!("--{}", option.flag()),
+        let from = |option: &OptionSpec, source| match source {
+            OptionSource::Default => "default".to_owned(),
+            OptionSource::File { line } => format!("config file, line {line}"),
+            OptionSource::Environment => option.variable(),
+            OptionSource::CommandLine => format!("--{}", option.flag()),
         };
         for (option, source) in OPTIONS.iter().zip(&self.sources) {
             let from = from(option, *source);
             // Printed as a value, the default would switch growth off in a saved file.
             let grows = option.key == "engine_cache_bytes" && self.broker.grow_cache;
-            let value = (option.show)(self).filter(|_| !grows);
+            let value = (option.to_toml)(self).filter(|_| !grows);
             // Unset, it would be read back as its default.
             let off = || (option.key == "tier_seal_after").then(|| "\"off\"".to_owned());
             let written = match value.or_else(off) {
                 // A saved file would otherwise make the value explicit.
-                Some(value) if option.is_scaled() && *source == Source::Default => {
+                Some(value) if option.is_scaled() && *source == OptionSource::Default => {
                     writeln!(out, "# {} = {value} # default, scaled to the machine", option.key)
                 }
                 Some(value) => writeln!(out, "{} = {value} # {from}", option.key),
@@ -149,7 +152,7 @@ mod tests {
         read(args, |name| find(name).map(|(_, value)| OsString::from(value)))
     }
 
-    fn refused(args: &[&str], env: &[(&str, &str)]) -> String {
+    fn error_message(args: &[&str], env: &[(&str, &str)]) -> String {
         read_all(args, env).expect_err("something is wrong").to_string()
     }
 
@@ -162,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_holds_before_the_environment_before_the_file() {
+    fn flags_override_the_environment_which_overrides_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("broker.toml");
         let file = "data = \"/file\"\nidle_timeout = \"1s\"\nlogin_timeout = \"1s\"\n\
@@ -199,7 +202,7 @@ mod tests {
 
     /// What is printed is a file that says the same.
     #[test]
-    fn what_is_printed_can_be_read_again_and_has_no_secrets() {
+    fn the_printed_configuration_round_trips_and_omits_the_password() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("printed.toml");
         let env = [("CORELOG_ROOT_PASSWORD", "top-secret"), ("CORELOG_DATA", "/d")];
@@ -217,22 +220,26 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_place() {
-        assert!(refused(&[], &[]).contains("--data"));
-        assert!(refused(&["--data", "/d", "--listen", "here"], &[]).starts_with("--listen: "));
-        let text = refused(&["--data", "/d"], &[("CORELOG_SHARDS", "many")]);
+    fn a_configuration_error_names_its_flag_variable_or_line() {
+        assert!(error_message(&[], &[]).contains("--data"));
+        assert!(
+            error_message(&["--data", "/d", "--listen", "here"], &[]).starts_with("--listen: ")
+        );
+        let text = error_message(&["--data", "/d"], &[("CORELOG_SHARDS", "many")]);
         assert_eq!(text, "CORELOG_SHARDS: \"many\": expected a non-negative integer");
-        let text = refused(&["--data", "/d"], &[("CORELOG_ROOT_PASSWORD", "ab")]);
+        let text = error_message(&["--data", "/d"], &[("CORELOG_ROOT_PASSWORD", "ab")]);
         assert_eq!(text, "CORELOG_ROOT_PASSWORD: the password must be 3 to 100 bytes long, got 2");
-        assert!(refused(&["--root-password", "x"], &[]).contains("unexpected argument"));
+        assert!(error_message(&["--root-password", "x"], &[]).contains("unexpected argument"));
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.toml");
         let config = ["--config", path.to_str().unwrap()];
-        assert!(refused(&config, &[]).contains("x.toml: No such file"));
+        assert!(error_message(&config, &[]).contains("x.toml: No such file"));
         std::fs::write(&path, "data = \"/d\"\nsharts = 2\n").unwrap();
-        let text = refused(&config, &[]);
+        let text = error_message(&config, &[]);
         assert!(text.contains("x.toml:2: unknown key \"sharts\""), "{text}");
         std::fs::write(&path, "data = \"/d\"\n\nlog_level = \"loud\"\n").unwrap();
-        assert!(refused(&config, &[]).contains("x.toml:3: log_level: \"loud\": expected one of"));
+        assert!(
+            error_message(&config, &[]).contains("x.toml:3: log_level: \"loud\": expected one of")
+        );
     }
 }

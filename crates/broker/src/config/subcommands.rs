@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, value_parser};
 use clap_complete::Shell;
 
-use super::kinds::Kind;
+use super::values::OptionValue;
 
 /// A subcommand, a group of subcommands, or the server itself.
 pub(super) struct Subcommand {
@@ -51,28 +51,28 @@ fn matches(pattern: &str, key: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == key, |prefix| key.starts_with(prefix))
 }
 
-const ALL: &str = "*";
-const DATA: &str = "config data";
-const LOG: &str = "log_*";
+const ALL_OPTIONS: &str = "*";
+const DATA_OPTIONS: &str = "config data";
+const LOG_OPTIONS: &str = "log_*";
 /// For a command that opens a stopped directory.
-const ENGINE: &str = "shards cpus pin memory_limit prefault direct_io runtime sync_interval \
+const ENGINE_OPTIONS: &str = "shards cpus pin memory_limit prefault direct_io runtime sync_interval \
                       journal_bytes skip_damage engine_*";
 /// For a command that opens a stopped directory and writes to its bucket.
-const TIERING: &str =
+const TIERING_OPTIONS: &str =
     "journal tier tier_local_* tier_seal_after tier_delete_after tier_cache_bytes";
 /// For a command that connects to a running node.
-const PEER: &str = "config cluster_listen cluster_advertise cluster_secret_file \
+const PEER_OPTIONS: &str = "config cluster_listen cluster_advertise cluster_secret_file \
                     cluster_second_secret_file cluster_tls_ca";
 
 fn switch(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
 }
 
-fn node() -> Arg {
+fn node_arg() -> Arg {
     Arg::new("node").value_name("NODE").required(true).help("A member's id or peer address")
 }
 
-fn address() -> Arg {
+fn address_arg() -> Arg {
     Arg::new("address").value_name("HOST:PORT").required(true).help("The new node's peer address")
 }
 
@@ -87,7 +87,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         examples: "CORELOG_ROOT_PASSWORD=iggy corelog-broker --data data\n\
                    corelog-broker --data data --tls-cert cert.pem --tls-key key.pem\n\
                    corelog-broker backup --data data monday",
-        options: &[ALL],
+        options: &[ALL_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -98,7 +98,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   of the backup. With tiering, first run `corelog-broker tier take-over` there.",
         examples: "corelog-broker backup --data data monday\n\
                    corelog-broker backup --config broker.toml --self-contained monday",
-        options: &[DATA, ENGINE, LOG, "tier"],
+        options: &[DATA_OPTIONS, ENGINE_OPTIONS, LOG_OPTIONS, "tier"],
         args: || vec![
             Arg::new("destination").value_name("DEST").required(true)
                 .value_parser(value_parser!(PathBuf)).help("A new or empty directory"),
@@ -111,7 +111,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The command waits for the result, and fails if damage remains. To check a \
                   stopped directory, use `corelog-dump verify`.",
         examples: "corelog-broker scrub --data data",
-        options: &[DATA],
+        options: &[DATA_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -121,13 +121,13 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
                   options. Otherwise this command opens the directory.",
         examples: "corelog-broker losses --data data --full\n\
                    corelog-broker losses --data data --accept all",
-        options: &[DATA, ENGINE, "tier tier_cache_bytes"],
+        options: &[DATA_OPTIONS, ENGINE_OPTIONS, "tier tier_cache_bytes"],
         args: || vec![
             switch("full", "Verify every message, including the evicted ones, not only known damage"),
             Arg::new("accept").long("accept").value_name("ID").num_args(1..).value_delimiter(',')
                 .action(ArgAction::Append).help("Give up these losses, or `all`, after a confirmation"),
             switch("yes", "Accept without a prompt").requires("accept"),
-            Arg::new("timeout").long("timeout").value_name("TIME").value_parser(<Duration as Kind>::parse)
+            Arg::new("timeout").long("timeout").value_name("TIME").value_parser(<Duration as OptionValue>::parse)
                 .help("Stop after this long; by default 1min, or never with --full"),
         ],
     },
@@ -137,7 +137,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Use this on a stopped directory whose catalog is lost or outdated, or to import \
                   an Iggy server's data.",
         examples: "corelog-broker rebuild-catalog --data data",
-        options: &[DATA],
+        options: &[DATA_OPTIONS],
         args: || vec![
             Arg::new("durability").value_name("DURABILITY").value_parser(DURABILITIES).ignore_case(true)
                 .default_value("persisted").help("The durability of the adopted topics"),
@@ -158,7 +158,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Print the members, the leader and each node's progress",
         details: "",
         examples: "corelog-broker cluster status --config node1.toml",
-        options: &[PEER],
+        options: &[PEER_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -166,7 +166,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Create a cluster whose only member is this node",
         details: "The node keeps its data. Run this once, on one node, and then add the others.",
         examples: "corelog-broker cluster init --config node1.toml",
-        options: &[PEER],
+        options: &[PEER_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -174,8 +174,8 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Add a running node that has an empty data directory",
         details: "",
         examples: "corelog-broker cluster add node2.example:8100 --config node1.toml",
-        options: &[PEER],
-        args: || vec![address()],
+        options: &[PEER_OPTIONS],
+        args: || vec![address_arg()],
     },
     Subcommand {
         path: "cluster remove",
@@ -183,23 +183,23 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Stop it afterwards, but keep its directory until `corelog-broker scrub` succeeds \
                   on the other nodes.",
         examples: "corelog-broker cluster remove node3.example:8100 --config node1.toml",
-        options: &[PEER],
-        args: || vec![node()],
+        options: &[PEER_OPTIONS],
+        args: || vec![node_arg()],
     },
     Subcommand {
         path: "cluster replace",
         summary: "Replace a member with a running, empty node",
         details: "",
         examples: "corelog-broker cluster replace node3:8100 node4:8100 --config node1.toml",
-        options: &[PEER],
-        args: || vec![node(), address()],
+        options: &[PEER_OPTIONS],
+        args: || vec![node_arg(), address_arg()],
     },
     Subcommand {
         path: "cluster upgrade",
         summary: "Raise the cluster to the highest level that all members support",
         details: "Afterwards, no node can roll back to a release without that level.",
         examples: "corelog-broker cluster upgrade --config node1.toml",
-        options: &[PEER],
+        options: &[PEER_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -208,7 +208,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The new password comes from CORELOG_ROOT_PASSWORD or --root-password-file.",
         examples: "corelog-broker cluster reset-password --config node1.toml \\\n    \
                    --root-password-file new-password",
-        options: &[PEER, "root_password_file"],
+        options: &[PEER_OPTIONS, "root_password_file"],
         args: Vec::new,
     },
     Subcommand {
@@ -216,7 +216,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Continue with this node alone after a majority is lost",
         details: "Messages that only the other nodes had are lost. Read docs/cluster.md first.",
         examples: "corelog-broker cluster force-init --config node1.toml",
-        options: &[PEER],
+        options: &[PEER_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -234,7 +234,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "The data directory must be new or empty. The command prints where each log ends. \
                   The former node can then no longer write to the bucket.",
         examples: "corelog-broker tier restore --data new --tier s3://logs/node1",
-        options: &[DATA, "tier journal"],
+        options: &[DATA_OPTIONS, "tier journal"],
         args: || vec![
             switch("read-only", "Rehearse: neither this command nor a broker on the new directory writes to the bucket"),
         ],
@@ -245,7 +245,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "Use this for a backup or a fenced directory. It adopts what only the bucket has, \
                   and changes nothing if the two have diverged.",
         examples: "corelog-broker tier take-over --data data --tier s3://logs/node1",
-        options: &[DATA, ENGINE, TIERING],
+        options: &[DATA_OPTIONS, ENGINE_OPTIONS, TIERING_OPTIONS],
         args: || vec![
             switch("keep-local", "Where the two have diverged, continue with the local messages. The bucket's are \
                                   kept there, but not served"),
@@ -257,7 +257,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         details: "It uploads and verifies all messages, consumer offsets and users. Follow it with \
                   `corelog-broker tier restore` on the new machine.",
         examples: "corelog-broker tier hand-over --data data --tier s3://logs/node1",
-        options: &[DATA, ENGINE, TIERING, LOG],
+        options: &[DATA_OPTIONS, ENGINE_OPTIONS, TIERING_OPTIONS, LOG_OPTIONS],
         args: Vec::new,
     },
     Subcommand {
@@ -265,7 +265,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Confirm that a copied or moved directory replaces the original",
         details: "The broker may keep running. The original must stay stopped.",
         examples: "corelog-broker tier confirm --data data",
-        options: &[DATA, "tier"],
+        options: &[DATA_OPTIONS, "tier"],
         args: Vec::new,
     },
     Subcommand {
@@ -273,7 +273,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Continue in a bucket that is empty or has lost its catalog",
         details: "Restart the broker afterwards.",
         examples: "corelog-broker tier claim --data data",
-        options: &[DATA, "tier"],
+        options: &[DATA_OPTIONS, "tier"],
         args: Vec::new,
     },
     Subcommand {
@@ -281,7 +281,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Keep an outdated catalog, and DELETE what only the bucket has",
         details: "This applies only after the broker has logged tier_catalog_outdated.",
         examples: "corelog-broker tier discard --data data",
-        options: &[DATA, "tier"],
+        options: &[DATA_OPTIONS, "tier"],
         args: || vec![switch("yes", "Delete without a prompt")],
     },
     Subcommand {
@@ -289,7 +289,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
         summary: "Check the options, and print them as TOML",
         details: "It takes every option of the server. A comment names the source of each value.",
         examples: "corelog-broker print-config --config broker.toml",
-        options: &[ALL],
+        options: &[ALL_OPTIONS],
         args: Vec::new,
     },
     Subcommand {

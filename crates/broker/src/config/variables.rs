@@ -3,14 +3,14 @@
 use std::ffi::OsString;
 use std::fmt;
 
-use super::options::{OPTIONS, Opt};
+use super::options::{OPTIONS, OptionSpec};
 use crate::PASSWORD_VARIABLE;
 use crate::log::Events;
 
 const PREFIX: &str = "CORELOG_";
 
 /// The variables of Corelog's scripts and tests, which a broker inherits. Those that end in `_` are prefixes.
-const OF_TOOLS: &str = "BIN BROKER CANARY COMMIT FAULTS_ IGGY_CLI MATRIX MATRIX_ OLD_ POWERCUT_ \
+const TOOL_VARIABLES: &str = "BIN BROKER CANARY COMMIT FAULTS_ IGGY_CLI MATRIX MATRIX_ OLD_ POWERCUT_ \
                         PYTHON SEEDS SIM TEST_ UPDATE";
 
 /// An environment variable that looks like an option and has no effect.
@@ -25,7 +25,7 @@ impl UnknownVariable {
     pub fn among(names: impl IntoIterator<Item = OsString>) -> Vec<UnknownVariable> {
         let names: Vec<_> = names.into_iter().map(|it| it.to_string_lossy().into_owned()).collect();
         let others = [PASSWORD_VARIABLE, "CORELOG_CONFIG"].map(str::to_owned);
-        let known: Vec<_> = OPTIONS.iter().map(Opt::variable).chain(others).collect();
+        let known: Vec<_> = OPTIONS.iter().map(OptionSpec::variable).chain(others).collect();
         let services: Vec<_> =
             names.iter().filter_map(|it| it.strip_suffix("SERVICE_HOST")).collect();
         let is_link = |name: &str| {
@@ -35,8 +35,9 @@ impl UnknownVariable {
         let unknown = names.iter().filter_map(|name| {
             let upper = name.to_ascii_uppercase();
             let key = upper.strip_prefix(PREFIX)?;
-            (!known.contains(name) && !is_of_tools(key) && !is_link(name))
-                .then(|| UnknownVariable { name: name.clone(), suggestion: closest(key, &known) })
+            (!known.contains(name) && !is_tool_variable(key) && !is_link(name)).then(|| {
+                UnknownVariable { name: name.clone(), suggestion: closest_variable(key, &known) }
+            })
         });
         unknown.collect()
     }
@@ -57,11 +58,11 @@ impl fmt::Display for UnknownVariable {
     }
 }
 
-fn is_of_tools(key: &str) -> bool {
-    OF_TOOLS.split(' ').any(|own| key == own || (own.ends_with('_') && key.starts_with(own)))
+fn is_tool_variable(key: &str) -> bool {
+    TOOL_VARIABLES.split(' ').any(|own| key == own || (own.ends_with('_') && key.starts_with(own)))
 }
 
-fn closest(key: &str, known: &[String]) -> Option<String> {
+fn closest_variable(key: &str, known: &[String]) -> Option<String> {
     let key = if matches!(key, "PORT" | "HOST" | "ADDRESS") { "LISTEN" } else { key };
     let scores = known.iter().map(|name| {
         let full = &name[PREFIX.len()..];

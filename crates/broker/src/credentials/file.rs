@@ -20,10 +20,10 @@ pub(crate) const NAME: &str = "root-password";
 /// The hash of the root user's password cannot be read or stored.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct PasswordFileError(Cause);
+pub struct PasswordFileError(PasswordFileErrorKind);
 
 #[derive(Debug, thiserror::Error)]
-enum Cause {
+enum PasswordFileErrorKind {
     #[error("cannot {action} the root password ({}): {source}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("invalid password hash in {}: set CORELOG_ROOT_PASSWORD to replace it", .0.display())]
@@ -31,10 +31,10 @@ enum Cause {
 }
 
 /// Which password holds.
-pub(crate) struct Settled {
+pub(crate) struct ResolvedPassword {
     pub(crate) hash: String,
     /// One that was made up, and that nobody knows yet.
-    pub(crate) made: Option<RootPassword>,
+    pub(crate) generated: Option<RootPassword>,
     /// Another one was stored before.
     pub(crate) is_changed: bool,
 }
@@ -44,40 +44,41 @@ pub(crate) struct Settled {
 ///
 /// # Errors
 /// What is stored cannot be read, or nothing can be stored.
-pub(crate) fn settle(
+pub(crate) fn resolve_root_password(
     data: &Path,
     given: Option<&RootPassword>,
     hasher: &mut Hasher,
-) -> Result<Settled, PasswordFileError> {
+) -> Result<ResolvedPassword, PasswordFileError> {
     let path = data.join(NAME);
-    let failed =
-        |action, source| PasswordFileError(Cause::Io { action, path: path.clone(), source });
+    let failed = |action, source| {
+        PasswordFileError(PasswordFileErrorKind::Io { action, path: path.clone(), source })
+    };
     let stored = match fs::read(&path) {
         Ok(bytes) => Some(decode(&bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(failed("read", error)),
     };
-    let invalid = || PasswordFileError(Cause::Invalid(path.clone()));
-    let (password, is_made, is_changed) = match (given, stored) {
+    let invalid = || PasswordFileError(PasswordFileErrorKind::Invalid(path.clone()));
+    let (password, is_generated, is_changed) = match (given, stored) {
         (None, Some(stored)) => {
             let hash = stored.ok_or_else(invalid)?;
-            return Ok(Settled { hash, made: None, is_changed: false });
+            return Ok(ResolvedPassword { hash, generated: None, is_changed: false });
         }
         (Some(given), Some(Some(hash))) => {
             if hasher.verify(Some(&hash), given.bytes()) {
-                return Ok(Settled { hash, made: None, is_changed: false });
+                return Ok(ResolvedPassword { hash, generated: None, is_changed: false });
             }
             (given.clone(), false, true)
         }
         (Some(given), stored) => (given.clone(), false, stored.is_some()),
         (None, None) => {
-            let made = RootPassword::generated().map_err(|error| failed("generate", error))?;
-            (made, true, false)
+            let generated = RootPassword::generated().map_err(|error| failed("generate", error))?;
+            (generated, true, false)
         }
     };
     let hash = hasher.hash(password.bytes()).map_err(|error| failed("hash", error))?;
     store_root_password(data, &hash).map_err(|error| failed("store", error))?;
-    Ok(Settled { hash, made: is_made.then_some(password), is_changed })
+    Ok(ResolvedPassword { hash, generated: is_generated.then_some(password), is_changed })
 }
 
 fn decode(bytes: &[u8]) -> Option<String> {
@@ -103,53 +104,69 @@ mod tests {
         RootPassword::new(text).unwrap()
     }
 
-    fn settle(data: &Path, given: Option<&RootPassword>) -> Result<Settled, PasswordFileError> {
-        super::settle(data, given, &mut Hasher::default())
+    fn resolve_root_password(
+        data: &Path,
+        given: Option<&RootPassword>,
+    ) -> Result<ResolvedPassword, PasswordFileError> {
+        super::resolve_root_password(data, given, &mut Hasher::default())
     }
 
-    impl Settled {
-        fn is_of(&self, password: &[u8]) -> bool {
+    impl ResolvedPassword {
+        fn matches_password(&self, password: &[u8]) -> bool {
             Hasher::default().verify(Some(&self.hash), password)
         }
     }
 
     #[test]
-    fn one_is_made_up_once_and_then_kept() {
+    fn a_password_is_generated_once_and_then_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let first = settle(dir.path(), None).unwrap();
-        let made = first.made.clone().expect("nobody gave one");
-        assert!(first.is_of(made.bytes()));
-        let again = settle(dir.path(), None).unwrap();
-        assert!(again.made.is_none() && !again.is_changed && again.is_of(made.bytes()));
+        let first = resolve_root_password(dir.path(), None).unwrap();
+        let generated = first.generated.clone().expect("nobody gave one");
+        assert!(first.matches_password(generated.bytes()));
+        let again = resolve_root_password(dir.path(), None).unwrap();
+        assert!(
+            again.generated.is_none()
+                && !again.is_changed
+                && again.matches_password(generated.bytes())
+        );
         let text = fs::read_to_string(dir.path().join(NAME)).unwrap();
-        assert!(text.starts_with("$argon2id$") && !text.contains(made.reveal()));
+        assert!(text.starts_with("$argon2id$") && !text.contains(generated.reveal()));
         let mode = fs::metadata(dir.path().join(NAME)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
     #[test]
-    fn the_given_one_holds_and_replaces_what_was_stored() {
+    fn a_configured_password_replaces_the_stored_one() {
         let dir = tempfile::tempdir().unwrap();
-        let first = settle(dir.path(), Some(&password("first"))).unwrap();
-        assert!(!first.is_changed && first.made.is_none() && first.is_of(b"first"));
+        let first = resolve_root_password(dir.path(), Some(&password("first"))).unwrap();
+        assert!(!first.is_changed && first.generated.is_none() && first.matches_password(b"first"));
         let text = || fs::read_to_string(dir.path().join(NAME)).unwrap();
         let before = text();
-        assert!(!settle(dir.path(), Some(&password("first"))).unwrap().is_changed);
+        assert!(!resolve_root_password(dir.path(), Some(&password("first"))).unwrap().is_changed);
         assert_eq!(text(), before, "nothing to store");
-        let other = settle(dir.path(), Some(&password("other"))).unwrap();
-        assert!(other.is_changed && other.is_of(b"other") && !other.is_of(b"first"));
+        let other = resolve_root_password(dir.path(), Some(&password("other"))).unwrap();
+        assert!(
+            other.is_changed
+                && other.matches_password(b"other")
+                && !other.matches_password(b"first")
+        );
         // It stays when it is not given any more.
-        assert!(settle(dir.path(), None).unwrap().is_of(b"other"));
+        assert!(resolve_root_password(dir.path(), None).unwrap().matches_password(b"other"));
     }
 
     #[test]
-    fn what_is_no_hash_lets_nobody_in_and_can_be_replaced() {
+    fn an_invalid_hash_file_is_an_error_unless_a_password_is_configured() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(NAME), b"secret\xff").unwrap();
-        let error = settle(dir.path(), None).err().expect("it is no hash").to_string();
+        let error =
+            resolve_root_password(dir.path(), None).err().expect("it is no hash").to_string();
         assert!(error.contains("root-password") && !error.contains("secret"), "{error}");
         // A leftover of a crash is in nobody's way.
         fs::write(dir.path().join("root-password.new"), "half").unwrap();
-        assert!(settle(dir.path(), Some(&password("first"))).unwrap().is_of(b"first"));
+        assert!(
+            resolve_root_password(dir.path(), Some(&password("first")))
+                .unwrap()
+                .matches_password(b"first")
+        );
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Hasher {
     memory: Vec<Block>,
     /// How many it has computed.
     #[cfg(test)]
-    pub(super) hashes: usize,
+    pub(super) hash_count: usize,
 }
 
 impl Hasher {
@@ -30,18 +30,21 @@ impl Hasher {
     /// # Errors
     /// The kernel has no random numbers.
     pub(crate) fn hash(&mut self, password: &[u8]) -> io::Result<String> {
-        let salt = crate::root::random::<SALT_LEN>()?;
-        Ok(made(password, &salt, self.memory()).map_err(io::Error::other)?.to_string())
+        let salt = crate::root::random_bytes::<SALT_LEN>()?;
+        Ok(hash_with_defaults(password, &salt, self.memory())
+            .map_err(io::Error::other)?
+            .to_string())
     }
 
     /// Whether `stored` is the hash of `password`. Takes as long for a wrong password, or without a hash,
     /// as for a right one.
     pub(crate) fn verify(&mut self, stored: Option<&str>, password: &[u8]) -> bool {
         let Some(stored) = stored.and_then(parse) else {
-            let _ = std::hint::black_box(made(password, &[0; SALT_LEN], self.memory()));
+            let _ =
+                std::hint::black_box(hash_with_defaults(password, &[0; SALT_LEN], self.memory()));
             return false;
         };
-        again(&stored, password, self.memory()).is_ok_and(|hash| stored.hash == Some(hash))
+        rehash_like(&stored, password, self.memory()).is_ok_and(|hash| stored.hash == Some(hash))
     }
 
     /// Returns the memory to the kernel.
@@ -52,7 +55,7 @@ impl Hasher {
     fn memory(&mut self) -> &mut Vec<Block> {
         #[cfg(test)]
         {
-            self.hashes += 1;
+            self.hash_count += 1;
         }
         self.memory.reserve(BLOCKS_RESERVED.saturating_sub(self.memory.len()));
         &mut self.memory
@@ -65,7 +68,7 @@ pub(super) fn parse(text: &str) -> Option<PasswordHash> {
 }
 
 /// With the parameters of the day.
-fn made(
+fn hash_with_defaults(
     password: &[u8],
     salt: &[u8],
     memory: &mut Vec<Block>,
@@ -73,7 +76,7 @@ fn made(
     let (algorithm, version, params) =
         (Algorithm::default(), Version::default(), Params::default());
     let shown = ParamsString::try_from(&params)?;
-    let hash = output(algorithm, version, params, (password, salt), memory)?;
+    let hash = compute_hash(algorithm, version, params, (password, salt), memory)?;
     Ok(PasswordHash {
         algorithm: algorithm.ident(),
         version: Some(version.into()),
@@ -84,7 +87,7 @@ fn made(
 }
 
 /// As `stored` was made, of another password.
-fn again(
+fn rehash_like(
     stored: &PasswordHash,
     password: &[u8],
     memory: &mut Vec<Block>,
@@ -92,10 +95,10 @@ fn again(
     let algorithm = Algorithm::try_from(stored.algorithm.as_str())?;
     let version = stored.version.map_or(Ok(Version::default()), Version::try_from)?;
     let salt: &[u8] = stored.salt.as_ref().ok_or(Error::SaltInvalid)?;
-    output(algorithm, version, Params::try_from(stored)?, (password, salt), memory)
+    compute_hash(algorithm, version, Params::try_from(stored)?, (password, salt), memory)
 }
 
-fn output(
+fn compute_hash(
     algorithm: Algorithm,
     version: Version,
     params: Params,
@@ -118,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_is_of_one_password_and_of_one_salt() {
+    fn a_hash_is_salted_and_matches_only_its_password() {
         let mut hasher = Hasher::default();
         let (one, other) = (hasher.hash(b"secret").unwrap(), hasher.hash(b"secret").unwrap());
         assert_ne!(one, other);
@@ -136,7 +139,7 @@ mod tests {
 
     /// What the crate makes of the string by itself, and by other parameters than those of the day.
     #[test]
-    fn a_hash_is_the_one_that_its_text_says() {
+    fn hashes_interoperate_with_the_argon2_crate() {
         let mut hasher = Hasher::default();
         let text = hasher.hash(b"secret").unwrap();
         assert!(Argon2::default().verify_password(b"secret", text.as_str()).is_ok());

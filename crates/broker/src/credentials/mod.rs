@@ -7,13 +7,13 @@
 //! | `gate` | a thread that checks logins, one after the other |
 //! | `failures` | addresses from which too many have failed |
 
+mod authenticator;
 mod failures;
 mod file;
-mod gate;
 mod hash;
 
+pub(crate) use authenticator::{Authenticator, ThrottleReason};
 pub(crate) use file::NAME as FILE_NAME;
 pub use file::PasswordFileError;
-pub(crate) use file::{is_sound, settle, store_root_password};
-pub(crate) use gate::{Gate, NotHeard};
+pub(crate) use file::{is_sound, resolve_root_password, store_root_password};
 pub(crate) use hash::Hasher;

@@ -13,23 +13,23 @@ use corelog::PartitionId;
 use corelog::error::{AppendError, TierError, storage};
 use corelog::stats::{Condition, EngineStats, Operation, Verdict};
 
-pub(crate) use names::Names;
-use refusals::Refusals;
+pub(crate) use names::ConsumerNames;
+use refusals::AppendRefusals;
 pub(crate) use supervisor::Supervisor;
 
 use crate::wire::frame::FRAME_MAX;
 
 /// A send that storage refused makes the broker unready for at least this long.
-const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(3);
+const UNREADY_AFTER_FAILURE: Duration = Duration::from_secs(3);
 /// A disk with less free space is full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 /// Reasons in one response.
 const REASONS_MAX: usize = 20;
 /// A member of a cluster cannot take a bucket over.
-const DIVERGED_MEMBER: &str = "the bucket holds other messages; start this node on an empty \
+const DIVERGED_MEMBER_ADVICE: &str = "the bucket holds other messages; start this node on an empty \
     directory and tier prefix, and replace it in the cluster";
 /// Nor can it rebuild its catalog.
-const OUTDATED_MEMBER: &str = "the bucket has a later catalog, so nothing is uploaded; mount any \
+const OUTDATED_MEMBER_ADVICE: &str = "the bucket has a later catalog, so nothing is uploaded; mount any \
     missing directory and restart, or start this node on an empty directory and tier prefix, and \
     replace it in the cluster";
 
@@ -37,9 +37,9 @@ const OUTDATED_MEMBER: &str = "the bucket has a later catalog, so nothing is upl
 #[derive(Default)]
 pub(crate) struct Health {
     last_failure: Mutex<Option<(Instant, storage::AppendError)>>,
-    refusals: Refusals,
+    refusals: AppendRefusals,
     /// Rounds that the supervisor has completed.
-    pub(crate) checks: AtomicU64,
+    pub(crate) completed_checks: AtomicU64,
 }
 
 impl Health {
@@ -61,12 +61,12 @@ impl Health {
 
     /// Forgets refusals whose cause is gone: while any is stored, every send takes a lock.
     pub(crate) fn expire_refusals(&self, stats: &EngineStats) {
-        self.refusals.lasting(stats);
+        self.refusals.find_unresolved(stats);
     }
 
     /// Why the broker is not ready. Each reason ends with its cause, without needing traffic: a load
     /// balancer sends none meanwhile.
-    pub(crate) fn reasons(&self, stats: &EngineStats, data: &Path) -> Vec<String> {
+    pub(crate) fn unready_reasons(&self, stats: &EngineStats, data: &Path) -> Vec<String> {
         let mut reasons = Vec::new();
         let partitions = || stats.shards.iter().flat_map(|shard| &shard.partitions);
         let directory = |PartitionId { stream, topic, partition }: &PartitionId| {
@@ -77,14 +77,15 @@ impl Health {
         let refused = refused.map(|(id, _)| (directory(id), FRAME_MAX as u64));
         let mut disks = refused.take(REASONS_MAX).chain([(data.to_owned(), FREE_BYTES_MIN)]);
         reasons.extend(disks.find_map(|(dir, needed)| {
-            let (free, total) = crate::process::disk(&dir);
+            let (free, total) = crate::process::disk_space(&dir);
             let is_full = free < needed.min(total / 8);
             is_full
                 .then(|| format!("the disk holding {} is full: {free} bytes free", dir.display()))
         }));
         let last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let recent = last.filter(|(at, _)| at.elapsed() < FAILURE_COUNTS_FOR);
-        let failure = recent.map(|(_, error)| error).or_else(|| self.refusals.lasting(stats));
+        let recent = last.filter(|(at, _)| at.elapsed() < UNREADY_AFTER_FAILURE);
+        let failure =
+            recent.map(|(_, error)| error).or_else(|| self.refusals.find_unresolved(stats));
         reasons.extend(failure.map(|error| format!("appends are failing: {error}")));
         if stats.io.iter().any(|io| io.hanging > 0) {
             reasons.push("a disk operation is stalled".to_owned());
@@ -96,7 +97,7 @@ impl Health {
         };
         reasons.extend(tier.ownership_error().filter(blocks).map(|why| why.to_string()));
         reasons.extend(tier.is_outdated.then(|| match corelog_cluster::is_member(data) {
-            true => OUTDATED_MEMBER.to_owned(),
+            true => OUTDATED_MEMBER_ADVICE.to_owned(),
             false => TierError::Outdated.to_string(),
         }));
         if tier.lost_files > 0 {
@@ -109,7 +110,7 @@ impl Health {
             let why = match partition.verdict(Operation::Ready) {
                 Verdict::Proceed | Verdict::Wait(_) => return None,
                 Verdict::Fail(Condition::Diverged) if corelog_cluster::is_member(data) => {
-                    DIVERGED_MEMBER.to_owned()
+                    DIVERGED_MEMBER_ADVICE.to_owned()
                 }
                 Verdict::Fail(why) => why.to_string(),
             };

@@ -11,9 +11,9 @@ const NAMES_MAX: usize = 16_384;
 
 /// Consumer names seen since the start. Storage keeps only their hashes.
 #[derive(Default)]
-pub(crate) struct Names(Mutex<HashMap<ConsumerKey, String>>);
+pub(crate) struct ConsumerNames(Mutex<HashMap<ConsumerKey, String>>);
 
-impl Names {
+impl ConsumerNames {
     pub(crate) fn remember(&self, key: ConsumerKey, name: &str) {
         let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if names.len() < NAMES_MAX {
@@ -21,7 +21,7 @@ impl Names {
         }
     }
 
-    pub(crate) fn of(
+    pub(crate) fn lookup(
         &self,
         catalog: &Catalog,
         id: PartitionId,

@@ -16,28 +16,28 @@ use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 
 #[derive(Default)]
-pub(super) struct Refusals {
+pub(super) struct AppendRefusals {
     /// False while `errors` is empty, so that a successful send takes no lock.
-    any: AtomicBool,
+    has_errors: AtomicBool,
     errors: Mutex<HashMap<PartitionId, AppendError>>,
 }
 
-impl Refusals {
+impl AppendRefusals {
     pub(super) fn record(&self, partition: PartitionId, error: &AppendError) {
         if matches!(error, AppendError::NoSegment(_) | AppendError::NoFile(_)) {
-            self.with(|errors| errors.insert(partition, error.clone()));
+            self.with_errors(|errors| errors.insert(partition, error.clone()));
         }
     }
 
     pub(super) fn clear(&self, partition: PartitionId) {
-        if self.any.load(Ordering::Relaxed) {
-            self.with(|errors| errors.remove(&partition));
+        if self.has_errors.load(Ordering::Relaxed) {
+            self.with_errors(|errors| errors.remove(&partition));
         }
     }
 
     /// A refusal whose cause remains. Forgets those found to be resolved. Blocks on file I/O.
-    pub(super) fn lasting(&self, stats: &EngineStats) -> Option<AppendError> {
-        let mut errors = self.with(|errors| errors.clone());
+    pub(super) fn find_unresolved(&self, stats: &EngineStats) -> Option<AppendError> {
+        let mut errors = self.with_errors(|errors| errors.clone());
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let Some(error) = errors.remove(id) else { continue };
             let marks = partition.watermarks;
@@ -51,10 +51,13 @@ impl Refusals {
         None
     }
 
-    fn with<T>(&self, change: impl FnOnce(&mut HashMap<PartitionId, AppendError>) -> T) -> T {
+    fn with_errors<T>(
+        &self,
+        change: impl FnOnce(&mut HashMap<PartitionId, AppendError>) -> T,
+    ) -> T {
         let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut errors);
-        self.any.store(!errors.is_empty(), Ordering::Relaxed);
+        self.has_errors.store(!errors.is_empty(), Ordering::Relaxed);
         result
     }
 }

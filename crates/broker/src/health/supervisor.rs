@@ -18,7 +18,7 @@ use corelog::stats::{Condition, EngineStats, OpenReport, Remedy};
 use corelog::{Client, PartitionId};
 use futures_lite::future::{block_on, poll_once};
 
-use crate::shared::Shared;
+use crate::shared::SharedState;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
@@ -27,7 +27,7 @@ const REOPENINGS_MAX: usize = 32;
 /// A consumer that keeps blocking a topic is named again after this long.
 const REMIND_AFTER: Duration = Duration::from_secs(600);
 
-type Reopening = Pin<Box<dyn Future<Output = Result<OpenReport, ReopenError>>>>;
+type ReopenFuture = Pin<Box<dyn Future<Output = Result<OpenReport, ReopenError>>>>;
 
 /// Runs until it is dropped.
 pub(crate) struct Supervisor {
@@ -35,30 +35,30 @@ pub(crate) struct Supervisor {
 }
 
 #[derive(Default)]
-struct State {
+struct SupervisorState {
     /// Per partition, when the next attempt is due and the delay before it.
     backoff: HashMap<PartitionId, (Instant, Duration)>,
     /// Polled and never waited for: one that hangs must not hold up the others.
-    reopenings: HashMap<PartitionId, Reopening>,
-    named: HashMap<(u32, u32, ConsumerKey), Instant>,
+    reopenings: HashMap<PartitionId, ReopenFuture>,
+    logged_blockers: HashMap<(u32, u32, ConsumerKey), Instant>,
     /// The partitions whose lost journal was logged.
     read_only: HashSet<PartitionId>,
 }
 
 impl Supervisor {
-    pub(crate) fn start(client: Client, shared: Arc<Shared>) -> io::Result<Supervisor> {
+    pub(crate) fn start(client: Client, shared: Arc<SharedState>) -> io::Result<Supervisor> {
         let (stop, stopped) = mpsc::channel();
         thread::Builder::new().name("broker-health".to_owned()).spawn(move || {
-            let mut state = State::default();
+            let mut state = SupervisorState::default();
             while stopped.recv_timeout(state.interval()) == Err(RecvTimeoutError::Timeout) {
                 // The engine logs the outcome of each reopening.
                 state.reopenings.retain(|_, reopening| block_on(poll_once(reopening)).is_none());
                 if let Ok(stats) = client.stats_blocking() {
                     state.log_lost_journals(&shared, &stats);
                     state.reopen(&client, &stats);
-                    state.name_blockers(&client, &shared, &stats);
+                    state.log_retention_blockers(&client, &shared, &stats);
                     shared.health.expire_refusals(&stats);
-                    shared.health.checks.fetch_add(1, Ordering::Relaxed);
+                    shared.health.completed_checks.fetch_add(1, Ordering::Relaxed);
                 }
             }
         })?;
@@ -66,12 +66,12 @@ impl Supervisor {
     }
 }
 
-impl State {
+impl SupervisorState {
     fn interval(&self) -> Duration {
         if self.reopenings.is_empty() { INTERVAL } else { INTERVAL / 10 }
     }
 
-    fn log_lost_journals(&mut self, shared: &Shared, stats: &EngineStats) {
+    fn log_lost_journals(&mut self, shared: &SharedState, stats: &EngineStats) {
         let all = stats.shards.iter().flat_map(|shard| &shard.partitions);
         let lost = all.filter(|(_, partition)| partition.condition == Condition::JournalLost);
         let logged = std::mem::replace(&mut self.read_only, lost.map(|(id, _)| *id).collect());
@@ -89,7 +89,7 @@ impl State {
         for shard in &stats.shards {
             let poisoned = shard.partitions.iter().filter(|(_, partition)| partition.poisoned);
             let poisoned = poisoned.filter(|(_, it)| it.condition.remedy() == Remedy::Reopen);
-            let failed = shard.failed.iter().filter(|failure| may_pass(&failure.reason));
+            let failed = shard.failed.iter().filter(|failure| is_transient(&failure.reason));
             for id in poisoned.map(|(id, _)| *id).chain(failed.map(|failure| failure.partition)) {
                 let (due, delay) = self.backoff.entry(id).or_insert((now, INTERVAL / 2));
                 if *due <= now && self.reopenings.len() < REOPENINGS_MAX {
@@ -103,12 +103,17 @@ impl State {
         }
     }
 
-    fn name_blockers(&mut self, client: &Client, shared: &Shared, stats: &EngineStats) {
-        self.named.retain(|_, at| at.elapsed() < REMIND_AFTER);
+    fn log_retention_blockers(
+        &mut self,
+        client: &Client,
+        shared: &SharedState,
+        stats: &EngineStats,
+    ) {
+        self.logged_blockers.retain(|_, at| at.elapsed() < REMIND_AFTER);
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let Some(hold) = partition.retention_hold else { continue };
-            self.named.entry((id.stream, id.topic, hold.consumer)).or_insert_with(|| {
-                let name = shared.names.of(&client.catalog(), *id, hold.consumer);
+            self.logged_blockers.entry((id.stream, id.topic, hold.consumer)).or_insert_with(|| {
+                let name = shared.consumer_names.lookup(&client.catalog(), *id, hold.consumer);
                 shared.events.consumer_blocks_retention(*id, hold.consumer, name.as_deref());
                 Instant::now()
             });
@@ -117,7 +122,7 @@ impl State {
 }
 
 /// A missing or misplaced directory needs a restart: an operator may be copying it back.
-fn may_pass(reason: &FailureReason) -> bool {
+fn is_transient(reason: &FailureReason) -> bool {
     use storage::OpenError::{Io, Locked};
     match reason {
         FailureReason::Open(error) => matches!(**error, Io(_) | Locked { .. }),

@@ -15,16 +15,16 @@ pub(crate) struct Budget {
     max: usize,
     used: Cell<usize>,
     /// Of `used`, what nobody has used yet: rooms that are settled later.
-    promised: Cell<usize>,
-    waiting: RefCell<VecDeque<Rc<Ticket>>>,
+    provisional_bytes: Cell<usize>,
+    waiting: RefCell<VecDeque<Rc<Waiter>>>,
     /// The same figures, for whoever looks from another thread.
-    told: Arc<Told>,
+    stats: Arc<BudgetStats>,
 }
 
 /// A budget's statistics. Aligned, because those of all shards are allocated one after the other.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub(crate) struct Told {
+pub(crate) struct BudgetStats {
     /// Bytes in use.
     pub(crate) used: AtomicU64,
     /// How often somebody had to wait.
@@ -32,29 +32,29 @@ pub(crate) struct Told {
 }
 
 /// A place in the queue.
-struct Ticket {
+struct Waiter {
     bytes: usize,
-    is_served: Cell<bool>,
+    is_granted: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
 /// Bytes of a budget, given back when this is dropped.
-pub(crate) struct Room {
+pub(crate) struct BudgetPermit {
     budget: Rc<Budget>,
     bytes: usize,
-    is_promise: bool,
+    is_provisional: bool,
 }
 
 /// A wait for room.
-struct Wait {
+struct AcquireFuture {
     budget: Rc<Budget>,
-    ticket: Option<Rc<Ticket>>,
+    waiter: Option<Rc<Waiter>>,
 }
 
 impl Budget {
-    pub(crate) fn new(max: usize, told: Arc<Told>) -> Rc<Budget> {
-        let (used, promised) = (Cell::default(), Cell::default());
-        Rc::new(Budget { max, used, promised, waiting: RefCell::default(), told })
+    pub(crate) fn new(max: usize, stats: Arc<BudgetStats>) -> Rc<Budget> {
+        let (used, provisional_bytes) = (Cell::default(), Cell::default());
+        Rc::new(Budget { max, used, provisional_bytes, waiting: RefCell::default(), stats })
     }
 
     /// All that it hands out, bytes.
@@ -69,113 +69,113 @@ impl Budget {
 
     /// Takes `bytes`, where there are as many or none is in use; waits for them otherwise, behind
     /// those that wait already. Cancel-safe.
-    pub(crate) async fn take(self: &Rc<Self>, bytes: usize) -> Room {
+    pub(crate) async fn acquire(self: &Rc<Self>, bytes: usize) -> BudgetPermit {
         let budget = Rc::clone(self);
-        if self.waiting.borrow().is_empty() && self.has(bytes) {
-            self.add(bytes);
-            return Room { budget, bytes, is_promise: false };
+        if self.waiting.borrow().is_empty() && self.can_grant(bytes) {
+            self.charge(bytes);
+            return BudgetPermit { budget, bytes, is_provisional: false };
         }
-        self.told.waits.fetch_add(1, Ordering::Relaxed);
-        let ticket = Ticket { bytes, is_served: Cell::default(), waker: RefCell::default() };
-        let ticket = Rc::new(ticket);
-        self.waiting.borrow_mut().push_back(Rc::clone(&ticket));
-        Wait { budget, ticket: Some(ticket) }.await
+        self.stats.waits.fetch_add(1, Ordering::Relaxed);
+        let waiter = Waiter { bytes, is_granted: Cell::default(), waker: RefCell::default() };
+        let waiter = Rc::new(waiter);
+        self.waiting.borrow_mut().push_back(Rc::clone(&waiter));
+        AcquireFuture { budget, waiter: Some(waiter) }.await
     }
 
     /// Takes bytes that are used later, some of them or all: see [`Room::settle`]. Cancel-safe.
-    pub(crate) async fn promise(self: &Rc<Self>, bytes: usize) -> Room {
-        let mut room = self.take(bytes).await;
-        room.is_promise = true;
-        self.promised.set(self.promised.get() + bytes);
-        room
+    pub(crate) async fn acquire_provisional(self: &Rc<Self>, bytes: usize) -> BudgetPermit {
+        let mut permit = self.acquire(bytes).await;
+        permit.is_provisional = true;
+        self.provisional_bytes.set(self.provisional_bytes.get() + bytes);
+        permit
     }
 
     /// True while somebody waits for what others use. Promises are settled soon, by themselves.
-    pub(crate) fn is_short(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         let waiting = self.waiting.borrow();
-        let in_use = self.used.get() - self.promised.get();
+        let in_use = self.used.get() - self.provisional_bytes.get();
         waiting.front().is_some_and(|next| in_use > 0 && in_use + next.bytes > self.max)
     }
 
-    fn has(&self, bytes: usize) -> bool {
+    fn can_grant(&self, bytes: usize) -> bool {
         let used = self.used.get();
         used == 0 || (used < self.max && bytes <= self.max - used)
     }
 
-    fn add(&self, bytes: usize) {
+    fn charge(&self, bytes: usize) {
         self.used.set(self.used.get() + bytes);
-        self.told.used.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.stats.used.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Takes bytes back, and serves those in front of the queue.
-    fn sub(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.used.set(self.used.get() - bytes);
-        self.told.used.fetch_sub(bytes as u64, Ordering::Relaxed);
-        self.serve();
+        self.stats.used.fetch_sub(bytes as u64, Ordering::Relaxed);
+        self.grant_waiters();
     }
 
-    fn serve(&self) {
+    fn grant_waiters(&self) {
         loop {
             let next = self.waiting.borrow().front().map(Rc::clone);
-            let Some(next) = next.filter(|next| self.has(next.bytes)) else { return };
+            let Some(next) = next.filter(|next| self.can_grant(next.bytes)) else { return };
             self.waiting.borrow_mut().pop_front();
-            self.add(next.bytes);
-            next.is_served.set(true);
+            self.charge(next.bytes);
+            next.is_granted.set(true);
             next.waker.take().into_iter().for_each(Waker::wake);
         }
     }
 }
 
-impl Room {
+impl BudgetPermit {
     /// Of a promise, `bytes` are used from now on. More than was promised is taken without a wait:
     /// it is there already.
     pub(crate) fn settle(&mut self, bytes: usize) {
-        self.keep_promise();
+        self.clear_provisional();
         let promised = std::mem::replace(&mut self.bytes, bytes);
         match bytes.checked_sub(promised) {
-            Some(more) => self.budget.add(more),
-            None => self.budget.sub(promised - bytes),
+            Some(more) => self.budget.charge(more),
+            None => self.budget.release(promised - bytes),
         }
     }
 
-    fn keep_promise(&mut self) {
-        if std::mem::take(&mut self.is_promise) {
-            self.budget.promised.set(self.budget.promised.get() - self.bytes);
+    fn clear_provisional(&mut self) {
+        if std::mem::take(&mut self.is_provisional) {
+            self.budget.provisional_bytes.set(self.budget.provisional_bytes.get() - self.bytes);
         }
     }
 }
 
-impl Drop for Room {
+impl Drop for BudgetPermit {
     fn drop(&mut self) {
-        self.keep_promise();
-        self.budget.sub(self.bytes);
+        self.clear_provisional();
+        self.budget.release(self.bytes);
     }
 }
 
-impl Future for Wait {
-    type Output = Room;
+impl Future for AcquireFuture {
+    type Output = BudgetPermit;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Room> {
-        let ticket = self.ticket.as_ref().expect("a wait is not polled after its end");
-        if !ticket.is_served.get() {
-            *ticket.waker.borrow_mut() = Some(cx.waker().clone());
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<BudgetPermit> {
+        let waiter = self.waiter.as_ref().expect("a wait is not polled after its end");
+        if !waiter.is_granted.get() {
+            *waiter.waker.borrow_mut() = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let bytes = ticket.bytes;
-        self.ticket = None;
-        Poll::Ready(Room { budget: Rc::clone(&self.budget), bytes, is_promise: false })
+        let bytes = waiter.bytes;
+        self.waiter = None;
+        Poll::Ready(BudgetPermit { budget: Rc::clone(&self.budget), bytes, is_provisional: false })
     }
 }
 
 /// Who waits no longer is out of the queue, and what it got goes back.
-impl Drop for Wait {
+impl Drop for AcquireFuture {
     fn drop(&mut self) {
-        let Some(ticket) = self.ticket.take() else { return };
-        if ticket.is_served.get() {
-            return self.budget.sub(ticket.bytes);
+        let Some(waiter) = self.waiter.take() else { return };
+        if waiter.is_granted.get() {
+            return self.budget.release(waiter.bytes);
         }
-        self.budget.waiting.borrow_mut().retain(|other| !Rc::ptr_eq(other, &ticket));
-        self.budget.serve();
+        self.budget.waiting.borrow_mut().retain(|other| !Rc::ptr_eq(other, &waiter));
+        self.budget.grant_waiters();
     }
 }
 
@@ -190,34 +190,34 @@ mod tests {
     }
 
     /// What there is at once.
-    fn now(budget: &Rc<Budget>, bytes: usize) -> Option<Room> {
-        block_on(poll_once(Box::pin(budget.take(bytes))))
+    fn try_acquire(budget: &Rc<Budget>, bytes: usize) -> Option<BudgetPermit> {
+        block_on(poll_once(Box::pin(budget.acquire(bytes))))
     }
 
     #[test]
-    fn there_is_never_more_out_than_there_is() {
+    fn only_a_sole_request_may_exceed_the_capacity() {
         let budget = budget(100);
-        let (one, two) = (now(&budget, 60).unwrap(), now(&budget, 40).unwrap());
-        assert!(now(&budget, 1).is_none() && now(&budget, 0).is_none());
+        let (one, two) = (try_acquire(&budget, 60).unwrap(), try_acquire(&budget, 40).unwrap());
+        assert!(try_acquire(&budget, 1).is_none() && try_acquire(&budget, 0).is_none());
         drop(one);
-        assert!(now(&budget, 61).is_none());
-        let three = now(&budget, 60).unwrap();
+        assert!(try_acquire(&budget, 61).is_none());
+        let three = try_acquire(&budget, 60).unwrap();
         drop((two, three));
         assert_eq!(budget.used.get(), 0);
-        assert!(now(&budget, 1000).is_some(), "one is always taken");
+        assert!(try_acquire(&budget, 1000).is_some(), "one is always taken");
     }
 
     #[test]
-    fn who_waits_is_served_in_order_and_may_go() {
+    fn waiters_are_served_in_order_and_can_be_cancelled() {
         let budget = budget(100);
-        let all = now(&budget, 100).unwrap();
-        let mut large = Box::pin(budget.take(80));
-        let mut gone = Box::pin(budget.take(90));
-        let mut small = Box::pin(budget.take(10));
+        let all = try_acquire(&budget, 100).unwrap();
+        let mut large = Box::pin(budget.acquire(80));
+        let mut gone = Box::pin(budget.acquire(90));
+        let mut small = Box::pin(budget.acquire(10));
         assert!(block_on(poll_once(&mut large)).is_none());
         assert!(block_on(poll_once(&mut gone)).is_none());
         assert!(block_on(poll_once(&mut small)).is_none());
-        assert!(budget.is_short());
+        assert!(budget.is_exhausted());
         drop(all);
         assert!(block_on(poll_once(&mut small)).is_none(), "not before those in front");
         let large = block_on(poll_once(&mut large)).expect("there is room");
@@ -225,15 +225,15 @@ mod tests {
         let small = block_on(poll_once(&mut small)).expect("nobody is in front any more");
         assert_eq!(budget.used.get(), 90);
         drop((large, small));
-        assert_eq!((budget.used.get(), budget.is_short()), (0, false));
-        assert_eq!(budget.told.waits.load(Ordering::Relaxed), 3);
+        assert_eq!((budget.used.get(), budget.is_exhausted()), (0, false));
+        assert_eq!(budget.stats.waits.load(Ordering::Relaxed), 3);
     }
 
     #[test]
-    fn what_was_handed_out_to_nobody_comes_back() {
+    fn bytes_granted_to_a_cancelled_waiter_are_released() {
         let budget = budget(10);
-        let all = now(&budget, 10).unwrap();
-        let mut waiting = Box::pin(budget.take(5));
+        let all = try_acquire(&budget, 10).unwrap();
+        let mut waiting = Box::pin(budget.acquire(5));
         assert!(block_on(poll_once(&mut waiting)).is_none());
         drop(all);
         assert_eq!(budget.used.get(), 5, "it has its room and does not know yet");
@@ -242,23 +242,23 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_takes_all_and_gives_back_what_is_not_used() {
+    fn settling_a_provisional_permit_adjusts_it_to_the_actual_size() {
         let budget = budget(100);
-        let mut one = block_on(budget.promise(100));
-        let mut waiting = Box::pin(budget.promise(100));
+        let mut one = block_on(budget.acquire_provisional(100));
+        let mut waiting = Box::pin(budget.acquire_provisional(100));
         assert!(block_on(poll_once(&mut waiting)).is_none());
-        assert!(!budget.is_short(), "a promise is in nobody's way for long");
+        assert!(!budget.is_exhausted(), "a promise is in nobody's way for long");
         one.settle(30);
         assert!(block_on(poll_once(&mut waiting)).is_none());
-        assert!(budget.is_short(), "these 30 are");
+        assert!(budget.is_exhausted(), "these 30 are");
         drop(one);
         let mut two = block_on(poll_once(&mut waiting)).expect("there is room");
         two.settle(150);
         assert_eq!(budget.used.get(), 150, "what is there is counted");
-        assert!(now(&budget, 1).is_none());
+        assert!(try_acquire(&budget, 1).is_none());
         drop(two);
-        drop(block_on(budget.promise(100)));
-        assert_eq!((budget.used.get(), budget.promised.get()), (0, 0));
-        assert_eq!(budget.told.used.load(Ordering::Relaxed), 0);
+        drop(block_on(budget.acquire_provisional(100)));
+        assert_eq!((budget.used.get(), budget.provisional_bytes.get()), (0, 0));
+        assert_eq!(budget.stats.used.load(Ordering::Relaxed), 0);
     }
 }

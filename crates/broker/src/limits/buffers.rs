@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Budget, Room};
+use super::{Budget, BudgetPermit};
 
 /// The number of buffer sizes per power of two. A buffer exceeds its body by less than an eighth.
 const SIZES_PER_DOUBLING: usize = 8;
@@ -19,7 +19,7 @@ const SIZES_PER_DOUBLING: usize = 8;
 const SPARES_MAX: usize = 64;
 
 /// A budget and its spare buffers.
-pub(super) struct Buffers {
+pub(super) struct BufferPool {
     pub(super) budget: Rc<Budget>,
     /// The most recently used one is last.
     spares: RefCell<VecDeque<Spare>>,
@@ -33,22 +33,22 @@ struct Spare {
 
 /// The memory that is reserved for one body, until this is dropped.
 pub(crate) struct BodyMemory<'a> {
-    buffers: &'a Buffers,
-    _room: Room,
+    buffers: &'a BufferPool,
+    _permit: BudgetPermit,
     len: usize,
     /// The whole buffer, once it is filled, if it may be reused.
     reusable: Option<Bytes>,
 }
 
-impl Buffers {
-    pub(super) fn new(budget: Rc<Budget>) -> Buffers {
-        Buffers { budget, spares: RefCell::default() }
+impl BufferPool {
+    pub(super) fn new(budget: Rc<Budget>) -> BufferPool {
+        BufferPool { budget, spares: RefCell::default() }
     }
 
     /// Waits until the budget has memory for a body of `len` bytes. Cancel-safe.
     pub(super) async fn reserve(&self, len: usize) -> BodyMemory<'_> {
-        let _room = self.budget.take(self.size_for(len)).await;
-        BodyMemory { buffers: self, _room, len, reusable: None }
+        let _permit = self.budget.acquire(self.size_for(len)).await;
+        BodyMemory { buffers: self, _permit, len, reusable: None }
     }
 
     /// Frees the buffers that have not been used since the previous call.
@@ -123,12 +123,12 @@ mod tests {
 
     const MAX: usize = 100_000;
 
-    fn buffers() -> Buffers {
-        Buffers::new(Budget::new(MAX, Arc::default()))
+    fn buffers() -> BufferPool {
+        BufferPool::new(Budget::new(MAX, Arc::default()))
     }
 
     /// Receives `len` times `byte` without waiting. Also returns the byte that the buffer held before.
-    fn receive(buffers: &Buffers, len: usize, byte: u8) -> (u8, Bytes, BodyMemory<'_>) {
+    fn receive(buffers: &BufferPool, len: usize, byte: u8) -> (u8, Bytes, BodyMemory<'_>) {
         let (mut memory, mut before) = (block_on(poll_once(buffers.reserve(len))).unwrap(), 0);
         let body = block_on(memory.fill(async |buffer| {
             before = buffer[0];
@@ -139,7 +139,7 @@ mod tests {
         (before, body.unwrap(), memory)
     }
 
-    fn spare_bytes(buffers: &Buffers) -> usize {
+    fn spare_bytes(buffers: &BufferPool) -> usize {
         buffers.spares.borrow().iter().map(|spare| spare.buffer.capacity()).sum()
     }
 

@@ -3,29 +3,29 @@
 
 use std::sync::Arc;
 
-use super::buffers::{BodyMemory, Buffers};
-use super::{Budget, SMALL_BODY, Told};
+use super::buffers::{BodyMemory, BufferPool};
+use super::{Budget, BudgetStats, SMALL_BODY_MAX};
 
 /// Of all memory, the part of frames up to [`SMALL_BODY`]: one in so many.
-const SMALL_PART: usize = 4;
+const SMALL_SHARE_DIVISOR: usize = 4;
 
 /// Bytes for bodies of frames.
-pub(crate) struct Frames {
-    small: Buffers,
-    large: Buffers,
+pub(crate) struct FrameMemory {
+    small: BufferPool,
+    large: BufferPool,
 }
 
-impl Frames {
+impl FrameMemory {
     /// `max` bytes of all frames together, but for one that is longer than its part alone.
-    pub(crate) fn new(max: usize, told: &Arc<Told>) -> Frames {
-        let small = max / SMALL_PART;
-        let part = |max| Buffers::new(Budget::new(max, Arc::clone(told)));
-        Frames { small: part(small), large: part(max - small) }
+    pub(crate) fn new(max: usize, stats: &Arc<BudgetStats>) -> FrameMemory {
+        let small = max / SMALL_SHARE_DIVISOR;
+        let part = |max| BufferPool::new(Budget::new(max, Arc::clone(stats)));
+        FrameMemory { small: part(small), large: part(max - small) }
     }
 
     /// Waits until there is memory for a body of `len` bytes. Cancel-safe.
-    pub(crate) async fn take(&self, len: usize) -> BodyMemory<'_> {
-        let part = if len <= SMALL_BODY { &self.small } else { &self.large };
+    pub(crate) async fn reserve(&self, len: usize) -> BodyMemory<'_> {
+        let part = if len <= SMALL_BODY_MAX { &self.small } else { &self.large };
         part.reserve(len).await
     }
 
@@ -37,12 +37,12 @@ impl Frames {
 
     /// True if a body of `len` bytes exceeds this shard's memory for large frames.
     pub(crate) fn is_oversized(&self, len: usize) -> bool {
-        len > self.large.budget.max().max(SMALL_BODY)
+        len > self.large.budget.max().max(SMALL_BODY_MAX)
     }
 
     /// True while somebody waits for what others use.
-    pub(crate) fn is_short(&self) -> bool {
-        self.small.budget.is_short() || self.large.budget.is_short()
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.small.budget.is_exhausted() || self.large.budget.is_exhausted()
     }
 }
 
@@ -53,22 +53,22 @@ mod tests {
     use futures_lite::future::{block_on, poll_once};
 
     use super::*;
-    use crate::limits::OWN_BODY;
+    use crate::limits::INLINE_BODY_MAX;
 
     #[test]
-    fn each_size_waits_for_its_own_and_all_have_an_end() {
-        let told = Arc::default();
-        let max = 8 * SMALL_BODY;
-        let frames = Frames::new(max, &told);
-        let take = |len| block_on(poll_once(Box::pin(frames.take(len))));
-        let small = [(); 2].map(|()| take(SMALL_BODY).expect("two go in"));
-        let large = [(); 3].map(|()| take(2 * SMALL_BODY).expect("three go in"));
-        assert_eq!(told.used.load(Ordering::Relaxed), max as u64);
-        let mut more = Box::pin(frames.take(OWN_BODY + 1));
-        assert!(block_on(poll_once(&mut more)).is_none() && frames.is_short());
+    fn small_and_large_frames_wait_for_separate_budgets() {
+        let stats = Arc::default();
+        let max = 8 * SMALL_BODY_MAX;
+        let frames = FrameMemory::new(max, &stats);
+        let take = |len| block_on(poll_once(Box::pin(frames.reserve(len))));
+        let small = [(); 2].map(|()| take(SMALL_BODY_MAX).expect("two go in"));
+        let large = [(); 3].map(|()| take(2 * SMALL_BODY_MAX).expect("three go in"));
+        assert_eq!(stats.used.load(Ordering::Relaxed), max as u64);
+        let mut more = Box::pin(frames.reserve(INLINE_BODY_MAX + 1));
+        assert!(block_on(poll_once(&mut more)).is_none() && frames.is_exhausted());
         drop(large);
         assert!(block_on(poll_once(&mut more)).is_none(), "that was for large ones");
         drop(small);
-        assert!(block_on(poll_once(&mut more)).is_some() && !frames.is_short());
+        assert!(block_on(poll_once(&mut more)).is_some() && !frames.is_exhausted());
     }
 }

@@ -13,29 +13,29 @@
 //! | `lives` | the connections of a shard, looked at now and then |
 //! | `signal` | a word that one task waits for |
 
+mod activity;
 mod budget;
 mod buffers;
 mod frames;
-mod life;
-mod lives;
-mod overdue;
 mod oversized;
 mod plan;
 mod signal;
+mod timeouts;
+mod tracker;
 mod trimmer;
 
 use std::time::Duration;
 
 use corelog::machine::Resources;
 
-pub(crate) use budget::{Budget, Room, Told};
-pub(crate) use frames::Frames;
-pub(crate) use life::{Ended, Life};
-pub(crate) use lives::{Lives, Living};
-pub(crate) use oversized::{Claim, Oversized};
-pub(crate) use plan::{Budgets, MemoryPlan, Shortage};
+pub(crate) use activity::{CloseReason, ConnectionActivity};
+pub(crate) use budget::{Budget, BudgetPermit, BudgetStats};
+pub(crate) use frames::FrameMemory;
+pub(crate) use oversized::{OversizedBudget, PollClaim};
+pub(crate) use plan::{Budgets, MemoryPlan, MemoryShortage};
 pub(crate) use signal::Signal;
-pub(crate) use trimmer::Trimmer;
+pub(crate) use tracker::{ConnectionTracker, TrackedConnection};
+pub(crate) use trimmer::HeapTrimmer;
 
 use crate::wire::frame::{FRAME_MAX, HEADER_LEN};
 
@@ -45,14 +45,14 @@ const MIB: usize = 1 << 20;
 /// Bodies up to this long, bytes, come into memory that each connection has. So a client with a
 /// small request is served whatever others have used up, and those of strangers are bounded: a login
 /// is a few hundred bytes.
-pub(crate) const OWN_BODY: usize = AT_ONCE - HEADER_LEN;
+pub(crate) const INLINE_BODY_MAX: usize = RECEIVE_CHUNK_BYTES - HEADER_LEN;
 
 /// What a connection receives at once where nobody knows what comes, bytes: a small frame is received
 /// by one call, and an idle connection has this much.
-pub(crate) const AT_ONCE: usize = 4 * KIB;
+pub(crate) const RECEIVE_CHUNK_BYTES: usize = 4 * KIB;
 
 /// Bodies up to this long, bytes, do not wait for longer ones.
-pub(crate) const SMALL_BODY: usize = 64 * KIB;
+pub(crate) const SMALL_BODY_MAX: usize = 64 * KIB;
 
 /// What clients may use. Fixed when the broker starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl Default for ClientsMay {
 
 impl ClientsMay {
     /// Takes the descriptors for connections out of `machine`, and describes any reduction.
-    pub(crate) fn fit(&mut self, machine: &mut Resources) -> Option<String> {
+    pub(crate) fn reserve_descriptors(&mut self, machine: &mut Resources) -> Option<String> {
         let (wanted, max) = (self.connections, machine.open_files / 2);
         self.connections = wanted.min(max);
         machine.open_files -= self.connections;
@@ -122,7 +122,7 @@ impl ClientsMay {
         let counts = [
             ("connections", self.connections, 1, usize::MAX),
             ("connections_per_shard", self.connections_per_shard, 1, usize::MAX),
-            ("frame_bytes", self.frame_bytes, SMALL_BODY + HEADER_LEN, FRAME_MAX),
+            ("frame_bytes", self.frame_bytes, SMALL_BODY_MAX + HEADER_LEN, FRAME_MAX),
             ("frame_memory", self.frame_memory, MIB, usize::MAX),
             ("failed_logins", self.failed_logins as usize, 1, u32::MAX as usize),
             ("reply_memory", self.reply_memory, MIB, usize::MAX),
@@ -153,23 +153,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_allowed_and_each_wrong_value_is_named() {
+    fn the_default_limits_are_valid_and_an_error_names_the_invalid_field() {
         ClientsMay::default().check().unwrap();
         type Set = fn(&mut ClientsMay);
         let wrong: [(&str, Set); 8] = [
-            ("connections", |may| may.connections = 0),
-            ("connections_per_shard", |may| may.connections_per_shard = 0),
-            ("frame_bytes", |may| may.frame_bytes = FRAME_MAX + 1),
-            ("frame_bytes", |may| may.frame_bytes = SMALL_BODY),
-            ("frame_memory", |may| may.frame_memory = 0),
-            ("reply_memory", |may| may.reply_memory = MIB - 1),
-            ("failed_logins", |may| may.failed_logins = 0),
-            ("reply_timeout", |may| may.reply_timeout = Duration::ZERO),
+            ("connections", |limits| limits.connections = 0),
+            ("connections_per_shard", |limits| limits.connections_per_shard = 0),
+            ("frame_bytes", |limits| limits.frame_bytes = FRAME_MAX + 1),
+            ("frame_bytes", |limits| limits.frame_bytes = SMALL_BODY_MAX),
+            ("frame_memory", |limits| limits.frame_memory = 0),
+            ("reply_memory", |limits| limits.reply_memory = MIB - 1),
+            ("failed_logins", |limits| limits.failed_logins = 0),
+            ("reply_timeout", |limits| limits.reply_timeout = Duration::ZERO),
         ];
         for (name, set) in wrong {
-            let mut may = ClientsMay::default();
-            set(&mut may);
-            assert_eq!(may.check().unwrap_err().0, name);
+            let mut limits = ClientsMay::default();
+            set(&mut limits);
+            assert_eq!(limits.check().unwrap_err().0, name);
         }
     }
 }

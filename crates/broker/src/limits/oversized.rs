@@ -10,13 +10,13 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Told;
+use super::BudgetStats;
 
 /// How long a poll keeps its reservation without an answer, so that a hung read does not block the others.
-const LEASE: Duration = Duration::from_secs(10);
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The broker's budget for oversized frames and replies. Waiters are served in order.
-pub(crate) struct Oversized {
+pub(crate) struct OversizedBudget {
     bytes: usize,
     free: Arc<Semaphore>,
     /// The longest batch that a poll's reply memory covers; `None` if any batch fits anyway.
@@ -36,18 +36,18 @@ pub(crate) struct Reservation {
 /// A poll's share of the budget. A poll that cannot have it at once is deferred: its connection releases
 /// the reply memory, waits for the share, and repeats the request.
 #[derive(Default)]
-pub(crate) struct Claim {
+pub(crate) struct PollClaim {
     permit: Option<OwnedSemaphorePermit>,
-    wanted: Option<u32>,
+    deferred_bytes: Option<u32>,
 }
 
-impl Claim {
+impl PollClaim {
     pub(crate) fn is_deferred(&self) -> bool {
-        self.wanted.is_some()
+        self.deferred_bytes.is_some()
     }
 
     /// Awaits `work`, and releases the share if that takes longer than [`LEASE`].
-    pub(crate) async fn during<T, S: Future<Output = ()>>(
+    pub(crate) async fn hold_during<T, S: Future<Output = ()>>(
         &mut self,
         work: Pin<&mut impl Future<Output = T>>,
         sleep: impl FnOnce(Duration) -> S,
@@ -56,7 +56,7 @@ impl Claim {
             return work.await;
         }
         let expiry = Box::pin(async {
-            sleep(LEASE).await;
+            sleep(RESERVATION_TIMEOUT).await;
             self.permit = None;
             std::future::pending().await
         });
@@ -76,9 +76,9 @@ impl AsRef<[u8]> for ReservedView {
     }
 }
 
-impl Oversized {
-    pub(crate) fn new(bytes: usize, ordinary_bytes: Option<usize>) -> Oversized {
-        Oversized {
+impl OversizedBudget {
+    pub(crate) fn new(bytes: usize, ordinary_bytes: Option<usize>) -> OversizedBudget {
+        OversizedBudget {
             bytes,
             free: Arc::new(Semaphore::new(bytes)),
             ordinary_bytes,
@@ -93,10 +93,12 @@ impl Oversized {
     }
 
     /// The longest batch that a poll with `claim` may load.
-    pub(crate) fn batch_max(&self, claim: &Claim) -> usize {
+    pub(crate) fn batch_max(&self, claim: &PollClaim) -> usize {
         let held = claim.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         match self.ordinary_bytes {
-            Some(ordinary) if held < self.bytes => ordinary.max(held / Oversized::poll_cost(1)),
+            Some(ordinary) if held < self.bytes => {
+                ordinary.max(held / OversizedBudget::poll_cost(1))
+            }
             _ => usize::MAX,
         }
     }
@@ -107,32 +109,33 @@ impl Oversized {
     }
 
     /// Reserves memory to receive a frame. Cancel-safe.
-    pub(crate) async fn for_frame(&self, len: usize, stats: &Told) -> Reservation {
-        let permit = self.take(self.permits(len), stats).await;
+    pub(crate) async fn reserve_for_frame(&self, len: usize, stats: &BudgetStats) -> Reservation {
+        let permit = self.acquire(self.permits(len), stats).await;
         Reservation { _permit: permit, _transfer: Some(Arc::clone(&self.transfers)) }
     }
 
     /// Makes `claim` cover a poll of a batch of `longest` bytes, or defers it.
-    pub(crate) fn for_poll(&self, claim: &mut Claim, longest: usize) {
+    pub(crate) fn reserve_for_poll(&self, claim: &mut PollClaim, longest: usize) {
         let held = std::mem::take(claim).permit;
         if self.exceeds_a_poll(longest) {
-            let bytes = self.permits(Oversized::poll_cost(longest));
+            let bytes = self.permits(OversizedBudget::poll_cost(longest));
             let held = held.and_then(|mut permit| permit.split(bytes as usize));
             claim.permit =
                 held.or_else(|| Arc::clone(&self.free).try_acquire_many_owned(bytes).ok());
-            claim.wanted = claim.permit.is_none().then_some(bytes);
+            claim.deferred_bytes = claim.permit.is_none().then_some(bytes);
         }
     }
 
     /// Waits for the share of a deferred poll. Cancel-safe.
-    pub(crate) async fn grant(&self, claim: &mut Claim, stats: &Told) {
-        if let Some(bytes) = claim.wanted {
-            *claim = Claim { permit: Some(self.take(bytes, stats).await), wanted: None };
+    pub(crate) async fn grant(&self, claim: &mut PollClaim, stats: &BudgetStats) {
+        if let Some(bytes) = claim.deferred_bytes {
+            *claim =
+                PollClaim { permit: Some(self.acquire(bytes, stats).await), deferred_bytes: None };
         }
     }
 
     /// Releases a poll's reservation, except for what an oversized reply occupies until it is sent.
-    pub(crate) fn settle(&self, claim: Claim, views: &mut [Bytes]) {
+    pub(crate) fn settle(&self, claim: PollClaim, views: &mut [Bytes]) {
         let len = views.iter().map(Bytes::len).sum();
         if self.exceeds_a_poll(len)
             && let Some((mut permit, last)) = claim.permit.zip(views.last_mut())
@@ -145,7 +148,7 @@ impl Oversized {
     }
 
     /// True while a request waits and a client's transfer holds some of the budget.
-    pub(crate) fn is_short(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         Arc::strong_count(&self.waiters) > 1 && Arc::strong_count(&self.transfers) > 1
     }
 
@@ -153,7 +156,7 @@ impl Oversized {
         u32::try_from(bytes.min(self.bytes)).expect("a batch has at most 64 MiB")
     }
 
-    async fn take(&self, bytes: u32, stats: &Told) -> OwnedSemaphorePermit {
+    async fn acquire(&self, bytes: u32, stats: &BudgetStats) -> OwnedSemaphorePermit {
         if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(bytes) {
             return permit;
         }
@@ -171,17 +174,17 @@ mod tests {
 
     use super::*;
 
-    fn claim(budget: &Oversized, longest: usize) -> Claim {
-        let mut claim = Claim::default();
-        budget.for_poll(&mut claim, longest);
+    fn claim(budget: &OversizedBudget, longest: usize) -> PollClaim {
+        let mut claim = PollClaim::default();
+        budget.reserve_for_poll(&mut claim, longest);
         claim
     }
 
     #[test]
-    fn a_hung_poll_loses_its_reservation_when_the_lease_ends() {
-        let budget = Oversized::new(200, Some(10));
+    fn a_hung_poll_loses_its_reservation_after_the_timeout() {
+        let budget = OversizedBudget::new(200, Some(10));
         let (mut claim, mut hung) = (claim(&budget, 100), std::future::pending::<()>());
-        let mut poll = Box::pin(claim.during(Pin::new(&mut hung), |_| yield_now()));
+        let mut poll = Box::pin(claim.hold_during(Pin::new(&mut hung), |_| yield_now()));
         for free in [0, 200] {
             assert!(block_on(poll_once(&mut poll)).is_none());
             assert_eq!(budget.free.available_permits(), free);
@@ -190,7 +193,7 @@ mod tests {
 
     #[test]
     fn only_an_oversized_reply_keeps_its_reservation() {
-        let (budget, stats) = (Oversized::new(200, Some(10)), Told::default());
+        let (budget, stats) = (OversizedBudget::new(200, Some(10)), BudgetStats::default());
         assert!(claim(&budget, 10).permit.is_none());
         let mut short = [Bytes::from(vec![0; 10])];
         budget.settle(claim(&budget, 100), &mut short);
@@ -201,9 +204,9 @@ mod tests {
         assert_eq!(budget.free.available_permits(), 110);
         let mut deferred = claim(&budget, 90);
         let mut next = Box::pin(budget.grant(&mut deferred, &stats));
-        assert!(block_on(poll_once(&mut next)).is_none() && budget.is_short());
+        assert!(block_on(poll_once(&mut next)).is_none() && budget.is_exhausted());
         drop(long);
         block_on(next);
-        assert!(deferred.permit.is_some() && !budget.is_short());
+        assert!(deferred.permit.is_some() && !budget.is_exhausted());
     }
 }

@@ -4,7 +4,7 @@ use corelog::Limits;
 use corelog::machine::Resources;
 use corelog::tier::Tier;
 
-use super::{ClientsMay, MIB, Oversized};
+use super::{ClientsMay, MIB, OversizedBudget};
 use crate::Config;
 
 /// The program, its threads, the catalog and one password hash.
@@ -35,25 +35,25 @@ pub(crate) struct MemoryPlan {
 pub(crate) struct Budgets {
     /// The most bytes that a poll returns, unless its first batch is longer.
     pub(crate) poll_bytes: usize,
-    pub(crate) oversized: Oversized,
+    pub(crate) oversized: OversizedBudget,
     /// Descriptions of the settings that were reduced.
     pub(crate) changes: Vec<String>,
-    pub(crate) shortage: Option<Shortage>,
+    pub(crate) shortage: Option<MemoryShortage>,
 }
 
 /// The settings allow more memory use than the limit does.
 #[derive(Debug)]
-pub(crate) struct Shortage {
+pub(crate) struct MemoryShortage {
     pub(crate) limit_bytes: usize,
     pub(crate) needed_bytes: usize,
     /// The parts of `needed_bytes`, named by their options.
-    pub(crate) uses: String,
+    pub(crate) breakdown: String,
 }
 
 impl MemoryPlan {
     pub(crate) fn new(config: &Config, machine: &Resources, tier: Option<&Tier>) -> MemoryPlan {
         let limit = machine.memory_bytes.min(config.memory_limit.unwrap_or(usize::MAX));
-        let reserved = PROCESS_BYTES + Oversized::poll_cost(config.clients.frame_bytes);
+        let reserved = PROCESS_BYTES + OversizedBudget::poll_cost(config.clients.frame_bytes);
         let rest = limit.saturating_sub(reserved).max(limit / 4);
         let trim_above = rest.min(limit / 2);
         let for_engine = |rest: usize| (rest + rest / 3).min(limit - limit / 4);
@@ -71,29 +71,29 @@ impl MemoryPlan {
     pub(crate) fn divide(
         &self,
         config: &Config,
-        may: &mut ClientsMay,
+        limits: &mut ClientsMay,
         engine: &Limits,
         shards: usize,
         tier: Option<&Tier>,
     ) -> Budgets {
         let (default, mut changes) = (ClientsMay::default(), Vec::new());
         let is_default = |name: &str, value: usize, default: usize| {
-            value == default && !config.explicit.contains(&name)
+            value == default && !config.explicit_options.contains(&name)
         };
         let mut set = |name: &str, value: &mut usize, new: usize| {
             changes.extend((new < *value).then(|| format!("reduced {name} from {value} to {new}")));
             *value = new;
         };
         for (name, value, default, per_shard) in [
-            ("frame_memory", &mut may.frame_memory, default.frame_memory, SHARD_FRAME_BYTES),
-            ("reply_memory", &mut may.reply_memory, default.reply_memory, SHARD_REPLY_BYTES),
+            ("frame_memory", &mut limits.frame_memory, default.frame_memory, SHARD_FRAME_BYTES),
+            ("reply_memory", &mut limits.reply_memory, default.reply_memory, SHARD_REPLY_BYTES),
         ] {
             let scaled = default.max(shards * per_shard).min(self.client_bytes).max(MIB);
             if is_default(name, *value, default) {
                 set(name, value, scaled);
             }
         }
-        let (mut poll_bytes, replies) = (engine.poll_bytes, may.reply_memory / shards);
+        let (mut poll_bytes, replies) = (engine.poll_bytes, limits.reply_memory / shards);
         let wanted = match is_default("engine_poll_bytes", poll_bytes, Limits::default().poll_bytes)
         {
             true => (replies / SHARD_POLLS).max(POLL_BYTES_MIN).min(poll_bytes),
@@ -108,26 +108,26 @@ impl MemoryPlan {
             }
             false => 0,
         };
-        let one_batch = Oversized::poll_cost(may.frame_bytes);
+        let one_batch = OversizedBudget::poll_cost(limits.frame_bytes);
         let uses = [
             ("the process and its shards", PROCESS_BYTES + shards * SHARD_BYTES),
             ("engine buffers", shards * buffers),
             ("journal_bytes", shards * journal),
             ("tier", tier.map_or(0, |tier| shards * tier.shard_memory(self.engine_bytes, shards))),
-            ("frame_memory", may.frame_memory),
-            ("reply_memory", may.reply_memory),
+            ("frame_memory", limits.frame_memory),
+            ("reply_memory", limits.reply_memory),
             ("twice frame_bytes", one_batch),
         ];
         let needed_bytes = uses.iter().map(|(_, bytes)| *bytes).fold(0, usize::saturating_add);
         let shortage = (needed_bytes > self.limit).then(|| {
             let uses = uses.map(|(name, bytes)| format!("{name} {} MiB", bytes.div_ceil(MIB)));
-            Shortage { limit_bytes: self.limit, needed_bytes, uses: uses.join(", ") }
+            MemoryShortage { limit_bytes: self.limit, needed_bytes, breakdown: uses.join(", ") }
         });
         let spare = self.limit.saturating_sub(needed_bytes) + one_batch;
         // Every concurrent poll may return a copy of the longest batch.
-        let copies = (may.reply_memory / poll_bytes).saturating_mul(may.frame_bytes);
+        let copies = (limits.reply_memory / poll_bytes).saturating_mul(limits.frame_bytes);
         let is_scarce = copies.saturating_add(shards * engine.read_bytes) > spare;
-        let oversized = Oversized::new(spare, is_scarce.then_some(poll_bytes));
+        let oversized = OversizedBudget::new(spare, is_scarce.then_some(poll_bytes));
         Budgets { poll_bytes, oversized, changes, shortage }
     }
 }
@@ -136,27 +136,27 @@ impl MemoryPlan {
 mod tests {
     use super::*;
 
-    fn divided(mib: usize, config: &Config) -> (ClientsMay, Option<Shortage>) {
+    fn planned_limits(mib: usize, config: &Config) -> (ClientsMay, Option<MemoryShortage>) {
         let mut machine = Resources::detect();
         (machine.memory_bytes, machine.cpus, machine.open_files) = (mib * MIB, 64, 1 << 20);
         let plan = MemoryPlan::new(config, &machine, None);
         machine.memory_bytes = plan.engine_bytes;
         let shards = config.shards.unwrap_or(machine.shards(64));
-        let (mut may, engine) = (config.clients.clone(), machine.fit(Limits::default(), shards));
-        let shortage = plan.divide(config, &mut may, &engine, shards, None).shortage;
-        (may, shortage)
+        let (mut limits, engine) = (config.clients.clone(), machine.fit(Limits::default(), shards));
+        let shortage = plan.divide(config, &mut limits, &engine, shards, None).shortage;
+        (limits, shortage)
     }
 
     #[test]
-    fn the_defaults_fit_from_256_mib() {
+    fn the_default_budgets_fit_in_256_mib_or_more() {
         for mib in (256..16_384).step_by(64) {
-            let shortage = divided(mib, &Config { journal: true, ..Config::new("") }).1;
+            let shortage = planned_limits(mib, &Config { journal: true, ..Config::new("") }).1;
             assert!(shortage.is_none(), "{shortage:?}");
         }
     }
 
     #[test]
-    fn default_budgets_follow_the_shards_and_the_memory() {
+    fn default_budgets_scale_with_the_shards_and_the_memory() {
         for (shards, mib, expected) in [
             (1, 65_536, [256, 256]),
             (64, 65_536, [4096, 8172]),
@@ -164,10 +164,11 @@ mod tests {
             (2, 256, [12, 12]),
         ] {
             let mut config = Config { shards: Some(shards), ..Config::new("") };
-            let may = divided(mib, &config).0;
-            assert_eq!([may.frame_memory / MIB, may.reply_memory / MIB], expected);
-            (config.clients.frame_memory, config.explicit) = (64 * MIB, vec!["reply_memory"]);
-            assert_eq!(divided(mib, &config).0, config.clients);
+            let limits = planned_limits(mib, &config).0;
+            assert_eq!([limits.frame_memory / MIB, limits.reply_memory / MIB], expected);
+            (config.clients.frame_memory, config.explicit_options) =
+                (64 * MIB, vec!["reply_memory"]);
+            assert_eq!(planned_limits(mib, &config).0, config.clients);
         }
     }
 }

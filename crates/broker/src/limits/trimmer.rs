@@ -17,13 +17,13 @@ const BYTES_PER_MS: usize = 2 * MIB;
 const STEP_BYTES: usize = 8 * MIB;
 
 /// A thread that ends when this is dropped.
-pub(crate) struct Trimmer {
+pub(crate) struct HeapTrimmer {
     _stop: Sender<()>,
 }
 
-impl Trimmer {
+impl HeapTrimmer {
     /// Trims whenever the resident memory grows while it is above `threshold` bytes.
-    pub(crate) fn start(threshold: usize) -> io::Result<Trimmer> {
+    pub(crate) fn start(threshold: usize) -> io::Result<HeapTrimmer> {
         let (_stop, stopped) = channel();
         thread::Builder::new().name("broker-memory".to_owned()).spawn(move || {
             let (mut lowest, mut pause) = (0, Duration::ZERO);
@@ -38,6 +38,6 @@ impl Trimmer {
                 pause = Duration::from_millis(due_ms.clamp(50, 1000) as u64);
             }
         })?;
-        Ok(Trimmer { _stop })
+        Ok(HeapTrimmer { _stop })
     }
 }

@@ -13,25 +13,35 @@ use super::LogFormat;
 const VALUE_MAX: usize = 1024;
 
 /// The line of `event`, with its end.
-pub(super) fn line(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
-    let mut fields = Fields { format, message: String::new(), others: String::new() };
+pub(super) fn format_line(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
+    let mut fields = FormattedFields { format, message: String::new(), others: String::new() };
     event.record(&mut fields);
     let mut line = String::with_capacity(160);
     let written = match format {
         LogFormat::Text => text(&mut line, event.metadata(), &fields, now),
-        LogFormat::Json => json(&mut line, event.metadata(), &fields, now),
+        LogFormat::Json => write_json(&mut line, event.metadata(), &fields, now),
     };
     written.expect("a string takes everything");
     line
 }
 
-fn text(out: &mut String, of: &Metadata<'_>, fields: &Fields, now: SystemTime) -> fmt::Result {
+fn text(
+    out: &mut String,
+    of: &Metadata<'_>,
+    fields: &FormattedFields,
+    now: SystemTime,
+) -> fmt::Result {
     let time = humantime::format_rfc3339_micros(now);
     write!(out, "{time} {:>5} {} {}: {}", of.level(), of.target(), of.name(), fields.message)?;
     writeln!(out, "{}", fields.others)
 }
 
-fn json(out: &mut String, of: &Metadata<'_>, fields: &Fields, now: SystemTime) -> fmt::Result {
+fn write_json(
+    out: &mut String,
+    of: &Metadata<'_>,
+    fields: &FormattedFields,
+    now: SystemTime,
+) -> fmt::Result {
     let time = humantime::format_rfc3339_micros(now);
     write!(out, r#"{{"time":"{time}","level":"{}","target":"{}""#, of.level(), of.target())?;
     write!(out, r#","event":"{}","message":"{}""#, of.name(), fields.message)?;
@@ -39,16 +49,17 @@ fn json(out: &mut String, of: &Metadata<'_>, fields: &Fields, now: SystemTime) -
 }
 
 /// The fields of an event, as they stand in its line.
-struct Fields {
+struct FormattedFields {
     format: LogFormat,
     message: String,
     others: String,
 }
 
-impl Fields {
+impl FormattedFields {
     /// A value that is no number.
     fn text(&mut self, field: &Field, value: &dyn fmt::Display) {
-        let mut escaped = Escaped { format: self.format, out: String::new(), left: VALUE_MAX };
+        let mut escaped =
+            EscapingWriter { format: self.format, out: String::new(), left: VALUE_MAX };
         // Cut off where it is too long.
         let _ = write!(escaped, "{value}");
         let (value, name, others) = (escaped.out, field.name(), &mut self.others);
@@ -65,7 +76,7 @@ impl Fields {
         written.expect("a string takes everything");
     }
 
-    fn number(&mut self, field: &Field, value: &dyn fmt::Display) {
+    fn push_number(&mut self, field: &Field, value: &dyn fmt::Display) {
         let (name, others) = (field.name(), &mut self.others);
         let written = match self.format {
             LogFormat::Json => write!(others, r#","{name}":{value}"#),
@@ -77,7 +88,7 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for FormattedFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.text(field, &format_args!("{value:?}"));
     }
@@ -87,26 +98,26 @@ impl Visit for Fields {
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.number(field, &value);
+        self.push_number(field, &value);
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.number(field, &value);
+        self.push_number(field, &value);
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.number(field, &value);
+        self.push_number(field, &value);
     }
 }
 
 /// What is written into it stays on its line, inside of its quotes, and has an end.
-struct Escaped {
+struct EscapingWriter {
     format: LogFormat,
     out: String,
     left: usize,
 }
 
-impl Write for Escaped {
+impl Write for EscapingWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for char in text.chars() {
             self.left = self.left.checked_sub(1).ok_or(fmt::Error)?;

@@ -10,7 +10,7 @@
 
 mod events;
 mod line;
-mod pace;
+mod rate_limit;
 mod subscriber;
 mod writer;
 
@@ -21,7 +21,7 @@ use std::str::FromStr;
 pub(crate) use events::Events;
 
 use subscriber::subscriber;
-use writer::Writer;
+use writer::LogWriter;
 
 /// Which events are logged: those of this level and of the graver ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -107,7 +107,7 @@ impl fmt::Display for LogFormat {
 /// The log of a process, from [`log_to_stderr`].
 #[must_use = "finish it before the process ends, or its last lines are lost"]
 pub struct Log {
-    writer: Writer,
+    writer: LogWriter,
 }
 
 impl Log {
@@ -123,7 +123,7 @@ impl Log {
 /// # Errors
 /// There is no thread for it, or the process has a subscriber already.
 pub fn log_to_stderr(level: LogLevel, format: LogFormat) -> io::Result<Log> {
-    let writer = Writer::start(io::stderr())?;
+    let writer = LogWriter::start(io::stderr())?;
     let lines = subscriber(level, format, writer.clone());
     tracing::subscriber::set_global_default(lines).map_err(io::Error::other)?;
     Ok(Log { writer })
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_go_both_ways() {
+    fn log_levels_and_formats_round_trip_through_their_names() {
         for (word, level) in LEVELS {
             assert_eq!(word.parse(), Ok(level));
             assert_eq!(level.to_string(), word);

@@ -7,14 +7,14 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-use super::line::line;
-use super::writer::Writer;
+use super::line::format_line;
+use super::writer::LogWriter;
 use super::{LogFormat, LogLevel};
 
 pub(super) fn subscriber(
     level: LogLevel,
     format: LogFormat,
-    writer: Writer,
+    writer: LogWriter,
 ) -> impl Subscriber + Send + Sync {
     let level = match level {
         LogLevel::Off => LevelFilter::OFF,
@@ -35,18 +35,18 @@ pub(super) fn subscriber(
         let target = metadata.target();
         !metadata.is_span() && *metadata.level() <= level && !is_client(target) && !is_raft(target)
     });
-    let lines = Lines { format, writer };
+    let lines = LineLayer { format, writer };
     tracing_subscriber::registry().with(lines).with(filter.with_max_level_hint(level))
 }
 
-struct Lines {
+struct LineLayer {
     format: LogFormat,
-    writer: Writer,
+    writer: LogWriter,
 }
 
-impl<S: Subscriber> Layer<S> for Lines {
+impl<S: Subscriber> Layer<S> for LineLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        self.writer.line(line(event, self.format, SystemTime::now()));
+        self.writer.enqueue(format_line(event, self.format, SystemTime::now()));
     }
 }
 
@@ -60,9 +60,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Kept(Arc<Mutex<Vec<u8>>>);
+    struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Kept {
+    impl Write for CapturedOutput {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -73,9 +73,9 @@ mod tests {
         }
     }
 
-    fn logged(format: LogFormat) -> String {
-        let kept = Kept::default();
-        let writer = Writer::start(kept.clone()).unwrap();
+    fn log_sample_events(format: LogFormat) -> String {
+        let kept = CapturedOutput::default();
+        let writer = LogWriter::start(kept.clone()).unwrap();
         let lines = subscriber(LogLevel::Info, format, writer.clone());
         tracing::subscriber::with_default(lines, || {
             debug!(name: "quiet", target: "t", "not wanted");
@@ -92,8 +92,8 @@ mod tests {
     }
 
     #[test]
-    fn text_is_a_line_an_event_whatever_clients_send() {
-        let text = logged(LogFormat::Text);
+    fn a_text_event_is_one_escaped_line_whatever_its_fields_contain() {
+        let text = log_sample_events(LogFormat::Text);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 2, "{text}");
         let (time, rest) = lines[0].split_once(' ').unwrap();
@@ -104,8 +104,8 @@ mod tests {
     }
 
     #[test]
-    fn json_is_an_object_an_event() {
-        let text = logged(LogFormat::Json);
+    fn a_json_event_is_one_valid_object_per_line() {
+        let text = log_sample_events(LogFormat::Json);
         let first: serde_json::Value =
             serde_json::from_str(text.lines().next().unwrap()).expect("it is JSON");
         let field = |name: &str| first[name].as_str().unwrap().to_owned();

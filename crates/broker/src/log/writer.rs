@@ -12,68 +12,68 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Lines that wait for the thread.
-const WAITING_MAX: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 
 /// How long the end of a process waits for its last lines.
-const FLUSH_MAX: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where lines go. The thread ends when the last of these is dropped.
 #[derive(Clone)]
-pub(super) struct Writer {
-    waiting: SyncSender<Piece>,
-    lost: Arc<AtomicU64>,
+pub(super) struct LogWriter {
+    queue: SyncSender<WriterMessage>,
+    dropped_lines: Arc<AtomicU64>,
 }
 
-enum Piece {
+enum WriterMessage {
     Line(String),
     /// Answered when everything before it is written.
     Flush(SyncSender<()>),
 }
 
-impl Writer {
+impl LogWriter {
     /// Begins to write lines to `out`.
     ///
     /// # Errors
     /// There is no thread for it.
-    pub(super) fn start(out: impl Write + Send + 'static) -> io::Result<Writer> {
-        let (waiting, pieces) = sync_channel(WAITING_MAX);
-        let lost = Arc::new(AtomicU64::new(0));
-        let counted = Arc::clone(&lost);
+    pub(super) fn start(out: impl Write + Send + 'static) -> io::Result<LogWriter> {
+        let (queue, messages) = sync_channel(QUEUE_CAPACITY);
+        let dropped_lines = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&dropped_lines);
         thread::Builder::new()
             .name("broker-log".to_owned())
-            .spawn(move || write(out, &pieces, &counted))?;
-        Ok(Writer { waiting, lost })
+            .spawn(move || write(out, &messages, &counted))?;
+        Ok(LogWriter { queue, dropped_lines })
     }
 
     /// Writes `line`, which ends with a new line, or counts it where too many wait. Never waits.
-    pub(super) fn line(&self, line: String) {
-        if self.waiting.try_send(Piece::Line(line)).is_err() {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn enqueue(&self, line: String) {
+        if self.queue.try_send(WriterMessage::Line(line)).is_err() {
+            self.dropped_lines.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Waits until what was given so far is written, [`FLUSH_MAX`] at most.
     pub(super) fn flush(&self) {
         let (done, written) = sync_channel(1);
-        let end = Instant::now() + FLUSH_MAX;
-        let mut piece = Piece::Flush(done);
-        while let Err(TrySendError::Full(again)) = self.waiting.try_send(piece) {
+        let end = Instant::now() + FLUSH_TIMEOUT;
+        let mut message = WriterMessage::Flush(done);
+        while let Err(TrySendError::Full(again)) = self.queue.try_send(message) {
             if Instant::now() >= end {
                 return;
             }
-            piece = again;
+            message = again;
             thread::sleep(Duration::from_millis(1));
         }
         let _ = written.recv_timeout(end.saturating_duration_since(Instant::now()));
     }
 }
 
-fn write(mut out: impl Write, pieces: &Receiver<Piece>, lost: &AtomicU64) {
-    for piece in pieces {
+fn write(mut out: impl Write, messages: &Receiver<WriterMessage>, lost: &AtomicU64) {
+    for message in messages {
         // Errors are not looked at: there is nobody to tell that nobody can be told.
-        match piece {
-            Piece::Line(line) => drop(out.write_all(line.as_bytes())),
-            Piece::Flush(done) => drop(done.try_send(())),
+        match message {
+            WriterMessage::Line(line) => drop(out.write_all(line.as_bytes())),
+            WriterMessage::Flush(done) => drop(done.try_send(())),
         }
         match lost.swap(0, Ordering::Relaxed) {
             0 => {}
@@ -89,12 +89,12 @@ mod tests {
     use super::*;
 
     /// A reader of standard error that reads when it is told to.
-    struct Slow {
+    struct BlockedOutput {
         go: Receiver<()>,
         lines: Sender<String>,
     }
 
-    impl Write for Slow {
+    impl Write for BlockedOutput {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let _ = self.go.recv();
             let _ = self.lines.send(String::from_utf8_lossy(bytes).into_owned());
@@ -107,26 +107,26 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_who_does_not_read() {
+    fn a_blocked_output_drops_lines_instead_of_blocking_the_logger() {
         let ((go, may), (lines, read)) = (channel(), channel());
-        let writer = Writer::start(Slow { go: may, lines }).unwrap();
-        for number in 0..10 * WAITING_MAX {
-            writer.line(format!("{number}\n"));
+        let writer = LogWriter::start(BlockedOutput { go: may, lines }).unwrap();
+        for number in 0..10 * QUEUE_CAPACITY {
+            writer.enqueue(format!("{number}\n"));
         }
         drop(go);
         drop(writer);
         let lines: Vec<String> = read.iter().collect();
         assert_eq!(lines[0], "0\n");
-        let told = lines.iter().filter(|line| line.trim().parse::<f64>().is_err()).count();
-        assert!(lines.len() - told <= WAITING_MAX + 2, "{} lines were kept", lines.len());
+        let notices = lines.iter().filter(|line| line.trim().parse::<f64>().is_err()).count();
+        assert!(lines.len() - notices <= QUEUE_CAPACITY + 2, "{} lines were kept", lines.len());
         assert!(lines.concat().contains("log lines dropped"));
     }
 
     #[test]
-    fn a_flush_waits_for_what_came_before() {
+    fn a_flush_waits_for_earlier_lines() {
         let ((go, may), (lines, read)) = (channel(), channel());
-        let writer = Writer::start(Slow { go: may, lines }).unwrap();
-        writer.line("last words\n".to_owned());
+        let writer = LogWriter::start(BlockedOutput { go: may, lines }).unwrap();
+        writer.enqueue("last words\n".to_owned());
         drop(go);
         writer.flush();
         assert_eq!(read.try_recv().unwrap(), "last words\n");

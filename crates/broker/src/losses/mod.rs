@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use corelog::format::tier::{OWNER_FILE, READ_ONLY_FILE};
 use corelog::repair::LossId;
 
-use self::service::{Kind, Reply, Request, Row};
+use self::service::{LossRow, LossStatus, Reply, Request};
 use crate::Config;
 use crate::backup::{offline, socket};
 
 /// The engine cuts no list that is shorter than this.
-const LISTED_MIN: usize = 1000;
-const RETRY: &str = "Run this again once the causes above are resolved";
+const TRUNCATED_LIST_LEN: usize = 1000;
+const RETRY_ADVICE: &str = "Run this again once the causes above are resolved";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What `corelog-broker losses` does.
@@ -40,7 +40,7 @@ impl LossOptions {
 #[error("{0}")]
 pub struct LossError(String);
 
-fn failed(why: impl ToString) -> LossError {
+fn loss_error(why: impl ToString) -> LossError {
     LossError(why.to_string())
 }
 
@@ -56,79 +56,89 @@ pub fn resolve_losses(
     confirm: impl Fn() -> bool + Sync,
 ) -> Result<(), LossError> {
     let data = &config.data;
-    if let Some(broker) = socket::connect(data).map_err(failed)? {
+    if let Some(broker) = socket::connect(data).map_err(loss_error)? {
         let mut first = Some(broker);
-        let ask = |request: Request| {
+        let send_request = |request: Request| {
             let broker = first.take().or_else(|| socket::connect(data).ok()?);
-            let reply = broker.and_then(|broker| socket::ask_losses(broker, &request));
+            let reply = broker.and_then(|broker| socket::request_losses(broker, &request));
             reply.unwrap_or_else(|| Reply::Failed("the broker stopped; run this again".to_owned()))
         };
-        return run(options, ask, &print, &confirm, "; restart the broker to apply it");
+        return run(options, send_request, &print, &confirm, "; restart the broker to apply it");
     }
     if corelog_cluster::is_member(data) {
-        return Err(failed("start this node first, so that it can try the copies of its peers"));
+        return Err(loss_error(
+            "start this node first, so that it can try the copies of its peers",
+        ));
     }
     let is_tiered = [OWNER_FILE, READ_ONLY_FILE].iter().any(|name| data.join(name).exists());
     if is_tiered && config.tier.location.is_none() {
-        return Err(failed(
+        return Err(loss_error(
             "this directory is tiered; name its bucket with --tier, or start the broker",
         ));
     }
     let work = || {
-        let engine = offline::open(config, config.tier.open().map_err(failed)?).map_err(failed)?;
+        let engine =
+            offline::open(config, config.tier.open().map_err(loss_error)?).map_err(loss_error)?;
         recovery::describe(engine.opened()).iter().for_each(|line| print(line));
-        let ask = |request: Request| service::execute(&engine.client(), None, data, &request);
+        let send_request =
+            |request: Request| service::execute(&engine.client(), None, data, &request);
         // The decisions are durable, so a partition that does not close cleanly is no failure of this command.
-        let (began, result) = (Instant::now(), run(options, ask, &print, &confirm, ""));
+        let (began, result) = (Instant::now(), run(options, send_request, &print, &confirm, ""));
         if result.is_err() && options.time_limit().is_some_and(|limit| began.elapsed() >= limit) {
             // A blocking close would wait for the requests that have timed out.
             drop(engine.close());
         }
         result
     };
-    offline::as_owner(config, work).map_err(failed)?
+    offline::as_owner(config, work).map_err(loss_error)?
 }
 
 fn run(
     options: &LossOptions,
-    mut ask: impl FnMut(Request) -> Reply,
+    mut send_request: impl FnMut(Request) -> Reply,
     print: &dyn Fn(&str),
     confirm: &dyn Fn() -> bool,
     restart_advice: &str,
 ) -> Result<(), LossError> {
     let (began, timeout) = (Instant::now(), options.time_limit());
-    let mut rows = match ask(Request::List { reads_all: options.full, timeout }) {
+    let mut rows = match send_request(Request::List { reads_all: options.full, timeout }) {
         Reply::Listed(rows) => rows,
-        other => return Err(failed(reason(other))),
+        other => return Err(loss_error(failure_reason(other))),
     };
     // The time at the prompt does not count.
     let timeout = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
     rows.dedup_by(|one, other| one.text == other.text);
     let is_listed = |id: &String| id == "all" || rows.iter().any(|row| row.id == *id);
     if let Some(id) = options.accept.iter().find(|id| !is_listed(id)) {
-        rows.iter().filter(|row| row.kind == Kind::Unverified).for_each(|row| print(&row.text));
-        return Err(failed(format!(
+        rows.iter()
+            .filter(|row| row.kind == LossStatus::Unverified)
+            .for_each(|row| print(&row.text));
+        return Err(loss_error(format!(
             "no loss has the id {id:?}, so nothing was accepted; list them without --accept"
         )));
     }
-    let is_chosen = |row: &Row| options.accept.iter().any(|id| id == "all" || *id == row.id);
+    let is_chosen = |row: &LossRow| options.accept.iter().any(|id| id == "all" || *id == row.id);
     let is_complete = options.accept.is_empty() || rows.iter().all(is_chosen);
     rows.retain(|row| is_complete || is_chosen(row));
     rows.iter().for_each(|row| print(&row.text));
-    let unverified = rows.iter().filter(|row| row.kind == Kind::Unverified).count();
-    rows.retain(|row| row.kind == Kind::Lost);
+    let unverified = rows.iter().filter(|row| row.kind == LossStatus::Unverified).count();
+    rows.retain(|row| row.kind == LossStatus::Lost);
     rows.dedup_by(|one, other| one.id == other.id);
     if !rows.is_empty() {
         if options.accept.is_empty() {
-            return Err(failed(format!("unresolved losses: {}. {}", rows.len(), advice(&rows))));
+            return Err(loss_error(format!(
+                "unresolved losses: {}. {}",
+                rows.len(),
+                advice(&rows)
+            )));
         }
         if !confirm() {
-            return Err(failed("nothing was accepted; type yes at a terminal, or add --yes"));
+            return Err(loss_error("nothing was accepted; type yes at a terminal, or add --yes"));
         }
-        report(&rows, accept(&rows, timeout, ask)?, print, restart_advice)?;
+        report(&rows, accept(&rows, timeout, send_request)?, print, restart_advice)?;
     }
     if unverified > 0 {
-        return Err(failed(format!("not verified: {unverified}. {RETRY}")));
+        return Err(loss_error(format!("not verified: {unverified}. {RETRY_ADVICE}")));
     }
     if rows.is_empty() && is_complete {
         print(match options.full {
@@ -139,8 +149,8 @@ fn run(
     Ok(())
 }
 
-fn advice(rows: &[Row]) -> String {
-    let Some(Row { id, .. }) = rows.iter().find(|row| !row.is_uncertain) else {
+fn advice(rows: &[LossRow]) -> String {
+    let Some(LossRow { id, .. }) = rows.iter().find(|row| !row.is_uncertain) else {
         return "Make every copy readable, then run this again".to_owned();
     };
     let rescue = match id.parse() {
@@ -154,48 +164,48 @@ fn advice(rows: &[Row]) -> String {
 
 /// Returns one reply for each row.
 fn accept(
-    rows: &[Row],
+    rows: &[LossRow],
     timeout: Option<Duration>,
-    mut ask: impl FnMut(Request) -> Reply,
+    mut send_request: impl FnMut(Request) -> Reply,
 ) -> Result<Vec<Reply>, LossError> {
     // A broker of an earlier release takes one loss per request.
     if rows.iter().any(|row| row.evidence.is_none()) {
-        return Ok(rows.iter().map(|row| ask(Request::Accept(row.id.clone()))).collect());
+        return Ok(rows.iter().map(|row| send_request(Request::Accept(row.id.clone()))).collect());
     }
     let losses = rows.iter().map(|row| (row.id.clone(), row.evidence.clone())).collect();
-    match ask(Request::AcceptEach { losses, timeout }) {
+    match send_request(Request::AcceptEach { losses, timeout }) {
         Reply::Each(replies) => Ok(replies),
-        other => Err(failed(reason(other))),
+        other => Err(loss_error(failure_reason(other))),
     }
 }
 
 fn report(
-    rows: &[Row],
+    rows: &[LossRow],
     replies: Vec<Reply>,
     print: &dyn Fn(&str),
     restart_advice: &str,
 ) -> Result<(), LossError> {
     let mut refused = 0;
-    for (Row { id, .. }, reply) in rows.iter().zip(replies) {
+    for (LossRow { id, .. }, reply) in rows.iter().zip(replies) {
         print(&match reply {
             Reply::Accepted { needs_restart: true } => format!("Accepted {id}{restart_advice}."),
             Reply::Accepted { needs_restart: false } => format!("Accepted {id}."),
             other => {
                 refused += 1;
-                format!("Did not accept {id}: {}.", reason(other))
+                format!("Did not accept {id}: {}.", failure_reason(other))
             }
         });
     }
     if refused > 0 {
-        Err(failed(format!("losses not accepted: {refused}. {RETRY}")))
-    } else if rows.len() >= LISTED_MIN {
-        Err(failed("the list was at its limit, so more losses may remain; run this again"))
+        Err(loss_error(format!("losses not accepted: {refused}. {RETRY_ADVICE}")))
+    } else if rows.len() >= TRUNCATED_LIST_LEN {
+        Err(loss_error("the list was at its limit, so more losses may remain; run this again"))
     } else {
         Ok(())
     }
 }
 
-fn reason(reply: Reply) -> String {
+fn failure_reason(reply: Reply) -> String {
     match reply {
         Reply::Failed(why) => why,
         _ => "unexpected reply from the broker".to_owned(),

@@ -28,7 +28,7 @@ pub(crate) enum Request {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Reply {
-    Listed(Vec<Row>),
+    Listed(Vec<LossRow>),
     Accepted { needs_restart: bool },
     Each(Vec<Reply>),
     Failed(String),
@@ -36,18 +36,18 @@ pub(crate) enum Reply {
 
 /// A loss as the operator sees it.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Row {
+pub(crate) struct LossRow {
     pub(super) id: String,
     pub(super) text: String,
     pub(super) is_uncertain: bool,
     #[serde(default)]
-    pub(super) kind: Kind,
+    pub(super) kind: LossStatus,
     /// `None` from an earlier release.
     pub(super) evidence: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, Default, Clone, Copy, PartialEq)]
-pub(super) enum Kind {
+pub(super) enum LossStatus {
     #[default]
     Lost,
     /// It cannot be checked now, and may be sound.
@@ -119,41 +119,43 @@ fn accept(
     Ok(replies.collect())
 }
 
-fn row(client: &Client, loss: &Loss, is_member: bool) -> Row {
+fn row(client: &Client, loss: &Loss, is_member: bool) -> LossRow {
     let Loss { id, cause, tried, .. } = loss;
     let (kind, text) = match loss.state {
-        LossState::Lost => (Kind::Lost, describe(client, loss, is_member)),
+        LossState::Lost => (LossStatus::Lost, describe(client, loss, is_member)),
         LossState::Accepted => {
-            (Kind::Accepted, format!("{id}  accepted; restart the broker to apply it"))
+            (LossStatus::Accepted, format!("{id}  accepted; restart the broker to apply it"))
         }
-        LossState::Returned => {
-            (Kind::Unverified, format!("{id}  files are back; restart the broker to use them"))
-        }
+        LossState::Returned => (
+            LossStatus::Unverified,
+            format!("{id}  files are back; restart the broker to use them"),
+        ),
         _ if tried.is_empty() && matches!(id, LossId::Directory(_)) => {
-            (Kind::Unverified, format!("{id}  {cause}"))
+            (LossStatus::Unverified, format!("{id}  {cause}"))
         }
         _ if tried.is_empty() => {
-            (Kind::Unverified, format!("{id}  {cause}\n  restore access to it first"))
+            (LossStatus::Unverified, format!("{id}  {cause}\n  restore access to it first"))
         }
-        _ => {
-            (Kind::Unverified, format!("{id}  {cause}\n  restore access to: {}", tried.join(", ")))
-        }
+        _ => (
+            LossStatus::Unverified,
+            format!("{id}  {cause}\n  restore access to: {}", tried.join(", ")),
+        ),
     };
     let evidence = Some(loss.evidence.clone());
-    Row { id: id.to_string(), text, is_uncertain: loss.is_uncertain, kind, evidence }
+    LossRow { id: id.to_string(), text, is_uncertain: loss.is_uncertain, kind, evidence }
 }
 
 fn describe(client: &Client, loss: &Loss, is_member: bool) -> String {
     let Loss { id, offsets, cause, tried, .. } = loss;
     let (catalog, is_open_ended) = (client.catalog(), offsets.end == u64::MAX);
-    let place = loss.partition.and_then(|id| {
+    let location = loss.partition.and_then(|id| {
         let (stream, topic) = (catalog.stream(id.stream)?, catalog.topic(id.stream, id.topic)?);
         Some(format!(
             "stream {:?}, topic {:?}, partition {}",
             stream.name, topic.name, id.partition
         ))
     });
-    let place = place.unwrap_or_else(|| "not in the catalog".to_owned());
+    let location = location.unwrap_or_else(|| "not in the catalog".to_owned());
     let offsets = match is_open_ended {
         true => format!("any from {} on", offsets.start),
         false => format!(
@@ -177,6 +179,6 @@ fn describe(client: &Client, loss: &Loss, is_member: bool) -> String {
         () => "lets consumers skip these offsets",
     };
     format!(
-        "{id}  {place}\n  offsets:      {offsets}\n  cause:        {cause}\n  other copies: {tried}\n  accepting:    {effect}"
+        "{id}  {location}\n  offsets:      {offsets}\n  cause:        {cause}\n  other copies: {tried}\n  accepting:    {effect}"
     )
 }

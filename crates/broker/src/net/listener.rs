@@ -13,62 +13,62 @@ use futures_lite::future::or;
 use rustix::io::Errno;
 use rustix::net::{SocketFlags, accept_with};
 
-use crate::limits::{Ended, Lives, Living};
-use crate::net::connection::{self, ConnectionError, Left};
-use crate::net::migration::{Arrivals, Moving};
+use crate::limits::{CloseReason, ConnectionTracker, TrackedConnection};
+use crate::net::connection::{self, ConnectionError, ConnectionExit};
+use crate::net::migration::{MigratingConnection, MigrationQueue};
+use crate::net::poller::PollerRegistration;
 use crate::net::socket::Socket;
-use crate::net::sockets::Watched;
-use crate::serve::Here;
+use crate::serve::ShardServer;
 use crate::session::Session;
 
 /// Rest after a connection that could not be accepted: where descriptors are used up, the next try
 /// would fail as well.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Between two looks for silent members.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Listens, and serves whoever connects until the broker stops.
 ///
 /// # Errors
 /// The socket cannot be watched.
-pub(crate) fn start(here: &Rc<Here>, socket: OwnedFd) -> io::Result<()> {
-    let listener = Listener { watched: here.sockets.add(socket.as_fd())?, socket };
-    let serving = Rc::clone(here);
-    here.shard.spawn(async move {
+pub(crate) fn start(server: &Rc<ShardServer>, socket: OwnedFd) -> io::Result<()> {
+    let listener = Listener { registration: server.poller.add(socket.as_fd())?, socket };
+    let task_server = Rc::clone(server);
+    server.shard.spawn(async move {
         let accept = async {
             loop {
                 match listener.accept().await {
                     Ok(accepted) => {
-                        serve(&serving, accepted);
+                        serve(&task_server, accepted);
                         // Others have their turn, however many connect.
-                        serving.shard.yield_now().await;
+                        task_server.shard.yield_now().await;
                     }
                     Err(error) => {
                         // Out of descriptors, or the client is gone already.
-                        serving.shared.events.connection_lost(&error);
-                        serving.shard.sleep(ACCEPT_AGAIN).await;
+                        task_server.shared.events.connection_lost(&error);
+                        task_server.shard.sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }
             }
         };
-        or(serving.lives.stopping().given(), accept).await;
+        or(task_server.connections.stop_signal().wait(), accept).await;
     });
     Ok(())
 }
 
 /// A socket that accepts.
 struct Listener {
-    watched: Watched,
+    registration: PollerRegistration,
     socket: OwnedFd,
 }
 
 impl Listener {
     async fn accept(&self) -> io::Result<OwnedFd> {
         loop {
-            self.watched.readable().await;
+            self.registration.readable().await;
             match accept_with(&self.socket, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK) {
-                Err(Errno::AGAIN) => self.watched.was_emptied(),
+                Err(Errno::AGAIN) => self.registration.clear_readable(),
                 Err(Errno::INTR) => {}
                 accepted => return Ok(accepted?),
             }
@@ -77,40 +77,47 @@ impl Listener {
 }
 
 /// Closes connections that have timed out and frees idle buffers, until the engine closes.
-pub(crate) fn look_after_connections(here: &Rc<Here>) {
-    let serving = Rc::clone(here);
-    here.shard.spawn(async move {
-        let Here { shard, lives, frames, replies, shared, .. } = &*serving;
-        let interval = Lives::interval(&shared.may);
+pub(crate) fn spawn_timeout_task(server: &Rc<ShardServer>) {
+    let task_server = Rc::clone(server);
+    server.shard.spawn(async move {
+        let ShardServer { shard, connections, frame_memory, reply_memory, shared, .. } =
+            &*task_server;
+        let interval = ConnectionTracker::check_interval(&shared.client_limits);
         loop {
             shard.sleep(interval).await;
-            let both = shared.oversized.is_short();
-            lives.look(&shared.may, both || frames.is_short(), both || replies.is_short());
-            frames.free_idle();
+            let both = shared.oversized.is_exhausted();
+            connections.enforce_timeouts(
+                &shared.client_limits,
+                both || frame_memory.is_exhausted(),
+                both || reply_memory.is_exhausted(),
+            );
+            frame_memory.free_idle();
         }
     });
 }
 
 /// Stops to accept when the word is given: see [`Lives::stop`].
-pub(crate) fn stop_when(here: &Rc<Here>, stopped: oneshot::Receiver<()>) {
-    let serving = Rc::clone(here);
-    here.shard.spawn(async move {
+pub(crate) fn spawn_shutdown_task(server: &Rc<ShardServer>, stopped: oneshot::Receiver<()>) {
+    let task_server = Rc::clone(server);
+    server.shard.spawn(async move {
         if stopped.await.is_ok() {
-            serving.lives.stop();
+            task_server.connections.stop();
         }
     });
 }
 
 /// Looks after the members of groups that are silent, until the engine closes: nobody else gets
 /// their partitions otherwise.
-pub(crate) fn look_after_members(here: &Rc<Here>) {
-    let serving = Rc::clone(here);
-    here.shard.spawn(async move {
+pub(crate) fn spawn_member_expiry_task(server: &Rc<ShardServer>) {
+    let task_server = Rc::clone(server);
+    server.shard.spawn(async move {
         loop {
-            serving.shard.sleep(LOOK_EVERY).await;
-            let Here { groups, shared, .. } = &*serving;
+            task_server.shard.sleep(MEMBER_CHECK_INTERVAL).await;
+            let ShardServer { groups, shared, .. } = &*task_server;
             let now = shared.clients.now();
-            for client in shared.clients.end_stale(now, |client| groups.disconnect(client) > 0) {
+            for client in
+                shared.clients.expire_silent_clients(now, |client| groups.disconnect(client) > 0)
+            {
                 shared.events.member_silent(client);
             }
         }
@@ -118,22 +125,22 @@ pub(crate) fn look_after_members(here: &Rc<Here>) {
 }
 
 /// Begins to serve a connection.
-fn serve(here: &Rc<Here>, accepted: OwnedFd) {
-    let counters = here.counters();
+fn serve(server: &Rc<ShardServer>, accepted: OwnedFd) {
+    let counters = server.counters();
     counters.accepted.add(1);
-    let living = here.lives.begin();
-    let socket = Socket::new(accepted, &here.sockets, Rc::clone(living.life()));
+    let tracked = server.connections.track();
+    let socket = Socket::new(accepted, &server.poller, Rc::clone(tracked.activity()));
     let socket = socket.and_then(|socket| Ok((socket.peer()?, socket.local()?, socket)));
     let (peer, local, socket) = match socket {
         Ok(all) => all,
         Err(error) => {
-            counters.ended(Err(None));
-            return here.shared.events.connection_lost(&error);
+            counters.closed(Err(None));
+            return server.shared.events.connection_lost(&error);
         }
     };
-    match connection::admit(here, peer, local) {
-        Ok(session) => live(here, living, socket, session),
-        Err(error) => left(here, peer, Err(error)),
+    match connection::admit(server, peer, local) {
+        Ok(session) => spawn_connection(server, tracked, socket, session),
+        Err(error) => record_exit(server, peer, Err(error)),
     }
 }
 
@@ -142,57 +149,73 @@ fn serve(here: &Rc<Here>, accepted: OwnedFd) {
 ///
 /// # Errors
 /// There is no descriptor left.
-pub(crate) fn take_arrivals(here: &Rc<Here>) -> io::Result<()> {
-    let arrivals = Arrivals::new()?;
-    let watched = here.sockets.add(arrivals.as_fd())?;
-    let serving = Rc::clone(here);
-    here.shard.spawn(async move {
-        let arrivals = serving.shared.arrivals[serving.shard.index()].get_or_init(|| arrivals);
+pub(crate) fn spawn_migration_receiver(server: &Rc<ShardServer>) -> io::Result<()> {
+    let queue = MigrationQueue::new()?;
+    let registration = server.poller.add(queue.as_fd())?;
+    let task_server = Rc::clone(server);
+    server.shard.spawn(async move {
+        let queue =
+            task_server.shared.migration_queues[task_server.shard.index()].get_or_init(|| queue);
         loop {
-            watched.readable().await;
-            watched.was_emptied();
-            arrivals.take().into_iter().for_each(|moving| arrive(&serving, moving));
+            registration.readable().await;
+            registration.clear_readable();
+            queue.take().into_iter().for_each(|migrating| adopt_migrated(&task_server, migrating));
         }
     });
     Ok(())
 }
 
-fn arrive(here: &Rc<Here>, Moving { socket, session }: Moving) {
-    here.counters().moved_in.add(1);
-    let living = here.lives.begin();
-    living.life().stranger(session.user().is_none());
+fn adopt_migrated(
+    server: &Rc<ShardServer>,
+    MigratingConnection { socket, session }: MigratingConnection,
+) {
+    server.counters().migrated_in.add(1);
+    let tracked = server.connections.track();
+    tracked.activity().set_unauthenticated(session.user().is_none());
     // Not idle: a stop must leave it the time to take the answer that it was sent last.
-    living.life().serving();
-    match socket.attach(&here.sockets, Rc::clone(living.life())) {
-        Ok(socket) => live(here, living, socket, session),
-        Err(error) => left(here, session.peer, Err(error.into())),
+    tracked.activity().start_serving();
+    match socket.attach(&server.poller, Rc::clone(tracked.activity())) {
+        Ok(socket) => spawn_connection(server, tracked, socket, session),
+        Err(error) => record_exit(server, session.peer, Err(error.into())),
     }
 }
 
 /// Serves a connection until it has left, or until the word comes that it has to end.
-fn live(here: &Rc<Here>, living: Living, socket: Socket, session: Session) {
-    let (serving, peer) = (Rc::clone(here), session.peer);
-    here.shard.spawn(async move {
-        let ended = async { Err(ConnectionError::Ended(living.life().ended().await)) };
-        let how = or(ended, connection::run(&serving, living.life(), socket, session)).await;
-        left(&serving, peer, how);
+fn spawn_connection(
+    server: &Rc<ShardServer>,
+    tracked: TrackedConnection,
+    socket: Socket,
+    session: Session,
+) {
+    let (task_server, peer) = (Rc::clone(server), session.peer);
+    server.shard.spawn(async move {
+        let ended = async {
+            Err(ConnectionError::ClosedByBroker(tracked.activity().close_requested().await))
+        };
+        let how =
+            or(ended, connection::run(&task_server, tracked.activity(), socket, session)).await;
+        record_exit(&task_server, peer, how);
     });
 }
 
 /// Counts and tells how a connection has left this shard.
-fn left(here: &Here, peer: SocketAddr, how: Result<Left, ConnectionError>) {
-    let (counters, events) = (here.counters(), &here.shared.events);
+fn record_exit(
+    server: &ShardServer,
+    peer: SocketAddr,
+    how: Result<ConnectionExit, ConnectionError>,
+) {
+    let (counters, events) = (server.counters(), &server.shared.events);
     match &how {
-        Ok(Left::Moved) => {}
-        Ok(Left::Closed) => counters.ended(Ok(())),
-        Err(ConnectionError::Ended(why)) => counters.ended(Err(Some(*why))),
-        Err(ConnectionError::Handshake(_)) => counters.ended(Err(Some(Ended::Handshake))),
+        Ok(ConnectionExit::Migrated) => {}
+        Ok(ConnectionExit::Closed) => counters.closed(Ok(())),
+        Err(ConnectionError::ClosedByBroker(why)) => counters.closed(Err(Some(*why))),
+        Err(ConnectionError::Handshake(_)) => counters.closed(Err(Some(CloseReason::Handshake))),
         Err(ConnectionError::TooMany(_)) => counters.refused.add(1),
-        Err(_) => counters.ended(Err(None)),
+        Err(_) => counters.closed(Err(None)),
     }
     match how {
         Err(error @ ConnectionError::TooMany(_)) => events.connection_refused(peer, &error),
-        Err(error) if !error.is_of_a_stop() => events.connection_ended(peer, &error),
+        Err(error) if !error.is_shutdown() => events.connection_ended(peer, &error),
         _ => {}
     }
 }

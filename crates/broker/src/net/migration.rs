@@ -16,87 +16,96 @@ use std::sync::{Arc, Mutex};
 use corelog::PartitionId;
 use rustix::event::{EventfdFlags, eventfd};
 
-use crate::net::socket::Detached;
+use crate::net::socket::DetachedSocket;
 use crate::session::Session;
 use crate::sync::lock;
 
 /// Requests in a row that move a connection. Enough that a move, a few system calls, pays.
-const RUN: u32 = 64;
+const STREAK_LEN: u32 = 64;
 
 /// A connection takes one slot for every so many bytes of its longest request and reply.
 const SLOT_BYTES: usize = 64 << 10;
 
 /// The slots of one partition.
-const SLOTS: usize = 4;
+const SLOTS_PER_PARTITION: usize = 4;
 
 /// Which partition a connection keeps asking for.
 #[derive(Default)]
-pub(crate) struct Habit {
+pub(crate) struct Affinity {
     /// Of the request that is being served.
-    asked: Option<PartitionId>,
+    current_partition: Option<PartitionId>,
     /// Of the last ones, and how many they were.
-    run: Option<(PartitionId, u32)>,
+    streak: Option<(PartitionId, u32)>,
     /// The slots that the longest request of that run needs.
     slots: usize,
     /// What it has moved for, until it makes a run for another one.
-    follows: Option<Follower>,
+    held_slots: Option<SlotReservation>,
 }
 
-impl Habit {
+impl Affinity {
     /// The request that is being served is a send to `partition` or a poll of it.
-    pub(crate) fn asks(&mut self, partition: PartitionId) {
-        self.asked = Some(partition);
+    pub(crate) fn record_request(&mut self, partition: PartitionId) {
+        self.current_partition = Some(partition);
     }
 
     /// Records a request and its reply of `bytes` in all, and returns the partition if that completes a
     /// run. Requests without a partition, such as heartbeats, neither count nor interrupt a run.
-    pub(crate) fn answered(&mut self, bytes: usize) -> Option<PartitionId> {
-        let asked = self.asked.take()?;
-        let before = self.run.take().filter(|(partition, _)| *partition == asked);
+    pub(crate) fn record_response(&mut self, bytes: usize) -> Option<PartitionId> {
+        let requested = self.current_partition.take()?;
+        let before = self.streak.take().filter(|(partition, _)| *partition == requested);
         let slots = bytes.div_ceil(SLOT_BYTES);
-        if slots > SLOTS {
+        if slots > SLOTS_PER_PARTITION {
             return None;
         }
         let count = before.map_or(0, |(_, count)| count) + 1;
         self.slots = if count == 1 { slots } else { slots.max(self.slots) };
-        self.run = Some((asked, count % RUN));
-        self.follows.take_if(|follower| count == RUN && follower.partition != asked);
-        (count == RUN).then_some(asked)
+        self.streak = Some((requested, count % STREAK_LEN));
+        self.held_slots
+            .take_if(|reservation| count == STREAK_LEN && reservation.partition != requested);
+        (count == STREAK_LEN).then_some(requested)
     }
 
     /// Takes slots of `partition` for the completed run. Returns false if too few are free.
-    pub(crate) fn follow(&mut self, partition: PartitionId, all: &Arc<Followers>) -> bool {
-        let Some(follower) = all.join(partition, self.slots) else { return false };
-        self.follows = Some(follower);
+    pub(crate) fn try_take_slots(
+        &mut self,
+        partition: PartitionId,
+        all: &Arc<MigratedConnections>,
+    ) -> bool {
+        let Some(reservation) = all.try_reserve(partition, self.slots) else { return false };
+        self.held_slots = Some(reservation);
         true
     }
 }
 
 /// The slots in use per partition. There are no more entries than connections.
 #[derive(Default)]
-pub(crate) struct Followers(Mutex<HashMap<PartitionId, usize>>);
+pub(crate) struct MigratedConnections(Mutex<HashMap<PartitionId, usize>>);
 
 /// The slots of one connection, until this is dropped.
-struct Follower {
-    all: Arc<Followers>,
+struct SlotReservation {
+    registry: Arc<MigratedConnections>,
     partition: PartitionId,
     slots: usize,
 }
 
-impl Followers {
-    fn join(self: &Arc<Self>, partition: PartitionId, slots: usize) -> Option<Follower> {
+impl MigratedConnections {
+    fn try_reserve(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        slots: usize,
+    ) -> Option<SlotReservation> {
         let mut all = lock(&self.0);
         let used = all.entry(partition).or_default();
-        (*used + slots <= SLOTS).then(|| {
+        (*used + slots <= SLOTS_PER_PARTITION).then(|| {
             *used += slots;
-            Follower { all: Arc::clone(self), partition, slots }
+            SlotReservation { registry: Arc::clone(self), partition, slots }
         })
     }
 }
 
-impl Drop for Follower {
+impl Drop for SlotReservation {
     fn drop(&mut self) {
-        let mut all = lock(&self.all.0);
+        let mut all = lock(&self.registry.0);
         if let Some(used) = all.remove(&self.partition).filter(|used| *used > self.slots) {
             all.insert(self.partition, used - self.slots);
         }
@@ -104,41 +113,41 @@ impl Drop for Follower {
 }
 
 /// A connection between two shards. It keeps its seat, so limits and a stop count it.
-pub(crate) struct Moving {
-    pub(crate) socket: Detached,
+pub(crate) struct MigratingConnection {
+    pub(crate) socket: DetachedSocket,
     pub(crate) session: Session,
 }
 
 /// Connections on their way to one shard. As a descriptor it is readable while there are any.
-pub(crate) struct Arrivals {
-    waiting: Mutex<Vec<Moving>>,
+pub(crate) struct MigrationQueue {
+    waiting: Mutex<Vec<MigratingConnection>>,
     event: OwnedFd,
 }
 
-impl Arrivals {
+impl MigrationQueue {
     /// # Errors
     /// There is no descriptor left.
-    pub(crate) fn new() -> io::Result<Arrivals> {
+    pub(crate) fn new() -> io::Result<MigrationQueue> {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        Ok(Arrivals { waiting: Mutex::default(), event })
+        Ok(MigrationQueue { waiting: Mutex::default(), event })
     }
 
     /// From any thread.
-    pub(crate) fn send(&self, moving: Moving) {
-        lock(&self.waiting).push(moving);
+    pub(crate) fn send(&self, connection: MigratingConnection) {
+        lock(&self.waiting).push(connection);
         // It fails only where the count is full, and each `take` empties that.
         let _ = rustix::io::write(&self.event, &1_u64.to_le_bytes());
     }
 
     /// All that have come.
-    pub(crate) fn take(&self) -> Vec<Moving> {
+    pub(crate) fn take(&self) -> Vec<MigratingConnection> {
         // Before the list, so that whoever is not on it yet is told of anew. It fails where it is 0.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
         std::mem::take(&mut lock(&self.waiting))
     }
 }
 
-impl AsFd for Arrivals {
+impl AsFd for MigrationQueue {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.event.as_fd()
     }
@@ -148,56 +157,82 @@ impl AsFd for Arrivals {
 mod tests {
     use super::*;
 
-    const ONE: PartitionId = PartitionId::new(0, 0, 1);
-    const OTHER: PartitionId = PartitionId::new(0, 0, 2);
-    const SMALL: usize = SLOTS * SLOT_BYTES;
+    const FIRST_PARTITION: PartitionId = PartitionId::new(0, 0, 1);
+    const SECOND_PARTITION: PartitionId = PartitionId::new(0, 0, 2);
+    const MIGRATABLE_BYTES_MAX: usize = SLOTS_PER_PARTITION * SLOT_BYTES;
 
     /// Whole runs in `count` requests, each with a heartbeat behind it.
-    fn runs(habit: &mut Habit, partition: PartitionId, count: u32, bytes: usize) -> usize {
+    fn count_streaks(
+        affinity: &mut Affinity,
+        partition: PartitionId,
+        count: u32,
+        bytes: usize,
+    ) -> usize {
         let ask = |_| {
-            habit.asks(partition);
-            [habit.answered(bytes), habit.answered(512)]
+            affinity.record_request(partition);
+            [affinity.record_response(bytes), affinity.record_response(512)]
         };
         (0..count).flat_map(ask).flatten().count()
     }
 
     #[test]
-    fn a_run_is_of_small_requests_for_one_partition() {
-        let mut habit = Habit::default();
-        assert_eq!(runs(&mut habit, ONE, 3 * RUN - 1, SMALL), 2);
-        assert_eq!(runs(&mut habit, OTHER, RUN - 1, SMALL), 0, "another partition begins anew");
-        assert_eq!(runs(&mut habit, OTHER, RUN, SMALL + 1), 0);
-        assert_eq!(runs(&mut habit, OTHER, RUN - 1, SMALL), 0, "so does a long frame");
-        assert_eq!(runs(&mut habit, OTHER, 1, SMALL), 1);
+    fn only_consecutive_small_requests_for_one_partition_form_a_streak() {
+        let mut affinity = Affinity::default();
+        assert_eq!(
+            count_streaks(&mut affinity, FIRST_PARTITION, 3 * STREAK_LEN - 1, MIGRATABLE_BYTES_MAX),
+            2
+        );
+        assert_eq!(
+            count_streaks(&mut affinity, SECOND_PARTITION, STREAK_LEN - 1, MIGRATABLE_BYTES_MAX),
+            0,
+            "another partition begins anew"
+        );
+        assert_eq!(
+            count_streaks(&mut affinity, SECOND_PARTITION, STREAK_LEN, MIGRATABLE_BYTES_MAX + 1),
+            0
+        );
+        assert_eq!(
+            count_streaks(&mut affinity, SECOND_PARTITION, STREAK_LEN - 1, MIGRATABLE_BYTES_MAX),
+            0,
+            "so does a long frame"
+        );
+        assert_eq!(count_streaks(&mut affinity, SECOND_PARTITION, 1, MIGRATABLE_BYTES_MAX), 1);
     }
 
-    fn after_run(bytes: usize) -> Habit {
-        let mut habit = Habit::default();
-        assert_eq!(runs(&mut habit, ONE, 1, bytes) + runs(&mut habit, ONE, RUN - 1, 512), 1);
-        habit
+    fn after_streak(bytes: usize) -> Affinity {
+        let mut affinity = Affinity::default();
+        assert_eq!(
+            count_streaks(&mut affinity, FIRST_PARTITION, 1, bytes)
+                + count_streaks(&mut affinity, FIRST_PARTITION, STREAK_LEN - 1, 512),
+            1
+        );
+        affinity
     }
 
     #[test]
     fn fewer_connections_migrate_the_longer_their_requests_are() {
         let all = Arc::default();
-        for (bytes, expected) in [(SLOT_BYTES, 4), (105_000, 2), (SMALL, 1)] {
-            let mut habits: Vec<Habit> = (0..9).map(|_| after_run(bytes)).collect();
-            habits.retain_mut(|habit| habit.follow(ONE, &all));
-            assert_eq!(habits.len(), expected, "{bytes}");
+        for (bytes, expected) in [(SLOT_BYTES, 4), (105_000, 2), (MIGRATABLE_BYTES_MAX, 1)] {
+            let mut affinities: Vec<Affinity> = (0..9).map(|_| after_streak(bytes)).collect();
+            affinities.retain_mut(|affinity| affinity.try_take_slots(FIRST_PARTITION, &all));
+            assert_eq!(affinities.len(), expected, "{bytes}");
         }
     }
 
     #[test]
-    fn a_place_is_free_when_its_connection_has_moved_on_or_ended() {
+    fn slots_are_released_when_a_connection_switches_partition_or_closes() {
         let all = Arc::default();
-        let mut habits: Vec<Habit> = (0..SLOTS).map(|_| after_run(512)).collect();
-        assert!(habits.iter_mut().all(|habit| habit.follow(ONE, &all)));
-        assert!(!after_run(512).follow(ONE, &all));
-        assert!(habits[0].follow(OTHER, &all));
-        assert!(after_run(512).follow(ONE, &all));
-        runs(&mut habits[0], ONE, RUN, SMALL);
-        assert!(!lock(&all.0).contains_key(&OTHER));
-        drop(habits);
+        let mut affinities: Vec<Affinity> =
+            (0..SLOTS_PER_PARTITION).map(|_| after_streak(512)).collect();
+        assert!(
+            affinities.iter_mut().all(|affinity| affinity.try_take_slots(FIRST_PARTITION, &all))
+        );
+        assert!(!after_streak(512).try_take_slots(FIRST_PARTITION, &all));
+        assert!(affinities[0].try_take_slots(SECOND_PARTITION, &all));
+        assert!(after_streak(512).try_take_slots(FIRST_PARTITION, &all));
+        count_streaks(&mut affinities[0], FIRST_PARTITION, STREAK_LEN, MIGRATABLE_BYTES_MAX);
+        assert!(!lock(&all.0).contains_key(&SECOND_PARTITION));
+        drop(affinities);
         assert!(lock(&all.0).is_empty());
     }
 }

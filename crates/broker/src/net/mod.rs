@@ -14,8 +14,8 @@
 mod connection;
 pub(crate) mod listener;
 pub(crate) mod migration;
+pub(crate) mod poller;
 pub(crate) mod port;
 mod socket;
-pub(crate) mod sockets;
 mod tcp;
 pub(crate) mod tls;

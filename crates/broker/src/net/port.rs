@@ -13,27 +13,27 @@ use rustix::net::{
 const BACKLOG: i32 = 4096;
 
 /// An address that is bound and accepts no connections yet.
-pub(crate) struct Port {
-    first: OwnedFd,
+pub(crate) struct BoundPort {
+    first_socket: OwnedFd,
     pub(crate) address: SocketAddr,
 }
 
-impl Port {
+impl BoundPort {
     /// Fails if another process listens on `address`.
-    pub(crate) fn bind(address: SocketAddr) -> io::Result<Port> {
-        let first = bound(address, false)?;
-        let address = SocketAddr::try_from(getsockname(&first)?)?;
-        Ok(Port { first, address })
+    pub(crate) fn bind(address: SocketAddr) -> io::Result<BoundPort> {
+        let first_socket = bind_socket(address, false)?;
+        let address = SocketAddr::try_from(getsockname(&first_socket)?)?;
+        Ok(BoundPort { first_socket, address })
     }
 
     /// One listening socket per shard. The first listens before it allows sharing, which the kernel
     /// grants to only one of two brokers that start together.
     pub(crate) fn listen(self, shards: usize) -> io::Result<Vec<OwnedFd>> {
-        listen(&self.first, BACKLOG)?;
-        sockopt::set_socket_reuseport(&self.first, true)?;
-        let mut sockets = vec![self.first];
+        listen(&self.first_socket, BACKLOG)?;
+        sockopt::set_socket_reuseport(&self.first_socket, true)?;
+        let mut sockets = vec![self.first_socket];
         for _ in 1..shards {
-            let socket = bound(self.address, true)?;
+            let socket = bind_socket(self.address, true)?;
             listen(&socket, BACKLOG)?;
             sockets.push(socket);
         }
@@ -41,7 +41,7 @@ impl Port {
     }
 }
 
-fn bound(address: SocketAddr, shared: bool) -> io::Result<OwnedFd> {
+fn bind_socket(address: SocketAddr, shared: bool) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(family, SocketType::STREAM, flags, None)?;
@@ -57,11 +57,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_brokers_that_start_together_one_gets_the_port() {
-        let one = Port::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let (address, other) = (one.address, Port::bind(one.address).unwrap());
+    fn only_one_of_two_brokers_that_start_together_gets_the_port() {
+        let one = BoundPort::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let (address, other) = (one.address, BoundPort::bind(one.address).unwrap());
         let _sockets = one.listen(3).unwrap();
         assert_eq!(other.listen(3).unwrap_err().kind(), io::ErrorKind::AddrInUse);
-        assert!(Port::bind(address).is_err());
+        assert!(BoundPort::bind(address).is_err());
     }
 }

@@ -14,44 +14,48 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_lite::future::yield_now;
 use rustls::ServerConfig;
 
-use crate::limits::{AT_ONCE, Budget, Life};
-use crate::net::sockets::Sockets;
-use crate::net::tcp::{self, Tcp};
-use crate::net::tls::{Stream, is_client_hello};
-use crate::wire::foreign::{Foreign, LEGACY_PING, LEGACY_REFUSAL};
+use crate::limits::{Budget, ConnectionActivity, RECEIVE_CHUNK_BYTES};
+use crate::net::poller::SocketPoller;
+use crate::net::tcp::{self, TcpConnection};
+use crate::net::tls::{TlsStream, is_client_hello};
+use crate::wire::foreign::{ForeignProtocol, LEGACY_PING, LEGACY_REFUSAL};
 use crate::wire::frame::HEADER_LEN;
 
 /// Views of one call to `sendmsg`; the kernel takes 1,024.
 const VIEWS_MAX: usize = 64;
 
 /// Memory through which passes what nobody wants.
-const SKIP_MEMORY: usize = 64 << 10;
+const DISCARD_BUFFER_BYTES: usize = 64 << 10;
 
 /// What is received, or encrypted, before others have their turn, bytes.
-const MUCH: usize = 256 << 10;
+const YIELD_AFTER_BYTES: usize = 256 << 10;
 
 pub(crate) struct Socket {
-    tcp: Tcp,
-    tls: Option<Box<Stream>>,
+    tcp: TcpConnection,
+    tls: Option<Box<TlsStream>>,
     /// Received, and not asked for yet.
     received: BytesMut,
 }
 
 /// A connection's socket on no shard.
-pub(crate) struct Detached {
+pub(crate) struct DetachedSocket {
     socket: OwnedFd,
-    tls: Option<Box<Stream>>,
+    tls: Option<Box<TlsStream>>,
     received: BytesMut,
 }
 
-impl Detached {
+impl DetachedSocket {
     /// Goes on among `sockets`.
     ///
     /// # Errors
     /// Those of [`Sockets::add`].
-    pub(crate) fn attach(self, sockets: &Rc<Sockets>, life: Rc<Life>) -> io::Result<Socket> {
-        let Detached { socket, tls, received } = self;
-        Ok(Socket { tcp: Tcp::attach(socket, sockets, life)?, tls, received })
+    pub(crate) fn attach(
+        self,
+        poller: &Rc<SocketPoller>,
+        activity: Rc<ConnectionActivity>,
+    ) -> io::Result<Socket> {
+        let DetachedSocket { socket, tls, received } = self;
+        Ok(Socket { tcp: TcpConnection::attach(socket, poller, activity)?, tls, received })
     }
 }
 
@@ -62,11 +66,11 @@ impl Socket {
     /// Those of the socket.
     pub(crate) fn new(
         socket: OwnedFd,
-        sockets: &Rc<Sockets>,
-        life: Rc<Life>,
+        poller: &Rc<SocketPoller>,
+        activity: Rc<ConnectionActivity>,
     ) -> io::Result<Socket> {
         tcp::configure(&socket)?;
-        Detached { socket, tls: None, received: BytesMut::new() }.attach(sockets, life)
+        DetachedSocket { socket, tls: None, received: BytesMut::new() }.attach(poller, activity)
     }
 
     /// Performs the TLS handshake. False if the client closes without a byte, as a health check does.
@@ -77,9 +81,9 @@ impl Socket {
     pub(crate) async fn accept_tls(
         &mut self,
         config: Arc<ServerConfig>,
-        turns: &Rc<Budget>,
+        permits: &Rc<Budget>,
     ) -> io::Result<bool> {
-        let (tcp, tls) = (&self.tcp, self.tls.insert(Box::new(Stream::new(config)?)));
+        let (tcp, tls) = (&self.tcp, self.tls.insert(Box::new(TlsStream::new(config)?)));
         let (mut has_begun, mut has_answered) = (false, false);
         while tls.is_handshaking() {
             if tcp.receive_into(tls.buffer(1)).await? == 0 {
@@ -89,15 +93,15 @@ impl Socket {
             has_begun = true;
             // The signature is in the first answer. What follows is cheap, and must not wait behind
             // the signatures of others.
-            tcp.life.queued(true);
-            let turn = if has_answered { None } else { Some(turns.take(1).await) };
-            tcp.life.queued(false);
+            tcp.activity.set_queued(true);
+            let permit = if has_answered { None } else { Some(permits.acquire(1).await) };
+            tcp.activity.set_queued(false);
             let mut advanced = Ok(true);
             while tls.is_handshaking() && matches!(advanced, Ok(true)) {
                 advanced = tls.advance();
             }
             yield_now().await;
-            drop(turn);
+            drop(permit);
             has_answered |= tls.has_output();
             // After a failure this sends the alert.
             let flushed = flush(tcp, tls).await;
@@ -114,8 +118,8 @@ impl Socket {
     ///
     /// # Errors
     /// Those of the kernel.
-    pub(crate) fn detach(self) -> io::Result<Detached> {
-        Ok(Detached { socket: self.tcp.detach()?, tls: self.tls, received: self.received })
+    pub(crate) fn detach(self) -> io::Result<DetachedSocket> {
+        Ok(DetachedSocket { socket: self.tcp.detach()?, tls: self.tls, received: self.received })
     }
 
     pub(crate) fn peer(&self) -> io::Result<SocketAddr> {
@@ -133,13 +137,13 @@ impl Socket {
     /// Those of the socket.
     pub(crate) async fn refuse_legacy(&mut self) -> io::Result<()> {
         for _ in 0..2 {
-            let request = self.body(LEGACY_PING.len()).await?;
+            let request = self.receive_body(LEGACY_PING.len()).await?;
             self.send(vec![Bytes::from_static(LEGACY_REFUSAL)]).await?;
             if request[..] != LEGACY_PING {
                 break;
             }
         }
-        self.finish().await
+        self.close_gracefully().await
     }
 
     /// Receives the header of a frame; `None` where the other side has ended before its first byte.
@@ -147,15 +151,18 @@ impl Socket {
     /// # Errors
     /// Those of the socket; `UnexpectedEof` where it ended in the middle. What was received is kept
     /// where this is dropped. A stranger's bytes may also be [`Foreign`].
-    pub(crate) async fn header(&mut self, is_stranger: bool) -> io::Result<Option<Bytes>> {
+    pub(crate) async fn receive_header(
+        &mut self,
+        is_unauthenticated: bool,
+    ) -> io::Result<Option<Bytes>> {
         // Of what came with the last frame, this one has begun.
-        self.tcp.life.received(self.received.len());
+        self.tcp.activity.record_received(self.received.len());
         while self.received.len() < HEADER_LEN {
             if self.receive().await? == 0 {
                 let none = self.received.is_empty();
                 return if none { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
             }
-            if is_stranger && let Some(foreign) = Foreign::of(&self.received) {
+            if is_unauthenticated && let Some(foreign) = ForeignProtocol::detect(&self.received) {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, foreign));
             }
             if is_client_hello(&self.received) {
@@ -170,7 +177,7 @@ impl Socket {
     ///
     /// # Errors
     /// Those of [`Socket::receive_exact`].
-    pub(crate) async fn body(&mut self, len: usize) -> io::Result<Bytes> {
+    pub(crate) async fn receive_body(&mut self, len: usize) -> io::Result<Bytes> {
         if self.received.len() >= len {
             return Ok(self.received.split_to(len).freeze());
         }
@@ -190,7 +197,7 @@ impl Socket {
         let mut yielded_at = filled;
         while filled < into.len() {
             // A fast client must not monopolise the shard.
-            if filled - yielded_at >= MUCH {
+            if filled - yielded_at >= YIELD_AFTER_BYTES {
                 yielded_at = filled;
                 yield_now().await;
             }
@@ -207,9 +214,9 @@ impl Socket {
     /// # Errors
     /// Those of [`Socket::receive_exact`].
     pub(crate) async fn skip(&mut self, len: usize) -> io::Result<()> {
-        let mut memory = vec![0; SKIP_MEMORY.min(len)];
-        for skipped in (0..len).step_by(SKIP_MEMORY) {
-            self.receive_exact(&mut memory[..SKIP_MEMORY.min(len - skipped)]).await?;
+        let mut memory = vec![0; DISCARD_BUFFER_BYTES.min(len)];
+        for skipped in (0..len).step_by(DISCARD_BUFFER_BYTES) {
+            self.receive_exact(&mut memory[..DISCARD_BUFFER_BYTES.min(len - skipped)]).await?;
             yield_now().await;
         }
         Ok(())
@@ -224,8 +231,8 @@ impl Socket {
     /// Receives into the start of `into`, and returns the count, or 0 at the end of the stream.
     async fn receive_slice(&mut self, mut into: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.tcp.receive_slice(into).await };
-        let room = into.len();
-        decrypt(&self.tcp, tls, &mut into, Some(room)).await
+        let remaining = into.len();
+        decrypt(&self.tcp, tls, &mut into, Some(remaining)).await
     }
 
     /// Sends all of `views`, which are dropped one by one as they are gone.
@@ -240,10 +247,10 @@ impl Socket {
             if window.is_empty() {
                 return Ok(());
             }
-            let gone = match &mut self.tls {
+            let sent = match &mut self.tls {
                 None => self.tcp.send(|tcp| tcp.transmit(&window)).await?,
                 Some(tls) => {
-                    if encrypted >= MUCH {
+                    if encrypted >= YIELD_AFTER_BYTES {
                         encrypted = 0;
                         yield_now().await;
                     }
@@ -252,7 +259,7 @@ impl Socket {
                     flush(&self.tcp, tls).await.map(|()| taken)?
                 }
             };
-            drop_sent(&mut window, gone);
+            drop_sent(&mut window, sent);
         }
     }
 
@@ -261,13 +268,13 @@ impl Socket {
     ///
     /// # Errors
     /// Those of the socket.
-    pub(crate) async fn finish(&mut self) -> io::Result<()> {
+    pub(crate) async fn close_gracefully(&mut self) -> io::Result<()> {
         if let Some(tls) = &mut self.tls {
             tls.close();
             flush(&self.tcp, tls).await?;
         }
         self.tcp.shut_down()?;
-        let mut memory = Vec::with_capacity(AT_ONCE);
+        let mut memory = Vec::with_capacity(RECEIVE_CHUNK_BYTES);
         while self.tcp.receive_into(&mut memory).await? > 0 {
             memory.clear();
         }
@@ -277,18 +284,18 @@ impl Socket {
 
 /// Decrypts something; 0 at the end. `room` is what is missing of a body, or `None` between frames.
 async fn decrypt(
-    tcp: &Tcp,
-    tls: &mut Stream,
+    tcp: &TcpConnection,
+    tls: &mut TlsStream,
     into: &mut impl BufMut,
-    room: Option<usize>,
+    remaining: Option<usize>,
 ) -> io::Result<usize> {
-    let mut is_idle = room.is_none();
+    let mut is_idle = remaining.is_none();
     loop {
-        if let Some(got) = tls.decrypt(into, room.unwrap_or(AT_ONCE))? {
-            tcp.life.received(got);
+        if let Some(got) = tls.decrypt(into, remaining.unwrap_or(RECEIVE_CHUNK_BYTES))? {
+            tcp.activity.record_received(got);
             return Ok(got);
         }
-        let buffer = tls.buffer(room.unwrap_or(1));
+        let buffer = tls.buffer(remaining.unwrap_or(1));
         match std::mem::take(&mut is_idle) {
             // No part of a frame waits for a quick acknowledgement.
             true => tcp.readable().await,
@@ -302,7 +309,7 @@ async fn decrypt(
 }
 
 /// Sends the ciphertext that waits.
-async fn flush(tcp: &Tcp, tls: &mut Stream) -> io::Result<()> {
+async fn flush(tcp: &TcpConnection, tls: &mut TlsStream) -> io::Result<()> {
     while tls.has_output() {
         tcp.send(|mut tcp| tls.write(&mut tcp)).await?;
     }
@@ -310,14 +317,14 @@ async fn flush(tcp: &Tcp, tls: &mut Stream) -> io::Result<()> {
 }
 
 /// Takes `gone` bytes from the front.
-fn drop_sent(window: &mut Vec<Bytes>, mut gone: usize) {
+fn drop_sent(window: &mut Vec<Bytes>, mut sent: usize) {
     let mut whole = 0;
     for view in window.iter_mut() {
-        if gone < view.len() {
-            view.advance(gone);
+        if sent < view.len() {
+            view.advance(sent);
             break;
         }
-        gone -= view.len();
+        sent -= view.len();
         whole += 1;
     }
     window.drain(..whole);
@@ -332,12 +339,12 @@ mod tests {
     use super::*;
 
     /// A connection, its other end, and the set that it is in.
-    fn connected() -> (Socket, std::net::TcpStream, Rc<Sockets>) {
+    fn connected_pair() -> (Socket, std::net::TcpStream, Rc<SocketPoller>) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let other = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let accepted = OwnedFd::from(listener.accept().unwrap().0);
-        let sockets = Sockets::new().unwrap();
-        (Socket::new(accepted, &sockets, Rc::default()).unwrap(), other, sockets)
+        let poller = SocketPoller::new().unwrap();
+        (Socket::new(accepted, &poller, Rc::default()).unwrap(), other, poller)
     }
 
     /// Bytes of a frame, each of which says where it is.
@@ -347,35 +354,43 @@ mod tests {
 
     /// How many bytes of a body were moved behind the call that received them, for a client that
     /// sends a frame in these pieces.
-    fn moved(body: usize, pieces: &[usize]) -> usize {
-        let (mut socket, mut other, sockets) = connected();
+    fn copied_bytes(body: usize, pieces: &[usize]) -> usize {
+        let (mut socket, mut other, poller) = connected_pair();
         let frame = frame(body);
         let mut rest = &frame[..];
         block_on(async {
             let mut send = |len: usize| {
-                let (piece, behind) = rest.split_at(len);
+                let (piece, remainder) = rest.split_at(len);
                 other.write_all(piece).unwrap();
-                rest = behind;
-                sockets.look(&mut Vec::with_capacity(8));
+                rest = remainder;
+                poller.poll_events(&mut Vec::with_capacity(8));
             };
             send(pieces[0]);
-            let header = socket.header(false).await.unwrap().unwrap();
+            let header = socket.receive_header(false).await.unwrap().unwrap();
             assert_eq!(header[..], frame[..HEADER_LEN]);
             pieces[1..].iter().for_each(|len| send(*len));
             let before = socket.received.len();
             let at = header.as_ptr().wrapping_add(HEADER_LEN);
-            let got = socket.body(body).await.unwrap();
+            let got = socket.receive_body(body).await.unwrap();
             assert_eq!(got[..], frame[HEADER_LEN..]);
             if got.as_ptr() == at { 0 } else { before }
         })
     }
 
     #[test]
-    fn a_batch_stays_where_it_was_received() {
-        assert_eq!(moved(1300, &[HEADER_LEN + 1300]), 0, "small, as it comes from clients");
-        assert_eq!(moved(10_000, &[HEADER_LEN, 10_000]), 0, "larger, behind its header alone");
-        assert_eq!(moved(40_000, &[HEADER_LEN, 20_000, 20_000]), 0, "in pieces");
-        let behind_header = AT_ONCE - HEADER_LEN;
-        assert_eq!(moved(50_000, &[HEADER_LEN + 50_000]), behind_header, "the worst there is");
+    fn a_body_is_copied_only_as_far_as_it_arrived_with_its_header() {
+        assert_eq!(copied_bytes(1300, &[HEADER_LEN + 1300]), 0, "small, as it comes from clients");
+        assert_eq!(
+            copied_bytes(10_000, &[HEADER_LEN, 10_000]),
+            0,
+            "larger, behind its header alone"
+        );
+        assert_eq!(copied_bytes(40_000, &[HEADER_LEN, 20_000, 20_000]), 0, "in pieces");
+        let after_header = RECEIVE_CHUNK_BYTES - HEADER_LEN;
+        assert_eq!(
+            copied_bytes(50_000, &[HEADER_LEN + 50_000]),
+            after_header,
+            "the worst there is"
+        );
     }
 }

@@ -14,45 +14,45 @@ use rustix::net::{
     shutdown, sockopt,
 };
 
-use crate::limits::{AT_ONCE, Life};
-use crate::net::sockets::{Sockets, Watched};
+use crate::limits::{ConnectionActivity, RECEIVE_CHUNK_BYTES};
+use crate::net::poller::{PollerRegistration, SocketPoller};
 
-const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
+const SEND_FLAGS: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 
 /// Silence after which the kernel asks whether the other side is still there. Members of groups are
 /// given up by other means, and sooner.
-const SILENCE: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// Time between such questions, and how many stay without an answer.
-const QUESTIONS: (Duration, u32) = (Duration::from_secs(10), 6);
+const KEEPALIVE_PROBES: (Duration, u32) = (Duration::from_secs(10), 6);
 /// Time for which a client may leave an answer unread, milliseconds. What it was sent may be memory
 /// of a shard, and clients wait for their answers half as long.
-const UNREAD_MS_MAX: u32 = 60_000;
+const USER_TIMEOUT_MS: u32 = 60_000;
 
-pub(super) struct Tcp {
-    watched: Watched,
+pub(super) struct TcpConnection {
+    registration: PollerRegistration,
     socket: OwnedFd,
     /// Is told of every byte.
-    pub(super) life: Rc<Life>,
+    pub(super) activity: Rc<ConnectionActivity>,
 }
 
 /// Sets the options of a new connection.
 pub(super) fn configure(socket: &OwnedFd) -> io::Result<()> {
     // Answers are whole; there is nothing to gather them with.
     sockopt::set_tcp_nodelay(socket, true)?;
-    notice_silence(socket)
+    enable_dead_peer_detection(socket)
 }
 
-impl Tcp {
+impl TcpConnection {
     pub(super) fn attach(
         socket: OwnedFd,
-        sockets: &Rc<Sockets>,
-        life: Rc<Life>,
-    ) -> io::Result<Tcp> {
-        Ok(Tcp { watched: sockets.add(socket.as_fd())?, socket, life })
+        poller: &Rc<SocketPoller>,
+        activity: Rc<ConnectionActivity>,
+    ) -> io::Result<TcpConnection> {
+        Ok(TcpConnection { registration: poller.add(socket.as_fd())?, socket, activity })
     }
 
     pub(super) fn detach(self) -> io::Result<OwnedFd> {
-        self.watched.leave(self.socket.as_fd())?;
+        self.registration.deregister(self.socket.as_fd())?;
         Ok(self.socket)
     }
 
@@ -69,12 +69,12 @@ impl Tcp {
     pub(super) async fn receive(&self, into: &mut BytesMut) -> io::Result<usize> {
         let before = into.len();
         loop {
-            self.watched.readable().await;
-            into.resize(before + AT_ONCE, 0);
+            self.registration.readable().await;
+            into.resize(before + RECEIVE_CHUNK_BYTES, 0);
             let got = recv(&self.socket, &mut into[before..], RecvFlags::DONTWAIT);
             let got = got.map(|(got, _)| got);
             into.truncate(before + got.unwrap_or(0));
-            if let Some(got) = self.received_some(got, AT_ONCE)? {
+            if let Some(got) = self.handle_receive_result(got, RECEIVE_CHUNK_BYTES)? {
                 return Ok(got);
             }
         }
@@ -82,56 +82,61 @@ impl Tcp {
 
     /// Waits until there may be something to receive.
     pub(super) async fn readable(&self) {
-        self.watched.readable().await;
+        self.registration.readable().await;
     }
 
     /// Receives into the spare capacity of `into`, and returns the count, or 0 at the end of the stream.
     pub(super) async fn receive_into(&self, into: &mut Vec<u8>) -> io::Result<usize> {
-        let room = into.capacity() - into.len();
+        let capacity = into.capacity() - into.len();
         let receive = || Ok(recv(&self.socket, spare_capacity(into), RecvFlags::DONTWAIT)?.0);
-        self.receive_more(room, receive).await
+        self.receive_more(capacity, receive).await
     }
 
     /// Receives into the start of `into`, and returns the count, or 0 at the end of the stream.
     pub(super) async fn receive_slice(&self, into: &mut [u8]) -> io::Result<usize> {
-        let room = into.len();
-        self.receive_more(room, || Ok(recv(&self.socket, &mut *into, RecvFlags::DONTWAIT)?.0)).await
+        let capacity = into.len();
+        self.receive_more(capacity, || Ok(recv(&self.socket, &mut *into, RecvFlags::DONTWAIT)?.0))
+            .await
     }
 
     /// Repeats `receive`, which has `room` bytes for the rest of a message, until it succeeds.
     async fn receive_more(
         &self,
-        room: usize,
+        capacity: usize,
         mut receive: impl FnMut() -> Result<usize, Errno>,
     ) -> io::Result<usize> {
         let mut has_waited = false;
         loop {
-            if !has_waited && !self.watched.is_readable() {
+            if !has_waited && !self.registration.is_readable() {
                 // With Nagle's algorithm, the client sends the rest only after an acknowledgement,
                 // which the kernel would delay by 40 ms.
                 sockopt::set_tcp_quickack(&self.socket, true)?;
                 has_waited = true;
             }
-            self.watched.readable().await;
-            if let Some(got) = self.received_some(receive(), room)? {
+            self.registration.readable().await;
+            if let Some(got) = self.handle_receive_result(receive(), capacity)? {
                 return Ok(got);
             }
         }
     }
 
     /// What a call to receive has brought, where it is not to be made again.
-    fn received_some(&self, got: Result<usize, Errno>, room: usize) -> io::Result<Option<usize>> {
+    fn handle_receive_result(
+        &self,
+        got: Result<usize, Errno>,
+        capacity: usize,
+    ) -> io::Result<Option<usize>> {
         match got {
             Err(Errno::AGAIN) => {
-                self.watched.was_emptied();
+                self.registration.clear_readable();
                 Ok(None)
             }
             Err(Errno::INTR) => Ok(None),
             Err(error) => Err(error.into()),
             Ok(got) => {
-                self.life.received(got);
-                if got < room {
-                    self.watched.was_emptied();
+                self.activity.record_received(got);
+                if got < capacity {
+                    self.registration.clear_readable();
                 }
                 Ok(Some(got))
             }
@@ -141,17 +146,17 @@ impl Tcp {
     /// Repeats `send` until the socket takes something, and returns how much.
     pub(super) async fn send(
         &self,
-        mut send: impl FnMut(&Tcp) -> io::Result<usize>,
+        mut send: impl FnMut(&TcpConnection) -> io::Result<usize>,
     ) -> io::Result<usize> {
         loop {
             match send(self) {
-                Ok(gone) => {
-                    self.life.sent(gone);
-                    return Ok(gone);
+                Ok(sent) => {
+                    self.activity.record_sent(sent);
+                    return Ok(sent);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.watched.was_filled();
-                    self.watched.writable().await;
+                    self.registration.clear_writable();
+                    self.registration.writable().await;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -172,13 +177,13 @@ impl Tcp {
     }
 }
 
-impl Write for &Tcp {
+impl Write for &TcpConnection {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        Ok(rustix::net::send(&self.socket, bytes, SEND)?)
+        Ok(rustix::net::send(&self.socket, bytes, SEND_FLAGS)?)
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        Ok(sendmsg(&self.socket, slices, &mut SendAncillaryBuffer::default(), SEND)?)
+        Ok(sendmsg(&self.socket, slices, &mut SendAncillaryBuffer::default(), SEND_FLAGS)?)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -187,13 +192,13 @@ impl Write for &Tcp {
 }
 
 /// Lets the kernel end a connection whose other side is not there any more, or does not read.
-fn notice_silence(socket: impl AsFd) -> io::Result<()> {
+fn enable_dead_peer_detection(socket: impl AsFd) -> io::Result<()> {
     let socket = socket.as_fd();
     sockopt::set_socket_keepalive(socket, true)?;
-    sockopt::set_tcp_keepidle(socket, SILENCE)?;
-    sockopt::set_tcp_keepintvl(socket, QUESTIONS.0)?;
-    sockopt::set_tcp_keepcnt(socket, QUESTIONS.1)?;
-    sockopt::set_tcp_user_timeout(socket, UNREAD_MS_MAX)?;
+    sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_PROBES.0)?;
+    sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES.1)?;
+    sockopt::set_tcp_user_timeout(socket, USER_TIMEOUT_MS)?;
     Ok(())
 }
 
@@ -202,14 +207,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_ends_what_is_silent_or_does_not_read() {
+    fn keepalive_and_the_user_timeout_are_set_on_the_socket() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        notice_silence(&socket).unwrap();
+        enable_dead_peer_detection(&socket).unwrap();
         assert!(sockopt::socket_keepalive(&socket).unwrap());
-        assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), SILENCE);
-        assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), QUESTIONS.0);
-        assert_eq!(sockopt::tcp_keepcnt(&socket).unwrap(), QUESTIONS.1);
-        assert_eq!(sockopt::tcp_user_timeout(&socket).unwrap(), UNREAD_MS_MAX);
+        assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), KEEPALIVE_IDLE);
+        assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), KEEPALIVE_PROBES.0);
+        assert_eq!(sockopt::tcp_keepcnt(&socket).unwrap(), KEEPALIVE_PROBES.1);
+        assert_eq!(sockopt::tcp_user_timeout(&socket).unwrap(), USER_TIMEOUT_MS);
     }
 }

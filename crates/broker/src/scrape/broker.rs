@@ -6,86 +6,101 @@ use std::time::UNIX_EPOCH;
 use corelog::stats::EngineStats;
 use corelog::streams::Catalog;
 
-use super::counters::{Count, Counters, ENDS};
-use super::text::{Families, Kind, Metric};
-use crate::limits::Told;
+use super::counters::{CLOSE_REASONS, LocalCounter, ShardCounters};
+use super::text::{Metric, MetricFamilies, MetricKind};
+use crate::limits::BudgetStats;
 use crate::process;
-use crate::shared::Shared;
-use crate::wire::operation::{Operation, Question};
+use crate::shared::SharedState;
+use crate::wire::operation::{Operation, Query};
 use crate::wire::status::Status;
 
-const ACCEPTED: Metric =
-    ("corelog_broker_connections_accepted_total", Kind::Counter, "Connections accepted.");
-const REFUSED: Metric = (
+const CONNECTIONS_ACCEPTED: Metric =
+    ("corelog_broker_connections_accepted_total", MetricKind::Counter, "Connections accepted.");
+const CONNECTIONS_REFUSED: Metric = (
     "corelog_broker_connections_refused_total",
-    Kind::Counter,
+    MetricKind::Counter,
     "Connections refused because the connection limit was reached.",
 );
-const MOVED: Metric = (
+const CONNECTIONS_MIGRATED: Metric = (
     "corelog_broker_connections_moved_total",
-    Kind::Counter,
+    MetricKind::Counter,
     "Connections migrated to this shard because it owns the partition they use.",
 );
-const ENDED: Metric =
-    ("corelog_broker_connections_ended_total", Kind::Counter, "Connections closed, by reason.");
-const RECEIVED: Metric =
-    ("corelog_broker_received_bytes_total", Kind::Counter, "Frame bytes received.");
-const SENT: Metric = ("corelog_broker_sent_bytes_total", Kind::Counter, "Frame bytes sent.");
+const CONNECTIONS_CLOSED: Metric = (
+    "corelog_broker_connections_ended_total",
+    MetricKind::Counter,
+    "Connections closed, by reason.",
+);
+const RECEIVED_BYTES: Metric =
+    ("corelog_broker_received_bytes_total", MetricKind::Counter, "Frame bytes received.");
+const SENT_BYTES: Metric =
+    ("corelog_broker_sent_bytes_total", MetricKind::Counter, "Frame bytes sent.");
 const REQUESTS: Metric =
-    ("corelog_broker_requests_total", Kind::Counter, "Requests handled, by command.");
-const PASSED_OVER: Metric = (
+    ("corelog_broker_requests_total", MetricKind::Counter, "Requests handled, by command.");
+const IGNORED_FRAMES: Metric = (
     "corelog_broker_frames_passed_over_total",
-    Kind::Counter,
+    MetricKind::Counter,
     "Frames ignored because their header is invalid.",
 );
-const ERRORS: Metric =
-    ("corelog_broker_errors_total", Kind::Counter, "Error responses, by protocol error code.");
+const ERRORS: Metric = (
+    "corelog_broker_errors_total",
+    MetricKind::Counter,
+    "Error responses, by protocol error code.",
+);
 const EVICTIONS: Metric =
-    ("corelog_broker_evictions_total", Kind::Counter, "Eviction responses sent to clients.");
-const LOGINS: Metric = ("corelog_broker_logins_total", Kind::Counter, "Login attempts, by result.");
+    ("corelog_broker_evictions_total", MetricKind::Counter, "Eviction responses sent to clients.");
+const LOGINS: Metric =
+    ("corelog_broker_logins_total", MetricKind::Counter, "Login attempts, by result.");
 const MEMORY: Metric = (
     "corelog_broker_memory_bytes",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "Bytes of the frame and reply memory budgets in use.",
 );
-const WAITS: Metric = (
+const MEMORY_WAITS: Metric = (
     "corelog_broker_memory_waits_total",
-    Kind::Counter,
+    MetricKind::Counter,
     "Times a frame or reply waited for its memory budget.",
 );
-const CONNECTIONS: Metric = ("corelog_broker_connections", Kind::Gauge, "Open connections.");
-const STOPPING: Metric =
-    ("corelog_broker_stopping", Kind::Gauge, "1 while the broker is shutting down, otherwise 0.");
+const CONNECTIONS: Metric = ("corelog_broker_connections", MetricKind::Gauge, "Open connections.");
+const STOPPING: Metric = (
+    "corelog_broker_stopping",
+    MetricKind::Gauge,
+    "1 while the broker is shutting down, otherwise 0.",
+);
 const ENGINE_UP: Metric = (
     "corelog_broker_engine_up",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "1 if every shard responded to this scrape; with 0, the engine's series are missing.",
 );
 const HEALTH_CHECKS: Metric = (
     "corelog_broker_health_checks_total",
-    Kind::Counter,
+    MetricKind::Counter,
     "Completed rounds of the check that reopens failed partitions.",
 );
 const TLS_EXPIRY: Metric = (
     "corelog_broker_tls_certificate_expiry_timestamp_seconds",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "When the served TLS certificate or its issuer expires, in seconds since the Unix epoch.",
 );
 const BUILD: Metric =
-    ("corelog_build_info", Kind::Gauge, "Always 1; the label holds the broker version.");
+    ("corelog_build_info", MetricKind::Gauge, "Always 1; the label holds the broker version.");
 
 const RESIDENT: Metric =
-    ("process_resident_memory_bytes", Kind::Gauge, "Resident memory in bytes.");
-const OPEN_FDS: Metric = ("process_open_fds", Kind::Gauge, "Open file descriptors.");
-const MAX_FDS: Metric = ("process_max_fds", Kind::Gauge, "Limit on open file descriptors.");
+    ("process_resident_memory_bytes", MetricKind::Gauge, "Resident memory in bytes.");
+const OPEN_FDS: Metric = ("process_open_fds", MetricKind::Gauge, "Open file descriptors.");
+const MAX_FDS: Metric = ("process_max_fds", MetricKind::Gauge, "Limit on open file descriptors.");
 
 /// Renders the broker's and the process's metrics. Every scrape starts with an empty set, so the
 /// series of deleted consumers and partitions disappear.
-pub(super) fn render(shared: &Shared, catalog: &Catalog, stats: Option<&EngineStats>) -> String {
-    let families = &Families::default();
+pub(super) fn render(
+    shared: &SharedState,
+    catalog: &Catalog,
+    stats: Option<&EngineStats>,
+) -> String {
+    let families = &MetricFamilies::default();
     stats.into_iter().for_each(|stats| super::consumers::put(families, catalog, stats));
     families.put(ENGINE_UP, &[], stats.is_some().into());
-    families.put(HEALTH_CHECKS, &[], shared.health.checks.load(Ordering::Relaxed));
+    families.put(HEALTH_CHECKS, &[], shared.health.completed_checks.load(Ordering::Relaxed));
     for (number, shard) in shared.counters.iter().enumerate() {
         put_shard(families, number, shard);
     }
@@ -101,53 +116,55 @@ pub(super) fn render(shared: &Shared, catalog: &Catalog, stats: Option<&EngineSt
     families.render() + &fractional
 }
 
-fn put_shard(families: &Families, number: usize, of: &Counters) {
+fn put_shard(families: &MetricFamilies, number: usize, counters: &ShardCounters) {
     let label = number.to_string();
     let shard = ("shard", label.as_str());
-    let one = |metric: Metric, count: &Count| {
+    let one = |metric: Metric, count: &LocalCounter| {
         families.put(metric, &[shard], count.get());
     };
-    one(ACCEPTED, &of.accepted);
-    one(REFUSED, &of.refused);
-    one(MOVED, &of.moved_in);
-    one(RECEIVED, &of.received_bytes);
-    one(SENT, &of.sent_bytes);
-    one(PASSED_OVER, &of.passed_over);
-    one(EVICTIONS, &of.evictions);
-    let each = |metric: Metric, key: &'static str, word: &str, count: &Count| {
+    one(CONNECTIONS_ACCEPTED, &counters.accepted);
+    one(CONNECTIONS_REFUSED, &counters.refused);
+    one(CONNECTIONS_MIGRATED, &counters.migrated_in);
+    one(RECEIVED_BYTES, &counters.received_bytes);
+    one(SENT_BYTES, &counters.sent_bytes);
+    one(IGNORED_FRAMES, &counters.ignored_frames);
+    one(EVICTIONS, &counters.evictions);
+    let each = |metric: Metric, key: &'static str, word: &str, count: &LocalCounter| {
         families.put(metric, &[shard, (key, word)], count.get());
     };
-    for ((why, _), count) in ENDS.iter().zip(&of.ended) {
-        each(ENDED, "why", why, count);
+    for ((why, _), count) in CLOSE_REASONS.iter().zip(&counters.closed) {
+        each(CONNECTIONS_CLOSED, "why", why, count);
     }
     for &(operation, name) in Operation::ALL {
         // Those are questions, which follow.
         if operation != Operation::NonReplicated {
-            each(REQUESTS, "command", name, &of.operations.0[usize::from(operation as u8)]);
+            each(REQUESTS, "command", name, &counters.operations.0[usize::from(operation as u8)]);
         }
     }
-    let names = Question::ALL.iter().map(|(_, name)| *name).chain(["unknown"]);
-    for (name, count) in names.zip(&of.questions) {
+    let names = Query::ALL.iter().map(|(_, name)| *name).chain(["unknown"]);
+    for (name, count) in names.zip(&counters.queries) {
         each(REQUESTS, "command", name, count);
     }
-    for (status, count) in Status::ALL.iter().zip(&of.errors.0) {
+    for (status, count) in Status::ALL.iter().zip(&counters.errors.0) {
         each(ERRORS, "code", &status.0.to_string(), count);
     }
-    for (result, count) in ["done", "refused", "busy"].iter().zip(&of.logins) {
+    for (result, count) in ["done", "refused", "busy"].iter().zip(&counters.logins) {
         each(LOGINS, "result", result, count);
     }
-    for (what, told) in [("frames", &of.frames), ("replies", &of.replies)] {
-        let Told { used, waits } = &**told;
+    for (what, budget_stats) in
+        [("frames", &counters.frame_budget), ("replies", &counters.reply_budget)]
+    {
+        let BudgetStats { used, waits } = &**budget_stats;
         let labels = [shard, ("what", what)];
         families.put(MEMORY, &labels, used.load(Ordering::Relaxed));
-        families.put(WAITS, &labels, waits.load(Ordering::Relaxed));
+        families.put(MEMORY_WAITS, &labels, waits.load(Ordering::Relaxed));
     }
 }
 
 /// The standard `process_*` metrics. Returns the two with fractional values as text, because the
 /// exporter's counters are integers.
-fn put_process(families: &Families, shared: &Shared) -> String {
-    let usage = process::usage(shared.began);
+fn put_process(families: &MetricFamilies, shared: &SharedState) -> String {
+    let usage = process::usage(shared.started_at);
     families.put(RESIDENT, &[], usage.resident_bytes);
     families.put(OPEN_FDS, &[], usage.open_files);
     families.put(MAX_FDS, &[], usage.open_files_max);

@@ -8,21 +8,21 @@ use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::stats::{EngineStats, ShardStats};
 use corelog::streams::Catalog;
 
-use super::text::{Families, Kind, Metric};
+use super::text::{Metric, MetricFamilies, MetricKind};
 
 const LAG: Metric = (
     "corelog_broker_consumer_lag_messages",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "Retained messages of a partition that a consumer or group has not read.",
 );
 const GROUP_LAG: Metric = (
     "corelog_broker_group_lag_messages",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "Retained messages of a topic that a group has not read.",
 );
-const HELD: Metric = (
+const RETENTION_HELD_BYTES: Metric = (
     "corelog_broker_retention_held_bytes",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "Bytes that retention would delete if consumers had read them.",
 );
 
@@ -30,10 +30,10 @@ const HELD: Metric = (
 const SERIES_MAX: usize = 1024;
 
 /// By stream and topic, the id and the total lag of each group.
-type Totals = HashMap<(u32, u32), Vec<(u32, u64)>>;
+type GroupLagTotals = HashMap<(u32, u32), Vec<(u32, u64)>>;
 
-pub(super) fn put(families: &Families, catalog: &Catalog, stats: &EngineStats) {
-    let mut totals = Totals::new();
+pub(super) fn put(families: &MetricFamilies, catalog: &Catalog, stats: &EngineStats) {
+    let mut totals = GroupLagTotals::new();
     for stream in catalog.streams() {
         for topic in catalog.topics(stream.id).unwrap_or_default() {
             let groups = catalog.groups(stream.id, topic.id).unwrap_or_default();
@@ -43,7 +43,7 @@ pub(super) fn put(families: &Families, catalog: &Catalog, stats: &EngineStats) {
     for shard in &stats.shards {
         let holds = shard.partitions.iter().filter_map(|(_, partition)| partition.retention_hold);
         let held = holds.map(|hold| hold.bytes).sum();
-        families.put(HELD, &[("shard", &shard.shard.to_string())], held);
+        families.put(RETENTION_HELD_BYTES, &[("shard", &shard.shard.to_string())], held);
         for (Reverse(messages), at, key) in largest_lags(shard, &mut totals) {
             let ids = [at.stream, at.topic, at.partition, key.id].map(|id| id.to_string());
             let kind = if key.kind == ConsumerKind::Consumer { "consumer" } else { "group" };
@@ -69,7 +69,7 @@ pub(super) fn put(families: &Families, catalog: &Catalog, stats: &EngineStats) {
 /// partition of its topic, so it lags by the whole partition until it stores an offset there.
 fn largest_lags(
     shard: &ShardStats,
-    totals: &mut Totals,
+    totals: &mut GroupLagTotals,
 ) -> BinaryHeap<(Reverse<u64>, PartitionId, ConsumerKey)> {
     let stored: HashMap<_, _> =
         shard.groups.iter().map(|lag| ((lag.partition, lag.consumer.id), lag.messages)).collect();

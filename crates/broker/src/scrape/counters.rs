@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::traffic::RecentTraffic;
-use crate::limits::{Ended, Told};
-use crate::wire::operation::{Operation, Question};
+use crate::limits::{BudgetStats, CloseReason};
+use crate::wire::operation::{Operation, Query};
 use crate::wire::status::Status;
 
 /// A number that one thread counts up.
 #[derive(Default)]
-pub(crate) struct Count(AtomicU64);
+pub(crate) struct LocalCounter(AtomicU64);
 
-impl Count {
+impl LocalCounter {
     pub(crate) fn add(&self, more: u64) {
         self.0.store(self.get().wrapping_add(more), Ordering::Relaxed);
     }
@@ -25,91 +25,93 @@ impl Count {
 
 /// How a login went.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Login {
-    Done,
+pub(crate) enum LoginResult {
+    Succeeded,
     Refused,
     /// Nobody looked at it: too many wait, or have failed from there.
     Busy,
 }
 
 /// Why a connection ended, with the word of its metric.
-pub(super) const ENDS: [(&str, Option<Ended>); 8] = [
+pub(super) const CLOSE_REASONS: [(&str, Option<CloseReason>); 8] = [
     ("client", None),
     ("error", None),
-    ("no_login", Some(Ended::NoLogin)),
-    ("idle", Some(Ended::Idle)),
-    ("slow_frame", Some(Ended::SlowFrame)),
-    ("slow_reply", Some(Ended::SlowReply)),
-    ("stopping", Some(Ended::Stopping)),
-    ("handshake", Some(Ended::Handshake)),
+    ("no_login", Some(CloseReason::NoLogin)),
+    ("idle", Some(CloseReason::Idle)),
+    ("slow_frame", Some(CloseReason::SlowFrame)),
+    ("slow_reply", Some(CloseReason::SlowReply)),
+    ("stopping", Some(CloseReason::Stopping)),
+    ("handshake", Some(CloseReason::Handshake)),
 ];
 
 /// Of one shard. On lines of its own, so that shards do not take them from each other.
 #[derive(Default)]
 #[repr(align(128))]
-pub(crate) struct Counters {
-    pub(crate) accepted: Count,
-    pub(crate) refused: Count,
+pub(crate) struct ShardCounters {
+    pub(crate) accepted: LocalCounter,
+    pub(crate) refused: LocalCounter,
     /// Connections taken over from other shards.
-    pub(crate) moved_in: Count,
+    pub(crate) migrated_in: LocalCounter,
     /// In the order of [`ENDS`].
-    pub(super) ended: [Count; ENDS.len()],
-    pub(crate) received_bytes: Count,
-    pub(crate) sent_bytes: Count,
+    pub(super) closed: [LocalCounter; CLOSE_REASONS.len()],
+    pub(crate) received_bytes: LocalCounter,
+    pub(crate) sent_bytes: LocalCounter,
     /// Frames without an answer.
-    pub(crate) passed_over: Count,
+    pub(crate) ignored_frames: LocalCounter,
     /// By the number of the operation.
-    pub(super) operations: Counts<256>,
-    /// In the order of [`Question::ALL`]; the last one is for all that are none.
-    pub(super) questions: [Count; Question::ALL.len() + 1],
+    pub(super) operations: CounterArray<256>,
+    /// In the order of [`Query::ALL`]; the last one is for all that are none.
+    pub(super) queries: [LocalCounter; Query::ALL.len() + 1],
     /// In the order of [`Status::ALL`].
-    pub(super) errors: Counts<{ Status::ALL.len() }>,
-    pub(crate) evictions: Count,
+    pub(super) errors: CounterArray<{ Status::ALL.len() }>,
+    pub(crate) evictions: LocalCounter,
     /// In the order of [`Login`].
-    pub(super) logins: [Count; 3],
-    pub(crate) frames: Arc<Told>,
-    pub(crate) replies: Arc<Told>,
+    pub(super) logins: [LocalCounter; 3],
+    pub(crate) frame_budget: Arc<BudgetStats>,
+    pub(crate) reply_budget: Arc<BudgetStats>,
     pub(crate) topics: RecentTraffic,
 }
 
 /// More counts than an array has a default for.
-pub(super) struct Counts<const N: usize>(pub(super) [Count; N]);
+pub(super) struct CounterArray<const N: usize>(pub(super) [LocalCounter; N]);
 
-impl<const N: usize> Default for Counts<N> {
+impl<const N: usize> Default for CounterArray<N> {
     fn default() -> Self {
-        Counts(std::array::from_fn(|_| Count::default()))
+        CounterArray(std::array::from_fn(|_| LocalCounter::default()))
     }
 }
 
-impl Counters {
+impl ShardCounters {
     /// A request that has an answer.
-    pub(crate) fn request(&self, operation: Operation, code: u32) {
+    pub(crate) fn record_request(&self, operation: Operation, code: u32) {
         if operation != Operation::NonReplicated {
             return self.operations.0[usize::from(operation as u8)].add(1);
         }
-        let place = Question::ALL.iter().position(|(question, _)| *question as u32 == code);
-        self.questions[place.unwrap_or(Question::ALL.len())].add(1);
+        let index = Query::ALL.iter().position(|(question, _)| *question as u32 == code);
+        self.queries[index.unwrap_or(Query::ALL.len())].add(1);
     }
 
     /// An answer that is an error.
-    pub(crate) fn error(&self, code: u32) {
-        if let Some(place) = Status::ALL.iter().position(|status| status.0 == code) {
-            self.errors.0[place].add(1);
+    pub(crate) fn record_error(&self, code: u32) {
+        if let Some(index) = Status::ALL.iter().position(|status| status.0 == code) {
+            self.errors.0[index].add(1);
         }
     }
 
-    pub(crate) fn login(&self, how: Login) {
+    pub(crate) fn record_login(&self, how: LoginResult) {
         self.logins[how as usize].add(1);
     }
 
     /// A connection is over: by its client (`Ok`), by this broker, or by an error.
-    pub(crate) fn ended(&self, how: Result<(), Option<Ended>>) {
-        let place = match how {
+    pub(crate) fn closed(&self, how: Result<(), Option<CloseReason>>) {
+        let index = match how {
             Ok(()) => 0,
             Err(None) => 1,
-            Err(why) => ENDS.iter().position(|(_, end)| *end == why).expect("all are there"),
+            Err(why) => {
+                CLOSE_REASONS.iter().position(|(_, end)| *end == why).expect("all are there")
+            }
         };
-        self.ended[place].add(1);
+        self.closed[index].add(1);
     }
 }
 
@@ -119,25 +121,25 @@ mod tests {
 
     #[test]
     fn no_two_shards_share_a_cache_line() {
-        assert_eq!([align_of::<Counters>(), align_of::<Told>()], [128; 2]);
+        assert_eq!([align_of::<ShardCounters>(), align_of::<BudgetStats>()], [128; 2]);
     }
 
     #[test]
-    fn everything_is_counted_in_its_place() {
-        let counters = Counters::default();
-        counters.request(Operation::SendMessages, 0);
-        counters.request(Operation::NonReplicated, 100);
-        counters.request(Operation::NonReplicated, 4711);
+    fn each_event_increments_its_own_counter() {
+        let counters = ShardCounters::default();
+        counters.record_request(Operation::SendMessages, 0);
+        counters.record_request(Operation::NonReplicated, 100);
+        counters.record_request(Operation::NonReplicated, 4711);
         assert_eq!(counters.operations.0[160].get(), 1);
-        let poll = Question::ALL.iter().position(|(question, _)| *question as u32 == 100);
-        assert_eq!(counters.questions[poll.unwrap()].get(), 1);
-        assert_eq!(counters.questions[Question::ALL.len()].get(), 1);
-        counters.error(1009);
-        counters.error(77);
-        assert_eq!(counters.errors.0.iter().map(Count::get).sum::<u64>(), 1);
-        for (place, (_, end)) in ENDS.iter().enumerate().skip(2) {
-            counters.ended(Err(*end));
-            assert_eq!(counters.ended[place].get(), 1);
+        let poll = Query::ALL.iter().position(|(question, _)| *question as u32 == 100);
+        assert_eq!(counters.queries[poll.unwrap()].get(), 1);
+        assert_eq!(counters.queries[Query::ALL.len()].get(), 1);
+        counters.record_error(1009);
+        counters.record_error(77);
+        assert_eq!(counters.errors.0.iter().map(LocalCounter::get).sum::<u64>(), 1);
+        for (index, (_, end)) in CLOSE_REASONS.iter().enumerate().skip(2) {
+            counters.closed(Err(*end));
+            assert_eq!(counters.closed[index].get(), 1);
         }
     }
 }

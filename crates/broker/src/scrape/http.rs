@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 use corelog::Client;
 use corelog::stats::{EngineStats, OpenProgress};
 
-use super::recorder::Published;
-use super::text::Families;
-use super::topics::Topics;
+use super::recorder::EngineMetrics;
+use super::text::MetricFamilies;
+use super::topics::TopicMetrics;
 use super::{broker, options};
-use crate::shared::Shared;
+use crate::shared::SharedState;
 use crate::sync::lock;
 
 /// Each connection gets a thread, up to this many. Beyond that, the accepting thread serves it.
@@ -30,58 +30,58 @@ const THREADS_MAX: usize = 32;
 const REQUEST_MAX: usize = 8 << 10;
 
 /// Time for a request to come, and for an answer to be taken.
-const PATIENCE: Duration = Duration::from_secs(2);
+const IO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a request waits for the shards' statistics.
-const FIGURES_MAX: Duration = Duration::from_secs(2);
+const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves metrics until it is dropped.
-pub(crate) struct Exporter {
+pub(crate) struct MetricsServer {
     address: SocketAddr,
     inner: Arc<Inner>,
 }
 
 struct Inner {
     listener: TcpListener,
-    patience: Duration,
-    began: Instant,
+    io_timeout: Duration,
+    started_at: Instant,
     /// The partitions that are opened, and all that are to be.
     progress: Mutex<Option<(usize, usize)>>,
-    started: OnceLock<Started>,
-    is_over: AtomicBool,
+    started: OnceLock<RunningBroker>,
+    is_stopped: AtomicBool,
 }
 
 /// A broker that has completed its startup.
-struct Started {
+struct RunningBroker {
     client: Client,
-    shared: Arc<Shared>,
-    published: Mutex<Published>,
-    topics: Mutex<Topics>,
+    shared: Arc<SharedState>,
+    engine_metrics: Mutex<EngineMetrics>,
+    topics: Mutex<TopicMetrics>,
 }
 
 /// The status, the content type and the body.
 type Response = (&'static str, &'static str, String);
 
-impl Exporter {
+impl MetricsServer {
     /// Serves on `listener`. It reports a broker that is starting until [`Exporter::started`] is called.
     ///
     /// # Errors
     /// A thread cannot be started.
-    pub(crate) fn start(listener: TcpListener) -> io::Result<Exporter> {
-        Exporter::start_with(listener, PATIENCE)
+    pub(crate) fn start(listener: TcpListener) -> io::Result<MetricsServer> {
+        MetricsServer::start_with(listener, IO_TIMEOUT)
     }
 
-    fn start_with(listener: TcpListener, patience: Duration) -> io::Result<Exporter> {
+    fn start_with(listener: TcpListener, io_timeout: Duration) -> io::Result<MetricsServer> {
         let address = listener.local_addr()?;
         let inner = Arc::new(Inner {
             listener,
-            patience,
-            began: Instant::now(),
+            io_timeout,
+            started_at: Instant::now(),
             progress: Mutex::default(),
             started: OnceLock::new(),
-            is_over: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
         });
-        let exporter = Exporter { address, inner };
+        let exporter = MetricsServer { address, inner };
         let inner = Arc::clone(&exporter.inner);
         spawn(move || serve(&inner))?;
         Ok(exporter)
@@ -97,14 +97,14 @@ impl Exporter {
     }
 
     /// Reports that the recovery of all `partitions` has ended.
-    pub(crate) fn recovered(&self, partitions: usize) {
+    pub(crate) fn set_recovered(&self, partitions: usize) {
         *lock(&self.inner.progress) = Some((partitions, partitions));
     }
 
     /// Reports the state of this broker from now on.
-    pub(crate) fn started(&self, client: Client, shared: Arc<Shared>) {
-        let (published, topics) = Default::default();
-        self.inner.started.get_or_init(|| Started { client, shared, published, topics });
+    pub(crate) fn set_started(&self, client: Client, shared: Arc<SharedState>) {
+        let (engine_metrics, topics) = Default::default();
+        self.inner.started.get_or_init(|| RunningBroker { client, shared, engine_metrics, topics });
     }
 
     /// Where it listens.
@@ -113,9 +113,9 @@ impl Exporter {
     }
 }
 
-impl Drop for Exporter {
+impl Drop for MetricsServer {
     fn drop(&mut self) {
-        self.inner.is_over.store(true, Ordering::Release);
+        self.inner.is_stopped.store(true, Ordering::Release);
         // This wakes the accepting thread, and frees the port even if a thread still serves a slow client.
         let _ = rustix::net::shutdown(&self.inner.listener, rustix::net::Shutdown::Both);
     }
@@ -129,12 +129,12 @@ fn serve(inner: &Arc<Inner>) {
     let mut threads: Vec<JoinHandle<()>> = Vec::new();
     loop {
         match inner.listener.accept() {
-            _ if inner.is_over.load(Ordering::Acquire) => return,
+            _ if inner.is_stopped.load(Ordering::Acquire) => return,
             Ok((socket, _)) => {
                 threads.retain(|thread| !thread.is_finished());
                 let (socket, inner) = (Arc::new(socket), Arc::clone(inner));
                 // A failure affects only this client.
-                let work = move || drop(answer(&socket, &inner));
+                let work = move || drop(handle_connection(&socket, &inner));
                 match (threads.len() < THREADS_MAX).then(|| spawn(work.clone())) {
                     Some(Ok(thread)) => threads.push(thread),
                     _ => work(),
@@ -145,16 +145,16 @@ fn serve(inner: &Arc<Inner>) {
     }
 }
 
-fn answer(mut socket: &TcpStream, inner: &Inner) -> io::Result<()> {
-    let end = Instant::now() + inner.patience;
+fn handle_connection(mut socket: &TcpStream, inner: &Inner) -> io::Result<()> {
+    let end = Instant::now() + inner.io_timeout;
     let (status, kind, body) = match read_path(socket, end)? {
         Ok(path) => inner.respond(&path),
         Err(status) => (status, TEXT, String::new()),
     };
     let mut head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n");
     let _ = write!(head, "Content-Length: {}\r\nConnection: close\r\n\r\n", body.len());
-    send(socket, head.as_bytes(), Instant::now() + inner.patience)?;
-    send(socket, body.as_bytes(), Instant::now() + inner.patience)?;
+    send(socket, head.as_bytes(), Instant::now() + inner.io_timeout)?;
+    send(socket, body.as_bytes(), Instant::now() + inner.io_timeout)?;
     // Closing with unread input would reset the connection and lose the response.
     socket.shutdown(Shutdown::Write)?;
     while Instant::now() < end && socket.read(&mut [0; 512])? > 0 {}
@@ -172,7 +172,7 @@ const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 fn read_path(mut socket: &TcpStream, end: Instant) -> io::Result<Result<String, &'static str>> {
     let (mut head, mut len) = ([0; REQUEST_MAX], 0);
     while len < REQUEST_MAX {
-        socket.set_read_timeout(Some(left(end)?))?;
+        socket.set_read_timeout(Some(time_left(end)?))?;
         match socket.read(&mut head[len..])? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             got => len += got,
@@ -200,14 +200,14 @@ fn parse(head: &[u8]) -> Result<Option<&str>, &'static str> {
 
 fn send(mut socket: &TcpStream, mut bytes: &[u8], end: Instant) -> io::Result<()> {
     while !bytes.is_empty() {
-        socket.set_write_timeout(Some(left(end)?))?;
-        let gone = socket.write(bytes)?;
-        bytes = &bytes[gone..];
+        socket.set_write_timeout(Some(time_left(end)?))?;
+        let written = socket.write(bytes)?;
+        bytes = &bytes[written..];
     }
     Ok(())
 }
 
-fn left(end: Instant) -> io::Result<Duration> {
+fn time_left(end: Instant) -> io::Result<Duration> {
     let left = end.saturating_duration_since(Instant::now());
     if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
 }
@@ -223,7 +223,7 @@ impl Inner {
         match (path, self.started.get()) {
             ("/health", None) => (OK, TEXT, "starting\n".to_owned()),
             ("/metrics" | "/serving" | "/ready" | "/leader", None) => {
-                (UNAVAILABLE, TEXT, self.startup())
+                (UNAVAILABLE, TEXT, self.startup_status())
             }
             ("/metrics", Some(broker)) => {
                 (OK, "text/plain; version=0.0.4; charset=utf-8", broker.metrics())
@@ -232,8 +232,8 @@ impl Inner {
                 false => (OK, TEXT, "serving\n".to_owned()),
                 true => (UNAVAILABLE, TEXT, "stopping\n".to_owned()),
             },
-            ("/leader", Some(Started { shared, .. })) => {
-                match shared.serves() && !shared.is_stopping() {
+            ("/leader", Some(RunningBroker { shared, .. })) => {
+                match shared.is_serving() && !shared.is_stopping() {
                     true => (OK, TEXT, "leader\n".to_owned()),
                     false => (UNAVAILABLE, TEXT, "not the serving leader\n".to_owned()),
                 }
@@ -249,16 +249,16 @@ impl Inner {
         }
     }
 
-    fn startup(&self) -> String {
+    fn startup_status(&self) -> String {
         let progress = lock(&self.progress)
             .map_or_else(String::new, |(done, all)| format!(", {done} of {all} partitions opened"));
-        format!("starting: {} s elapsed{progress}\n", self.began.elapsed().as_secs())
+        format!("starting: {} s elapsed{progress}\n", self.started_at.elapsed().as_secs())
     }
 }
 
-impl Started {
+impl RunningBroker {
     fn stats(&self) -> Result<EngineStats, String> {
-        let stats = within(FIGURES_MAX, self.client.stats());
+        let stats = block_on_with_timeout(STATS_TIMEOUT, self.client.stats());
         stats.ok_or("timed out waiting for shard statistics")?.map_err(|error| error.to_string())
     }
 
@@ -266,9 +266,9 @@ impl Started {
         if self.shared.is_stopping() {
             return Err("stopping".to_owned());
         }
-        let mut reasons = self.shared.health.reasons(&self.stats()?, &self.shared.data);
+        let mut reasons = self.shared.health.unready_reasons(&self.stats()?, &self.shared.data);
         reasons.extend(self.shared.cluster.as_ref().and_then(|it| it.status().problem.clone()));
-        reasons.extend(self.shared.tls.as_ref().and_then(|it| it.problem()));
+        reasons.extend(self.shared.tls.as_ref().and_then(|it| it.unready_reason()));
         if reasons.is_empty() { Ok(()) } else { Err(reasons.join("\n")) }
     }
 
@@ -281,13 +281,14 @@ impl Started {
     /// Without the shards' statistics only the engine's series are missing: the others matter most
     /// while a shard is stuck, and a failed scrape would report the broker as down.
     fn metrics(&self) -> String {
-        let (began, figures) = (Instant::now(), self.client.known_figures());
+        let (began, partition_stats) = (Instant::now(), self.client.known_figures());
         let stats = self.stats().inspect_err(|why| self.shared.events.scrape_failed(why)).ok();
-        let figures = within(FIGURES_MAX.saturating_sub(began.elapsed()), figures);
-        let figures = figures.and_then(Result::ok);
-        let engine = stats.as_ref().map(|stats| lock(&self.published).render(stats));
-        let (topics, catalog) = (Families::default(), self.client.catalog());
-        lock(&self.topics).put(&topics, &catalog, &self.shared, figures.as_deref());
+        let partition_stats =
+            block_on_with_timeout(STATS_TIMEOUT.saturating_sub(began.elapsed()), partition_stats);
+        let partition_stats = partition_stats.and_then(Result::ok);
+        let engine = stats.as_ref().map(|stats| lock(&self.engine_metrics).render(stats));
+        let (topics, catalog) = (MetricFamilies::default(), self.client.catalog());
+        lock(&self.topics).put(&topics, &catalog, &self.shared, partition_stats.as_deref());
         engine.unwrap_or_default()
             + &broker::render(&self.shared, &catalog, stats.as_ref())
             + &topics.render()
@@ -295,7 +296,7 @@ impl Started {
 }
 
 /// What `future` answers, where it does so in time.
-fn within<T>(time: Duration, future: impl Future<Output = T>) -> Option<T> {
+fn block_on_with_timeout<T>(time: Duration, future: impl Future<Output = T>) -> Option<T> {
     struct Unpark(Thread);
     impl Wake for Unpark {
         fn wake(self: Arc<Self>) {
@@ -308,7 +309,7 @@ fn within<T>(time: Duration, future: impl Future<Output = T>) -> Option<T> {
         if let Poll::Ready(answer) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return Some(answer);
         }
-        thread::park_timeout(left(end).ok()?);
+        thread::park_timeout(time_left(end).ok()?);
     }
 }
 
@@ -321,13 +322,13 @@ mod tests {
     #[test]
     fn idle_connections_do_not_delay_a_probe() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let exporter = Exporter::start_with(listener, Duration::from_secs(3600)).unwrap();
+        let exporter = MetricsServer::start_with(listener, Duration::from_secs(3600)).unwrap();
         let _idle = [(); 6].map(|()| TcpStream::connect(exporter.address()).unwrap());
         assert_eq!(Http(exporter.address()).get("/health").0, 200);
     }
 
     #[test]
-    fn requests_are_read_strictly() {
+    fn only_well_formed_get_requests_are_accepted() {
         assert_eq!(parse(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), Ok(Some("/metrics")));
         assert_eq!(parse(b"GET /metrics?a=b HTTP/1.0\r\n\r\n"), Ok(Some("/metrics")));
         assert_eq!(parse(b"POST /metrics HTTP/1.1\r\n\r\n"), Err("405 Method Not Allowed"));
@@ -341,8 +342,11 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_that_does_not_come_is_not_waited_for() {
-        assert_eq!(within(Duration::from_millis(5), std::future::pending::<()>()), None);
-        assert_eq!(within(Duration::from_secs(9), std::future::ready(7)), Some(7));
+    fn blocking_on_a_pending_future_times_out() {
+        assert_eq!(
+            block_on_with_timeout(Duration::from_millis(5), std::future::pending::<()>()),
+            None
+        );
+        assert_eq!(block_on_with_timeout(Duration::from_secs(9), std::future::ready(7)), Some(7));
     }
 }

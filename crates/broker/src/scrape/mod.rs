@@ -25,6 +25,6 @@ mod text;
 mod topics;
 mod traffic;
 
-pub(crate) use counters::{Counters, Login};
-pub(crate) use http::Exporter;
+pub(crate) use counters::{LoginResult, ShardCounters};
+pub(crate) use http::MetricsServer;
 pub(crate) use traffic::{TopicKey, Traffic};

@@ -4,7 +4,7 @@ use corelog::streams::{OptionDescription, OptionKeys, OptionScope};
 use serde_json::{Value, json};
 
 /// An encoded value begins with its kind and its length.
-const VALUE_AT: usize = 5;
+const VALUE_DATA_POSITION: usize = 5;
 
 /// `None` for an unknown scope.
 pub(super) fn describe(scope: &str) -> Option<String> {
@@ -23,7 +23,7 @@ fn row(option: &OptionDescription) -> Value {
     json!({
         "key": option.key,
         "kind": option.kind.name(),
-        "default_value": encoded[VALUE_AT..],
+        "default_value": encoded[VALUE_DATA_POSITION..],
         "description": option.description,
     })
 }

@@ -10,16 +10,16 @@ use metrics::{
 };
 
 use super::histogram::Histograms;
-use super::text::Families;
+use super::text::MetricFamilies;
 
 /// Everything that the engine has published so far.
 #[derive(Default)]
-pub(super) struct Published {
+pub(super) struct EngineMetrics {
     publisher: Publisher,
     recorder: EngineRecorder,
 }
 
-impl Published {
+impl EngineMetrics {
     /// Adds what is new in `stats` and renders the totals.
     pub(super) fn render(&mut self, stats: &EngineStats) -> String {
         with_local_recorder(&self.recorder, || self.publisher.publish(stats));
@@ -32,7 +32,7 @@ impl Published {
 /// Routes counters and gauges to the exporter, and histograms to [`Histograms`].
 #[derive(Default)]
 struct EngineRecorder {
-    families: Families,
+    families: MetricFamilies,
     histograms: RefCell<Histograms>,
 }
 

@@ -6,37 +6,37 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Kind {
+pub(super) enum MetricKind {
     Counter,
     Gauge,
 }
 
 /// A metric's name, type and help text.
-pub(super) type Metric = (&'static str, Kind, &'static str);
+pub(super) type Metric = (&'static str, MetricKind, &'static str);
 
 /// A set of metric families.
-pub(super) struct Families {
+pub(super) struct MetricFamilies {
     pub(super) recorder: PrometheusRecorder,
 }
 
-impl Default for Families {
-    fn default() -> Families {
-        Families { recorder: PrometheusBuilder::new().build_recorder() }
+impl Default for MetricFamilies {
+    fn default() -> MetricFamilies {
+        MetricFamilies { recorder: PrometheusBuilder::new().build_recorder() }
     }
 }
 
-impl Families {
+impl MetricFamilies {
     /// Sets one series.
     pub(super) fn put(&self, metric: Metric, labels: &[(&'static str, &str)], value: u64) {
         let (name, kind, help) = metric;
         let labels = labels.iter().map(|&(key, value)| Label::new(key, escape(value)));
         let key = Key::from_parts(name, labels.collect::<Vec<_>>());
         match kind {
-            Kind::Counter => {
+            MetricKind::Counter => {
                 self.recorder.describe_counter(name.into(), None, help.into());
                 self.recorder.register_counter(&key, &METADATA).absolute(value);
             }
-            Kind::Gauge => {
+            MetricKind::Gauge => {
                 self.recorder.describe_gauge(name.into(), None, help.into());
                 self.recorder.register_gauge(&key, &METADATA).set(value as f64);
             }
@@ -72,11 +72,11 @@ mod tests {
 
     #[test]
     fn a_family_is_written_once_with_all_its_series() {
-        let families = Families::default();
-        let metric = ("b_total", Kind::Counter, "Of \"b\".\nMore \\");
+        let families = MetricFamilies::default();
+        let metric = ("b_total", MetricKind::Counter, "Of \"b\".\nMore \\");
         families.put(metric, &[("shard", "0"), ("why", "a\"b\\c\nd")], u64::MAX);
         families.put(metric, &[("shard", "1")], 2);
-        families.put(("a", Kind::Gauge, "Of a."), &[], 5);
+        families.put(("a", MetricKind::Gauge, "Of a."), &[], 5);
         let head = "# HELP b_total Of \"b\".\\nMore \\\\\n# TYPE b_total counter\n";
         let first = "b_total{shard=\"0\",why=\"a\\\"b\\\\c\\nd\"} 18446744073709551615\n";
         let second = "b_total{shard=\"1\"} 2\n";

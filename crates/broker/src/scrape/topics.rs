@@ -12,68 +12,71 @@ use corelog::PartitionId;
 use corelog::stats::Figures;
 use corelog::streams::Catalog;
 
-use super::text::{Families, Kind, Metric};
+use super::text::{Metric, MetricFamilies, MetricKind};
 use super::traffic::{TopicKey, Traffic};
-use crate::shared::Shared;
+use crate::shared::SharedState;
 
-const INFO: Metric =
-    ("corelog_broker_topic_info", Kind::Gauge, "Always 1; the labels map a topic's ids to names.");
+const INFO: Metric = (
+    "corelog_broker_topic_info",
+    MetricKind::Gauge,
+    "Always 1; the labels map a topic's ids to names.",
+);
 const LOG_BYTES: Metric = (
     "corelog_broker_topic_log_bytes",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "Bytes of a topic's retained batches, whether in segments, the journal or the object store.",
 );
 const DISK_BYTES: Metric = (
     "corelog_broker_topic_disk_bytes",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "Bytes of a topic's local segment files, including preallocated space.",
 );
 const UNMEASURED: Metric = (
     "corelog_broker_topic_unmeasured_partitions",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "Partitions that a topic's sizes leave out, wholly or in part.",
 );
 const MESSAGES_IN: Metric = (
     "corelog_broker_topic_messages_in_total",
-    Kind::Counter,
+    MetricKind::Counter,
     "Messages of a topic that this broker has accepted from producers.",
 );
 const BYTES_IN: Metric = (
     "corelog_broker_topic_bytes_in_total",
-    Kind::Counter,
+    MetricKind::Counter,
     "Bytes of a topic's batches that this broker has accepted from producers.",
 );
 const MESSAGES_OUT: Metric = (
     "corelog_broker_topic_messages_out_total",
-    Kind::Counter,
+    MetricKind::Counter,
     "Messages of a topic that this broker has returned to consumers.",
 );
 const BYTES_OUT: Metric = (
     "corelog_broker_topic_bytes_out_total",
-    Kind::Counter,
+    MetricKind::Counter,
     "Bytes of a topic's batches that this broker has returned to consumers.",
 );
 const AGGREGATED: Metric = (
     "corelog_broker_topics_aggregated",
-    Kind::Gauge,
+    MetricKind::Gauge,
     "Topics whose size or traffic is counted under topic=\"other\".",
 );
 
 /// Past traffic loses half of its weight in this time.
 const HALF_LIFE: Duration = Duration::from_secs(300);
-const OTHER: [(&str, &str); 2] = [("stream", "other"), ("topic", "other")];
+const OTHER_LABELS: [(&str, &str); 2] = [("stream", "other"), ("topic", "other")];
 
 /// What is kept from one scrape to the next.
 #[derive(Default)]
-pub(super) struct Topics {
-    topics: BTreeMap<TopicKey, Topic>,
+pub(super) struct TopicMetrics {
+    topics: BTreeMap<TopicKey, TopicState>,
     /// The traffic of topics while they were not listed.
     other: Traffic,
-    scraped: Option<Instant>,
+    last_scrape: Option<Instant>,
 }
 
 #[derive(Default)]
-struct Topic {
+struct TopicState {
     stream_name: Arc<str>,
     name: Arc<str>,
     partitions: u64,
@@ -98,36 +101,36 @@ struct Rank {
     is_listed: Option<bool>,
 }
 
-impl Topics {
+impl TopicMetrics {
     /// Takes the traffic that the shards have counted, and sets the series. `figures` are sorted, and are
     /// `None` if a shard has not responded.
     pub(super) fn put(
         &mut self,
-        families: &Families,
+        families: &MetricFamilies,
         catalog: &Catalog,
-        shared: &Shared,
-        figures: Option<&[(PartitionId, Figures)]>,
+        shared: &SharedState,
+        partition_stats: Option<&[(PartitionId, Figures)]>,
     ) {
         // Before the catalog is read, so that a topic which it lacks is known to be deleted.
         let mut recent = BTreeMap::<TopicKey, Traffic>::new();
         for (key, traffic) in shared.counters.iter().flat_map(|shard| shard.topics.take()) {
             *recent.entry(key).or_default() += traffic;
         }
-        self.follow(catalog);
+        self.sync_with_catalog(catalog);
         let listed_max = shared.metrics_topics.unwrap_or(0);
-        self.measure(figures, listed_max);
-        self.count(&recent, Instant::now(), listed_max);
-        self.put_series(families, figures.is_some());
+        self.update_sizes(partition_stats, listed_max);
+        self.update_traffic(&recent, Instant::now(), listed_max);
+        self.put_series(families, partition_stats.is_some());
     }
 
     /// Adds new topics, renames existing ones and forgets deleted ones.
-    fn follow(&mut self, catalog: &Catalog) {
+    fn sync_with_catalog(&mut self, catalog: &Catalog) {
         let mut before = std::mem::take(&mut self.topics);
         for stream in catalog.streams() {
             for info in catalog.topics(stream.id).unwrap_or_default() {
                 let key =
                     TopicKey { stream: stream.id, topic: info.id, created_us: info.created_us };
-                let topic = Topic {
+                let topic = TopicState {
                     stream_name: Arc::clone(&stream.name),
                     name: info.name,
                     partitions: info.partitions.len() as u64,
@@ -138,8 +141,12 @@ impl Topics {
         }
     }
 
-    fn measure(&mut self, figures: Option<&[(PartitionId, Figures)]>, listed_max: usize) {
-        let all = figures.unwrap_or_default();
+    fn update_sizes(
+        &mut self,
+        partition_stats: Option<&[(PartitionId, Figures)]>,
+        listed_max: usize,
+    ) {
+        let all = partition_stats.unwrap_or_default();
         for (key, topic) in &mut self.topics {
             let ids = (key.stream, key.topic);
             let first = all.partition_point(|(id, _)| (id.stream, id.topic) < ids);
@@ -152,23 +159,28 @@ impl Topics {
                     size.unmeasured.saturating_sub((partition.unmeasured_segments == 0).into());
             }
             topic.size = size;
-            if figures.is_some() {
+            if partition_stats.is_some() {
                 topic.by_size.weight = size.disk_bytes;
             }
         }
-        list(self.topics.values_mut().map(|topic| &mut topic.by_size), listed_max);
+        select_heaviest(self.topics.values_mut().map(|topic| &mut topic.by_size), listed_max);
     }
 
-    fn count(&mut self, recent: &BTreeMap<TopicKey, Traffic>, now: Instant, listed_max: usize) {
-        let elapsed = self.scraped.replace(now).map_or(Duration::ZERO, |before| now - before);
+    fn update_traffic(
+        &mut self,
+        recent: &BTreeMap<TopicKey, Traffic>,
+        now: Instant,
+        listed_max: usize,
+    ) {
+        let elapsed = self.last_scrape.replace(now).map_or(Duration::ZERO, |before| now - before);
         let decay = 0.5_f64.powf(elapsed.div_duration_f64(HALF_LIFE));
         let mut was_aggregated = Vec::with_capacity(self.topics.len());
-        for (key, Topic { by_traffic: rank, .. }) in &mut self.topics {
+        for (key, TopicState { by_traffic: rank, .. }) in &mut self.topics {
             let bytes = recent.get(key).map_or(0, |it| it.bytes_in + it.bytes_out);
             rank.weight = (rank.weight as f64 * decay) as u64 + bytes;
             was_aggregated.push(rank.is_listed == Some(false));
         }
-        list(self.topics.values_mut().map(|topic| &mut topic.by_traffic), listed_max);
+        select_heaviest(self.topics.values_mut().map(|topic| &mut topic.by_traffic), listed_max);
         for ((key, topic), was_aggregated) in self.topics.iter_mut().zip(was_aggregated) {
             // `rate()` does not see the first value of a series, so one that takes over from `other`
             // counts from the next scrape.
@@ -178,7 +190,7 @@ impl Topics {
         }
     }
 
-    fn put_series(&self, families: &Families, has_sizes: bool) {
+    fn put_series(&self, families: &MetricFamilies, has_sizes: bool) {
         let put_size = |labels: &[(&'static str, &str)], size: Size| {
             families.put(UNMEASURED, labels, size.unmeasured);
             if has_sizes {
@@ -219,24 +231,24 @@ impl Topics {
                 put_info(labels, [&topic.stream_name, &topic.name]);
             }
         }
-        put_size(&OTHER, other);
-        put_traffic(&OTHER, self.other);
+        put_size(&OTHER_LABELS, other);
+        put_traffic(&OTHER_LABELS, self.other);
         // No topic has an empty name.
-        put_info(OTHER, ["", ""]);
+        put_info(OTHER_LABELS, ["", ""]);
         families.put(AGGREGATED, &[("what", "size")], without_size);
         families.put(AGGREGATED, &[("what", "traffic")], without_traffic);
     }
 }
 
 /// Lists the `max` heaviest. A listed topic counts double, so that similar ones do not keep changing places.
-fn list<'a>(ranks: impl Iterator<Item = &'a mut Rank>, max: usize) {
+fn select_heaviest<'a>(ranks: impl Iterator<Item = &'a mut Rank>, max: usize) {
     let mut ranks = Vec::from_iter(ranks);
     ranks.sort_by_key(|rank| match rank.is_listed {
         Some(true) => Reverse((rank.weight.saturating_mul(2), true)),
         _ => Reverse((rank.weight, false)),
     });
-    for (place, rank) in ranks.into_iter().enumerate() {
-        rank.is_listed = Some(place < max);
+    for (position, rank) in ranks.into_iter().enumerate() {
+        rank.is_listed = Some(position < max);
     }
 }
 
@@ -245,10 +257,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busier_topic_takes_over_a_place_and_no_count_moves() {
+    fn a_busier_topic_gets_its_own_series_without_moving_past_counts() {
         let keys = [0, 1].map(|topic| TopicKey { stream: 0, topic, created_us: 1 });
-        let (mut all, mut now) = (Topics::default(), Instant::now());
-        all.topics.extend(keys.map(|key| (key, Topic::default())));
+        let (mut all, mut now) = (TopicMetrics::default(), Instant::now());
+        all.topics.extend(keys.map(|key| (key, TopicState::default())));
         // Half-lives since the last scrape, new bytes of each topic, the listed topic, then each topic's
         // counter and that of `other`.
         for (half_lives, bytes, listed, counters) in [
@@ -260,8 +272,8 @@ mod tests {
             (0, [5, 0], 0, [105, 7, 306]),
         ] {
             now += HALF_LIFE * half_lives;
-            let recent = keys.into_iter().zip(bytes.map(|bytes| Traffic::of_send(1, bytes)));
-            all.count(&recent.collect(), now, 1);
+            let recent = keys.into_iter().zip(bytes.map(|bytes| Traffic::from_send(1, bytes)));
+            all.update_traffic(&recent.collect(), now, 1);
             let topics = keys.map(|key| &all.topics[&key]);
             assert_eq!(
                 topics.map(|it| it.by_traffic.is_listed),

@@ -27,11 +27,11 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    pub(crate) fn of_send(messages: u32, bytes: usize) -> Traffic {
+    pub(crate) fn from_send(messages: u32, bytes: usize) -> Traffic {
         Traffic { messages_in: messages.into(), bytes_in: bytes as u64, ..Traffic::default() }
     }
 
-    pub(crate) fn of_poll(messages: u32, bytes: usize) -> Traffic {
+    pub(crate) fn from_poll(messages: u32, bytes: usize) -> Traffic {
         Traffic { messages_out: messages.into(), bytes_out: bytes as u64, ..Traffic::default() }
     }
 }
@@ -78,9 +78,9 @@ mod tests {
         let [old, new] = [9, 5].map(|created_us| TopicKey { stream: 0, topic: 0, created_us });
         let recent = RecentTraffic::default();
         for key in [old, new, old, new] {
-            recent.add(key, Traffic::of_send(1, 10), || key == new);
+            recent.add(key, Traffic::from_send(1, 10), || key == new);
         }
-        assert_eq!(Vec::from_iter(recent.take()), [(new, Traffic::of_send(2, 20))]);
+        assert_eq!(Vec::from_iter(recent.take()), [(new, Traffic::from_send(2, 20))]);
         assert_eq!(recent.take().count(), 0);
     }
 }

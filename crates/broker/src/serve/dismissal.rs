@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use corelog_cluster::Cluster;
 
-use crate::shared::Shared;
+use crate::shared::SharedState;
 use crate::sync::lock;
-use crate::wire::answer::Answer;
 use crate::wire::frame::Request;
-use crate::wire::operation::{Operation, Question};
+use crate::wire::operation::{Operation, Query};
+use crate::wire::response::Response;
 use crate::wire::status::Status;
 
 /// How long a client gets status 58 from a node that hears no leader. A handover takes less.
-const GRACE: Duration = Duration::from_secs(1);
+const LEADERLESS_GRACE: Duration = Duration::from_secs(1);
 /// How long logins fail after a dismissal: clients may return once more during the election. A new
 /// client needs a login to learn the other addresses, and repeats it after 5 s.
 const LOGIN_PAUSE: Duration = Duration::from_secs(4);
@@ -32,24 +32,26 @@ pub(crate) enum Dismissal {
 
 /// When a connection's current run of refusals began.
 #[derive(Default)]
-pub(crate) struct Refused(Option<Instant>);
+pub(crate) struct RefusalStreak(Option<Instant>);
 
-impl Refused {
+impl RefusalStreak {
     /// Fails if the connection must be closed instead of getting `answer`.
     #[inline]
     pub(crate) fn check(
         &mut self,
-        shared: &Shared,
+        shared: &SharedState,
         request: &Request,
-        answer: &Answer,
+        response: &Response,
     ) -> Result<(), Dismissal> {
         let Some(cluster) = &shared.cluster else { return Ok(()) };
         let since = self.0.take();
-        let why = if answer.has(Status::NOT_DONE) {
+        let why = if response.has_status(Status::NOT_DONE) {
             Dismissal::OutcomeUnknown
-        } else if answer.has(Status::NOT_ACCEPTED) && !cluster.serves() {
+        } else if response.has_status(Status::NOT_ACCEPTED) && !cluster.serves() {
             let waited = self.0.insert(since.unwrap_or_else(Instant::now)).elapsed();
-            if !is_routing(request) && (waited < GRACE || has_heard_within(cluster, GRACE)) {
+            if !is_routing(request)
+                && (waited < LEADERLESS_GRACE || has_heard_leader_within(cluster, LEADERLESS_GRACE))
+            {
                 return Ok(());
             }
             Dismissal::NotLeader
@@ -57,22 +59,22 @@ impl Refused {
             return Ok(());
         };
         if request.operation != Operation::Register {
-            *lock(&shared.dismissed) = Some(Instant::now());
+            *lock(&shared.last_dismissal) = Some(Instant::now());
         }
         Err(why)
     }
 }
 
 fn is_routing(request: &Request) -> bool {
-    let codes = [Question::GetPollRouting as u32, Question::GetConsumerOffsetRouting as u32];
+    let codes = [Query::GetPollRouting as u32, Query::GetConsumerOffsetRouting as u32];
     request.operation == Operation::NonReplicated && codes.contains(&request.code)
 }
 
 /// True while a login may be that of a dismissed client.
-pub(super) fn is_recent(shared: &Shared) -> bool {
-    lock(&shared.dismissed).is_some_and(|at| at.elapsed() < LOGIN_PAUSE)
+pub(super) fn was_recently_dismissed(shared: &SharedState) -> bool {
+    lock(&shared.last_dismissal).is_some_and(|at| at.elapsed() < LOGIN_PAUSE)
 }
 
-pub(super) fn has_heard_within(cluster: &Cluster, time: Duration) -> bool {
+pub(super) fn has_heard_leader_within(cluster: &Cluster, time: Duration) -> bool {
     Instant::now().checked_sub(time).is_none_or(|since| cluster.has_heard_leader_since(since))
 }

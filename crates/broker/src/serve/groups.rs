@@ -1,98 +1,102 @@
 //! Consumer groups and their members.
 
-use super::access::Permit;
-use super::catalog::done;
-use super::{Answered, Here};
+use super::access::AccessPermit;
+use super::catalog::change_response;
+use super::{HandlerResult, ShardServer};
 use crate::session::Session;
-use crate::wire::answer::{self, Answer};
 use crate::wire::command::{CreateGroup, GroupPath, TopicPath};
+use crate::wire::response::{self, Response};
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ClientId, GroupId, Member};
 use corelog::streams::{Catalog, GroupInfo};
 
-pub(super) async fn create(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
+pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let CreateGroup { topic: path, name } = CreateGroup::decode(body)?;
-    let made = to.create_group(path.stream, path.topic, name).await;
-    let (stream, topic, group) = made.map_err(|error| status::of_change(&error))?;
-    let gone = Failure::Result(Status::GROUP_NOT_FOUND);
-    let info = here.catalog.group(stream, topic, group).ok_or(gone)?;
+    let created = catalog.create_group(path.stream, path.topic, name).await;
+    let (stream, topic, group) = created.map_err(|error| status::from_change_error(&error))?;
+    let gone = Failure::InResultSection(Status::GROUP_NOT_FOUND);
+    let info = server.catalog.group(stream, topic, group).ok_or(gone)?;
     let mut payload = Vec::new();
-    answer::group(&mut payload, &info, partitions_of(here, &info), 0);
-    Ok(Answer::done(&payload))
+    response::encode_group(&mut payload, &info, partition_count(server, &info), 0);
+    Ok(Response::change_succeeded(&payload))
 }
 
-pub(super) async fn delete(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
+pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let GroupPath { topic, group } = GroupPath::decode(body)?;
-    done(here, to.delete_group(topic.stream, topic.topic, group).await)
+    change_response(server, catalog.delete_group(topic.stream, topic.topic, group).await)
 }
 
 /// Nothing where there is no such group; an error where there is no such topic.
-pub(super) fn get(here: &Here, body: &[u8]) -> Answered {
+pub(super) fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let path = GroupPath::decode(body)?;
-    here.topic(path.topic).map_err(Failure::Refused)?;
-    let Some(info) = here.catalog.group(path.topic.stream, path.topic.topic, path.group) else {
-        return Ok(Answer::empty());
+    server.topic(path.topic).map_err(Failure::Refused)?;
+    let Some(info) = server.catalog.group(path.topic.stream, path.topic.topic, path.group) else {
+        return Ok(Response::empty());
     };
-    let Ok(details) = here.groups.details(id_of(&info)) else { return Ok(Answer::empty()) };
+    let Ok(details) = server.groups.details(id_of(&info)) else { return Ok(Response::empty()) };
     let mut out = Vec::new();
-    answer::group(&mut out, &info, details.partitions, details.members.len());
-    answer::group_members(&mut out, &details.members);
-    Ok(Answer::plain(out))
+    response::encode_group(&mut out, &info, details.partitions, details.members.len());
+    response::encode_group_members(&mut out, &details.members);
+    Ok(Response::success(out))
 }
 
-pub(super) fn get_all(here: &Here, body: &[u8]) -> Answered {
+pub(super) fn get_all(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let path = TopicPath::decode(body)?;
-    let topic = here.topic(path).map_err(Failure::Refused)?;
+    let topic = server.topic(path).map_err(Failure::Refused)?;
     let mut out = Vec::new();
-    for info in here.catalog.groups(topic.stream, topic.id).unwrap_or_default() {
+    for info in server.catalog.groups(topic.stream, topic.id).unwrap_or_default() {
         // One that went meanwhile is not told.
-        if let Ok(details) = here.groups.details(id_of(&info)) {
-            answer::group(&mut out, &info, details.partitions, details.members.len());
+        if let Ok(details) = server.groups.details(id_of(&info)) {
+            response::encode_group(&mut out, &info, details.partitions, details.members.len());
         }
     }
-    Ok(Answer::plain(out))
+    Ok(Response::success(out))
 }
 
 pub(super) fn join(
-    here: &Here,
+    server: &ShardServer,
     client: ClientId,
-    permit: Permit<'_>,
+    permit: AccessPermit<'_>,
     body: &[u8],
 ) -> Result<GroupId, Failure> {
-    let group = find(here, &GroupPath::decode(body)?).map_err(Failure::Result)?;
-    permit.confirm(here, group.stream, group.topic)?;
-    match here.groups.join(Member { group, client }) {
+    let group = find(server, &GroupPath::decode(body)?).map_err(Failure::InResultSection)?;
+    permit.confirm(server, group.stream, group.topic)?;
+    match server.groups.join(Member { group, client }) {
         Ok(_) => Ok(group),
-        Err(error) => Err(Failure::Result(status::of_group(&error))),
+        Err(error) => Err(Failure::InResultSection(status::from_group_error(&error))),
     }
 }
 
-pub(super) fn leave(here: &Here, client: ClientId, body: &[u8]) -> Result<GroupId, Failure> {
-    let group = find(here, &GroupPath::decode(body)?).map_err(Failure::Result)?;
-    match here.groups.leave(Member { group, client }) {
+pub(super) fn leave(
+    server: &ShardServer,
+    client: ClientId,
+    body: &[u8],
+) -> Result<GroupId, Failure> {
+    let group = find(server, &GroupPath::decode(body)?).map_err(Failure::InResultSection)?;
+    match server.groups.leave(Member { group, client }) {
         Ok(()) => Ok(group),
-        Err(error) => Err(Failure::Result(status::of_group(&error))),
+        Err(error) => Err(Failure::InResultSection(status::from_group_error(&error))),
     }
 }
 
 /// Nothing for who is no member, and for what cannot be read.
-pub(super) fn sync(here: &Here, session: &Session, body: &[u8]) -> Answered {
+pub(super) fn sync(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let assignment = (|| {
         let path = GroupPath::decode(body).ok()?;
         let client = session.login.as_ref()?.client;
-        here.groups.sync(Member { group: find(here, &path).ok()?, client }).ok()
+        server.groups.sync(Member { group: find(server, &path).ok()?, client }).ok()
     })();
     let mut out = Vec::new();
-    assignment.iter().for_each(|assignment| answer::assignment(&mut out, assignment));
-    Ok(Answer::plain(out))
+    assignment.iter().for_each(|assignment| response::encode_assignment(&mut out, assignment));
+    Ok(Response::success(out))
 }
 
 /// The group of a path.
-fn find(here: &Here, path: &GroupPath<'_>) -> Result<GroupId, Status> {
-    let info = here.catalog.group(path.topic.stream, path.topic.topic, path.group);
+fn find(server: &ShardServer, path: &GroupPath<'_>) -> Result<GroupId, Status> {
+    let info = server.catalog.group(path.topic.stream, path.topic.topic, path.group);
     let info = match info {
         Some(info) => info,
-        None => return Err(here.topic(path.topic).err().unwrap_or(Status::GROUP_NOT_FOUND)),
+        None => return Err(server.topic(path.topic).err().unwrap_or(Status::GROUP_NOT_FOUND)),
     };
     Ok(id_of(&info))
 }
@@ -101,7 +105,7 @@ pub(super) fn id_of(info: &GroupInfo) -> GroupId {
     GroupId::new(info.stream, info.topic, info.id)
 }
 
-fn partitions_of(here: &Here, info: &GroupInfo) -> u32 {
-    let topic = here.catalog.topic(info.stream, info.topic);
+fn partition_count(server: &ShardServer, info: &GroupInfo) -> u32 {
+    let topic = server.catalog.topic(info.stream, info.topic);
     topic.map_or(0, |topic| u32::try_from(topic.partitions.len()).expect("a million at most"))
 }

@@ -5,101 +5,119 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use corelog::consumers::ClientId;
 
-use super::Here;
-use crate::repeats::Repeats;
+use super::ShardServer;
+use crate::deduplication::RecentWrites;
 use crate::root::ROOT_ID;
-use crate::scrape::Login;
-use crate::session::{LoggedIn, Session};
+use crate::scrape::LoginResult;
+use crate::session::{ActiveLogin, Session};
 use crate::users::{Principal, Token, User};
-use crate::wire::answer::{self, Answer};
 use crate::wire::command::{self, Secret};
 use crate::wire::frame::{Eviction, Request};
 use crate::wire::operation::Operation;
 use crate::wire::protocol;
+use crate::wire::response::{self, Response};
 use crate::wire::status::Status;
 
 /// A login. A further one of the same user keeps the session; that of another user replaces it.
 pub(super) async fn login(
-    here: &Here,
+    server: &ShardServer,
     session: &mut Session,
     request: &Request,
     body: &[u8],
-) -> Answer {
-    let answer = checked(here, session, request, body).await;
-    here.counters().login(match &answer {
-        Answer::Evict(_) => Login::Refused,
-        Answer::Reply { body, .. } if body.failure.is_some() => Login::Busy,
-        Answer::Reply { .. } => Login::Done,
+) -> Response {
+    let response = try_login(server, session, request, body).await;
+    server.counters().record_login(match &response {
+        Response::Evict(_) => LoginResult::Refused,
+        Response::Reply { body, .. } if body.failure.is_some() => LoginResult::Busy,
+        Response::Reply { .. } => LoginResult::Succeeded,
     });
-    answer
+    response
 }
 
-async fn checked(here: &Here, session: &mut Session, request: &Request, body: &[u8]) -> Answer {
-    let Ok(login) = command::Login::decode(body) else { return Answer::Evict(Eviction::Malformed) };
+async fn try_login(
+    server: &ShardServer,
+    session: &mut Session,
+    request: &Request,
+    body: &[u8],
+) -> Response {
+    let Ok(login) = command::Login::decode(body) else {
+        return Response::Evict(Eviction::Malformed);
+    };
     let command::Login { version, sdk, sdk_version, secret } = login;
-    if !protocol::is_spoken(version) {
+    if !protocol::is_supported(version) {
         let why = "unsupported protocol version; use a client of protocol 0.11";
-        here.shared.events.login_refused(session.peer, why);
+        server.shared.events.login_refused(session.peer, why);
         let (max, min) = (protocol::VERSION, protocol::VERSION_MIN);
-        return Answer::Evict(Eviction::Version { max, min });
+        return Response::Evict(Eviction::UnsupportedVersion { max, min });
     }
     let authenticated = match secret {
-        None => return Answer::Evict(Eviction::Malformed),
-        Some(Secret::Token(secret)) => by_token(here, secret),
-        Some(Secret::Password { user, password }) => {
-            by_password(here, session, user, password).await
+        None => return Response::Evict(Eviction::Malformed),
+        Some(Secret::Token(secret)) => authenticate_token(server, secret),
+        Some(Secret::Password { user, decode_password }) => {
+            authenticate_password(server, session, user, decode_password).await
         }
     };
     let (user, token) = match authenticated {
         Ok(both) => both,
-        Err((why, answer)) => {
-            here.shared.events.login_refused(session.peer, why);
-            return answer;
+        Err((why, response)) => {
+            server.shared.events.login_refused(session.peer, why);
+            return response;
         }
     };
     if session.user().is_none_or(|before| before.id != user.id) {
         session.log_out();
     }
     let principal = Principal::new(Arc::clone(&user), token);
-    let repeats = protocol::numbers_writes(sdk_version).then(Repeats::default);
+    let recent_writes =
+        protocol::has_unique_request_numbers(sdk_version).then(RecentWrites::default);
     let number = match &mut session.login {
         Some(login) => {
-            (login.principal, login.repeats) = (principal, repeats);
+            (login.principal, login.recent_writes) = (principal, recent_writes);
             login.session
         }
         None => {
             let client = client_id(user.id, request.client);
-            let number = session.seat.log_in(client, user.id);
-            session.login = Some(LoggedIn::new(client, number, principal, repeats));
-            session.keys = protocol::option_keys(sdk, sdk_version);
-            here.shared.events.logged_in(session.peer, &user.name, sdk, sdk_version);
+            let number = session.registration.log_in(client, user.id);
+            session.login = Some(ActiveLogin::new(client, number, principal, recent_writes));
+            session.option_keys = protocol::option_keys(sdk, sdk_version);
+            server.shared.events.logged_in(session.peer, &user.name, sdk, sdk_version);
             number
         }
     };
-    Answer::plain(answer::login(user.id, number))
+    Response::success(response::encode_login(user.id, number))
 }
 
 /// The user and the token that it used, or the reason for the log and the answer.
-type Authenticated = Result<(Arc<User>, Option<Token>), (&'static str, Answer)>;
+type AuthenticationResult = Result<(Arc<User>, Option<Token>), (&'static str, Response)>;
 
 /// Tokens cannot be guessed, so failures do not count against the address.
-fn by_token(here: &Here, secret: &[u8]) -> Authenticated {
-    match here.shared.users.table().token(secret) {
+fn authenticate_token(server: &ShardServer, secret: &[u8]) -> AuthenticationResult {
+    match server.shared.users.table().token(secret) {
         Some((user, token)) if user.is_active => Ok((Arc::clone(user), Some(token.clone()))),
-        Some(_) => Err(("the token's user is inactive", Answer::Evict(Eviction::Inactive))),
-        None => Err(("invalid or expired token", Answer::Evict(Eviction::Token))),
+        Some(_) => Err(("the token's user is inactive", Response::Evict(Eviction::InactiveUser))),
+        None => Err(("invalid or expired token", Response::Evict(Eviction::InvalidToken))),
     }
 }
 
-async fn by_password(here: &Here, session: &Session, name: &str, password: &[u8]) -> Authenticated {
-    let active = || here.shared.users.table().named(name).filter(|user| user.is_active).cloned();
+async fn authenticate_password(
+    server: &ShardServer,
+    session: &Session,
+    name: &str,
+    password: &[u8],
+) -> AuthenticationResult {
+    let active =
+        || server.shared.users.table().get_by_name(name).filter(|user| user.is_active).cloned();
     let hash = active().map(|user| user.password.clone());
-    let is_right = here.shared.gate.admits(session.peer.ip(), hash.as_deref(), password).await;
-    let is_right = is_right.map_err(|why| (why.why(), Answer::failed(Status::NOT_ACCEPTED)))?;
+    let is_right =
+        server.shared.authenticator.verify(session.peer.ip(), hash.as_deref(), password).await;
+    let is_right =
+        is_right.map_err(|why| (why.message(), Response::failed(Status::NOT_ACCEPTED)))?;
     // The user may have changed while the login waited.
     match active().filter(|user| is_right && Some(&user.password) == hash.as_ref()) {
         Some(user) => Ok((user, None)),
-        None => Err(("invalid username or password", Answer::Evict(Eviction::Credentials))),
+        None => {
+            Err(("invalid username or password", Response::Evict(Eviction::InvalidCredentials)))
+        }
     }
 }
 
@@ -115,13 +133,13 @@ pub(super) fn client_id(user: u32, chosen: u128) -> ClientId {
 
 /// True for a login of another protocol version, whose header may use the checksum field for
 /// something else.
-pub(super) fn is_of_other_version(request: &Request, body: &[u8]) -> bool {
+pub(super) fn is_unsupported_version_login(request: &Request, body: &[u8]) -> bool {
     request.operation == Operation::Register
-        && command::Login::decode(body).is_ok_and(|login| !protocol::is_spoken(login.version))
+        && command::Login::decode(body).is_ok_and(|login| !protocol::is_supported(login.version))
 }
 
 /// A logout, answered also where nobody is logged in.
-pub(super) fn logout(session: &mut Session) -> Answer {
+pub(super) fn logout(session: &mut Session) -> Response {
     session.log_out();
-    Answer::empty()
+    Response::empty()
 }

@@ -23,7 +23,7 @@ mod login;
 mod messages;
 mod offsets;
 mod partitions;
-mod questions;
+mod queries;
 mod rules;
 mod users;
 
@@ -32,16 +32,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::limits::{Budget, Frames, Lives};
-use crate::net::sockets::Sockets;
-use crate::repeats::Write;
-use crate::scrape::Counters;
-use crate::session::{Before, Change, Session};
-use crate::shared::Shared;
-use crate::wire::answer::Answer;
+use crate::deduplication::WriteFingerprint;
+use crate::limits::{Budget, ConnectionTracker, FrameMemory};
+use crate::net::poller::SocketPoller;
+use crate::scrape::ShardCounters;
+use crate::session::{CachedOutcome, ChangeKey, Session};
+use crate::shared::SharedState;
 use crate::wire::command::{TopicPath, Undecodable};
 use crate::wire::frame::{Eviction, FRAME_MAX, Request};
-use crate::wire::operation::{Command, Operation, Question, is_replicated_code};
+use crate::wire::operation::{Command, Operation, Query, is_replicated_code};
+use crate::wire::response::Response;
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, Groups};
 use corelog::error::ChangeError;
@@ -55,65 +55,69 @@ use corelog_cluster::Cluster;
 const REPLY_BYTES_MAX: usize = FRAME_MAX - 4096;
 
 /// What serves the connections of one shard.
-pub(crate) struct Here {
+pub(crate) struct ShardServer {
     pub(crate) shard: ShardContext,
     pub(crate) client: Client,
     pub(crate) catalog: Catalog,
     router: Router,
     pub(crate) groups: Groups,
-    pub(crate) sockets: Rc<Sockets>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) poller: Rc<SocketPoller>,
+    pub(crate) shared: Arc<SharedState>,
     /// Its connections.
-    pub(crate) lives: Rc<Lives>,
+    pub(crate) connections: Rc<ConnectionTracker>,
     /// Memory for frames that are received and served.
-    pub(crate) frames: Frames,
+    pub(crate) frame_memory: FrameMemory,
     /// Memory for replies that are not taken yet.
-    pub(crate) replies: Rc<Budget>,
+    pub(crate) reply_memory: Rc<Budget>,
     /// The turn to compute a step of a TLS handshake.
-    pub(crate) handshakes: Rc<Budget>,
+    pub(crate) handshake_permits: Rc<Budget>,
     /// What a poll may get, bytes, or else one batch.
     pub(crate) poll_bytes: usize,
 }
 
-impl Here {
+impl ShardServer {
     pub(crate) fn new(
         shard: ShardContext,
         client: Client,
-        sockets: Rc<Sockets>,
-        shared: Arc<Shared>,
-    ) -> Rc<Here> {
+        poller: Rc<SocketPoller>,
+        shared: Arc<SharedState>,
+    ) -> Rc<ShardServer> {
         let catalog = shared.cluster.as_ref().map_or_else(|| client.catalog(), Cluster::catalog);
         let groups = client.groups();
         let counters = &shared.counters[shard.index()];
         let part = |all: usize| all / shared.counters.len();
-        let frames = Frames::new(part(shared.may.frame_memory), &counters.frames);
-        let replies = Budget::new(part(shared.may.reply_memory), Arc::clone(&counters.replies));
+        let frame_memory =
+            FrameMemory::new(part(shared.client_limits.frame_memory), &counters.frame_budget);
+        let reply_memory = Budget::new(
+            part(shared.client_limits.reply_memory),
+            Arc::clone(&counters.reply_budget),
+        );
         let poll_bytes = shared.poll_bytes.min(REPLY_BYTES_MAX);
-        let lives = Rc::default();
-        Rc::new(Here {
+        let connections = Rc::default();
+        Rc::new(ShardServer {
             shard,
             client,
             router: catalog.router(),
             catalog,
             groups,
-            sockets,
+            poller,
             shared,
-            lives,
-            frames,
-            replies,
-            handshakes: Budget::new(1, Arc::default()),
+            connections,
+            frame_memory,
+            reply_memory,
+            handshake_permits: Budget::new(1, Arc::default()),
             poll_bytes,
         })
     }
 
     /// What is counted here.
-    pub(crate) fn counters(&self) -> &Counters {
+    pub(crate) fn counters(&self) -> &ShardCounters {
         &self.shared.counters[self.shard.index()]
     }
 }
 
 /// Either the answer, or the failure that is one.
-type Answered = Result<Answer, Failure>;
+type HandlerResult = Result<Response, Failure>;
 
 impl From<Undecodable> for Failure {
     fn from(_: Undecodable) -> Failure {
@@ -122,208 +126,238 @@ impl From<Undecodable> for Failure {
 }
 
 /// The answer to one request, in the order of the reference server's checks.
-pub(crate) async fn answer(
-    here: &Here,
+pub(crate) async fn handle_request(
+    server: &ShardServer,
     session: &mut Session,
     request: &Request,
     body: Bytes,
-) -> Answer {
+) -> Response {
     if request.checksum != 0
         && request.checksum != u128::from(xxh3(&body))
-        && !login::is_of_other_version(request, &body)
+        && !login::is_unsupported_version_login(request, &body)
     {
-        return Answer::refused(Status::INVALID_FORMAT);
+        return Response::refused(Status::INVALID_FORMAT);
     }
-    if !session.seat.beat() {
+    if !session.registration.record_activity() {
         session.log_out();
-        return Answer::Evict(Eviction::Stale);
+        return Response::Evict(Eviction::Stale);
     }
-    if session.login.is_some() && session.seat.is_fenced() && !is_open_to_all(request) {
-        return fenced(session);
+    if session.login.is_some()
+        && session.registration.is_fenced()
+        && !is_allowed_when_fenced(request)
+    {
+        return evict_fenced(session);
     }
-    access::refresh(here, session);
-    if !here.shared.serves()
-        && let Some(refusal) = Box::pin(cluster::refusal(here, session, request)).await
+    access::refresh(server, session);
+    if !server.shared.is_serving()
+        && let Some(refusal) = Box::pin(cluster::non_leader_refusal(server, session, request)).await
     {
         return refusal;
     }
     match request.operation {
-        Operation::NonReplicated => question(here, session, request, &body).await,
+        Operation::NonReplicated => handle_query(server, session, request, &body).await,
         // Boxed, as changes are: their large futures would slow down every send and poll.
-        Operation::Register => Box::pin(login::login(here, session, request, &body)).await,
+        Operation::Register => Box::pin(login::login(server, session, request, &body)).await,
         Operation::Logout => login::logout(session),
-        _ if session.login.is_none() => Answer::Evict(Eviction::NoSession),
-        operation if operation.is_of_partition() => write(here, session, request, &body).await,
+        _ if session.login.is_none() => Response::Evict(Eviction::NoSession),
+        operation if operation.is_partition_write() => {
+            handle_write(server, session, request, &body).await
+        }
         operation => {
-            let change = Change { number: request.request, operation, body: xxh3(&body) };
-            Box::pin(self::change(here, session, change, &body)).await
+            let change = ChangeKey { number: request.request, operation, body_hash: xxh3(&body) };
+            Box::pin(self::handle_change(server, session, change, &body)).await
         }
     }
 }
 
 /// Its client has logged in elsewhere.
-fn fenced(session: &mut Session) -> Answer {
+fn evict_fenced(session: &mut Session) -> Response {
     session.log_out();
-    Answer::Evict(Eviction::Fenced)
+    Response::Evict(Eviction::Fenced)
 }
 
 /// True for what is answered whoever asks.
-fn is_open_to_all(request: &Request) -> bool {
+fn is_allowed_when_fenced(request: &Request) -> bool {
     match request.operation {
-        Operation::NonReplicated => request.code == Question::Ping as u32,
+        Operation::NonReplicated => request.code == Query::Ping as u32,
         operation => operation == Operation::Logout,
     }
 }
 
-async fn question(here: &Here, session: &mut Session, request: &Request, body: &Bytes) -> Answer {
-    let (code, cluster) = (request.code, here.shared.cluster.as_ref());
-    let Some(question) = Question::of(code).filter(|it| cluster.is_some() || !it.is_of_cluster())
+async fn handle_query(
+    server: &ShardServer,
+    session: &mut Session,
+    request: &Request,
+    body: &Bytes,
+) -> Response {
+    let (code, cluster) = (request.code, server.shared.cluster.as_ref());
+    let Some(question) = Query::of(code).filter(|it| cluster.is_some() || !it.is_cluster_only())
     else {
         let is_known = is_replicated_code(code);
         return match session.login {
-            None => Answer::refused(Status::UNAUTHENTICATED),
-            Some(_) if is_known => Answer::refused(Status::FEATURE_UNAVAILABLE),
-            Some(_) => Answer::refused(Status::INVALID_COMMAND),
+            None => Response::refused(Status::UNAUTHENTICATED),
+            Some(_) if is_known => Response::refused(Status::FEATURE_UNAVAILABLE),
+            Some(_) => Response::refused(Status::INVALID_COMMAND),
         };
     };
     match question {
-        Question::LegacyLogin | Question::LegacyTokenLogin => {
-            return Answer::Evict(Eviction::Malformed);
+        Query::LegacyLogin | Query::LegacyTokenLogin => {
+            return Response::Evict(Eviction::Malformed);
         }
-        Question::Ping => return Answer::empty(),
-        _ if session.login.is_none() => return Answer::refused(Status::UNAUTHENTICATED),
+        Query::Ping => return Response::empty(),
+        _ if session.login.is_none() => return Response::refused(Status::UNAUTHENTICATED),
         _ => {}
     }
-    let permit = match access::check(here, session, Command::Question(question), body) {
+    let permit = match access::authorize(server, session, Command::Query(question), body) {
         Ok(permit) => permit,
         Err(refusal) => return refusal,
     };
-    let answered = match question {
-        Question::PollMessages | Question::PollMessagesOnPrimary => {
-            return messages::poll(here, session, permit, body).await.unwrap_or_else(Answer::from);
+    let result = match question {
+        Query::PollMessages | Query::PollMessagesOnPrimary => {
+            return messages::poll(server, session, permit, body)
+                .await
+                .unwrap_or_else(Response::from);
         }
-        Question::GetConsumerOffset => offsets::get(here, body).await,
-        Question::FlushUnsavedBuffer => messages::flush(here, body).await,
-        Question::GetStream => catalog::get_stream(here, session.keys, body).await,
-        Question::GetStreams => catalog::get_streams(here).await,
-        Question::GetTopic => catalog::get_topic(here, session.keys, body).await,
-        Question::GetTopics => catalog::get_topics(here, session.keys, body).await,
-        Question::GetConsumerGroup => groups::get(here, body),
-        Question::GetConsumerGroups => groups::get_all(here, body),
-        Question::SyncConsumerGroup => groups::sync(here, session, body),
-        Question::GetUser => users::get(here, session, body),
-        Question::GetUsers => Ok(users::get_all(here)),
-        Question::GetPersonalAccessTokens => users::get_tokens(session),
-        Question::GetClusterMetadata => Ok(Box::pin(cluster::metadata(here, session.local)).await),
-        Question::GetPollRouting | Question::GetConsumerOffsetRouting => {
-            cluster::route(here, session, request)
+        Query::GetConsumerOffset => offsets::get(server, body).await,
+        Query::FlushUnsavedBuffer => messages::flush(server, body).await,
+        Query::GetStream => catalog::get_stream(server, session.option_keys, body).await,
+        Query::GetStreams => catalog::get_streams(server).await,
+        Query::GetTopic => catalog::get_topic(server, session.option_keys, body).await,
+        Query::GetTopics => catalog::get_topics(server, session.option_keys, body).await,
+        Query::GetConsumerGroup => groups::get(server, body),
+        Query::GetConsumerGroups => groups::get_all(server, body),
+        Query::SyncConsumerGroup => groups::sync(server, session, body),
+        Query::GetUser => users::get(server, session, body),
+        Query::GetUsers => Ok(users::get_all(server)),
+        Query::GetPersonalAccessTokens => users::get_tokens(session),
+        Query::GetClusterMetadata => Ok(Box::pin(cluster::metadata(server, session.local)).await),
+        Query::GetPollRouting | Query::GetConsumerOffsetRouting => {
+            cluster::route(server, session, request)
         }
-        Question::AttachConsumerSession => cluster::attach(here, session, body),
-        other => questions::answer(here, session, other, body).await,
+        Query::AttachConsumerSession => cluster::attach(server, session, body),
+        other => queries::handle(server, session, other, body).await,
     };
-    match permit.holds(here) {
-        true => answered.unwrap_or_else(Answer::from),
+    match permit.is_still_valid(server) {
+        true => result.unwrap_or_else(Response::from),
         // The answer may be about something else. The client asks again.
-        false => Answer::refused(Status::NOT_ACCEPTED),
+        false => Response::refused(Status::NOT_ACCEPTED),
     }
 }
 
 /// A send or an offset write. One that a released client repeats is not applied again.
-async fn write(here: &Here, session: &mut Session, request: &Request, body: &Bytes) -> Answer {
+async fn handle_write(
+    server: &ShardServer,
+    session: &mut Session,
+    request: &Request,
+    body: &Bytes,
+) -> Response {
     let operation = request.operation;
-    let permit = match access::check(here, session, Command::Operation(operation), body) {
+    let permit = match access::authorize(server, session, Command::Operation(operation), body) {
         Ok(permit) => permit,
         Err(refusal) => return refusal,
     };
-    let write = Write::new(request.request, operation, body);
-    let repeats = session.login.as_ref().and_then(|login| login.repeats.as_ref());
+    let write = WriteFingerprint::new(request.request, operation, body);
+    let repeats = session.login.as_ref().and_then(|login| login.recent_writes.as_ref());
     let is_repeated = repeats.is_some_and(|repeats| repeats.contains(write));
-    let answered = match operation {
+    let result = match operation {
         // Its confirmation is not kept; clients take an empty one as success.
-        Operation::SendMessages if is_repeated => return Answer::empty(),
-        _ if is_repeated => return Answer::done(&[]),
-        Operation::SendMessages => messages::send(here, session, permit, body).await,
-        Operation::StoreConsumerOffset => offsets::store(here, session, permit, body).await,
-        _ => offsets::delete(here, session, permit, body).await,
+        Operation::SendMessages if is_repeated => return Response::empty(),
+        _ if is_repeated => return Response::change_succeeded(&[]),
+        Operation::SendMessages => messages::send(server, session, permit, body).await,
+        Operation::StoreConsumerOffset => offsets::store(server, session, permit, body).await,
+        _ => offsets::delete(server, session, permit, body).await,
     };
-    let repeats = session.login.as_mut().and_then(|login| login.repeats.as_mut());
-    if let (Ok(_), Some(repeats)) = (&answered, repeats) {
+    let repeats = session.login.as_mut().and_then(|login| login.recent_writes.as_mut());
+    if let (Ok(_), Some(repeats)) = (&result, repeats) {
         repeats.insert(write);
     }
-    answered.unwrap_or_else(Answer::from)
+    result.unwrap_or_else(Response::from)
 }
 
 /// Carries a change out once, however often it is asked for.
-async fn change(here: &Here, session: &mut Session, change: Change, body: &[u8]) -> Answer {
-    let Some(login) = &session.login else { return Answer::Evict(Eviction::NoSession) };
-    match login.before(change) {
-        Before::Never => {}
-        Before::Answered(reply) => return Answer::plain(reply.to_vec()),
-        Before::Forgotten => return Answer::failed(Status::ALREADY_APPLIED),
-        Before::Other => return Answer::refused(Status::INVALID_COMMAND),
+async fn handle_change(
+    server: &ShardServer,
+    session: &mut Session,
+    change: ChangeKey,
+    body: &[u8],
+) -> Response {
+    let Some(login) = &session.login else { return Response::Evict(Eviction::NoSession) };
+    match login.cached_outcome(change) {
+        CachedOutcome::New => {}
+        CachedOutcome::Applied(reply) => return Response::success(reply.to_vec()),
+        CachedOutcome::ReplyExpired => return Response::failed(Status::ALREADY_APPLIED),
+        CachedOutcome::NumberReused => return Response::refused(Status::INVALID_COMMAND),
     }
     let client = login.client;
-    let permit = match access::check(here, session, Command::Operation(change.operation), body) {
-        Ok(permit) => permit,
-        Err(refusal) => return refusal,
-    };
-    let to = &*permit.catalog(here);
-    let answered = match change.operation {
-        Operation::CreateStream => catalog::create_stream(here, body).await,
-        Operation::UpdateStream => catalog::update_stream(here, to, body).await,
-        Operation::DeleteStream => catalog::delete_stream(here, to, body).await,
-        Operation::PurgeStream => catalog::purge_stream(here, to, body).await,
-        Operation::CreateTopic => catalog::create_topic(here, to, session.keys, body).await,
-        Operation::UpdateTopic => catalog::update_topic(here, to, body).await,
-        Operation::DeleteTopic => catalog::delete_topic(here, to, body).await,
-        Operation::PurgeTopic => catalog::purge_topic(here, to, body).await,
-        Operation::CreatePartitions => partitions::create(here, to, body).await,
-        Operation::DeletePartitions => partitions::delete(here, to, body).await,
-        Operation::DeleteSegments => partitions::delete_segments(here, permit, body).await,
-        Operation::CreateConsumerGroup => groups::create(here, to, body).await,
-        Operation::DeleteConsumerGroup => groups::delete(here, to, body).await,
-        operation if operation.is_of_users() => users::change(here, session, operation, body).await,
+    let permit =
+        match access::authorize(server, session, Command::Operation(change.operation), body) {
+            Ok(permit) => permit,
+            Err(refusal) => return refusal,
+        };
+    let guarded_catalog = &*permit.guarded_catalog(server);
+    let result = match change.operation {
+        Operation::CreateStream => catalog::create_stream(server, body).await,
+        Operation::UpdateStream => catalog::update_stream(server, guarded_catalog, body).await,
+        Operation::DeleteStream => catalog::delete_stream(server, guarded_catalog, body).await,
+        Operation::PurgeStream => catalog::purge_stream(server, guarded_catalog, body).await,
+        Operation::CreateTopic => {
+            catalog::create_topic(server, guarded_catalog, session.option_keys, body).await
+        }
+        Operation::UpdateTopic => catalog::update_topic(server, guarded_catalog, body).await,
+        Operation::DeleteTopic => catalog::delete_topic(server, guarded_catalog, body).await,
+        Operation::PurgeTopic => catalog::purge_topic(server, guarded_catalog, body).await,
+        Operation::CreatePartitions => partitions::create(server, guarded_catalog, body).await,
+        Operation::DeletePartitions => partitions::delete(server, guarded_catalog, body).await,
+        Operation::DeleteSegments => partitions::delete_segments(server, permit, body).await,
+        Operation::CreateConsumerGroup => groups::create(server, guarded_catalog, body).await,
+        Operation::DeleteConsumerGroup => groups::delete(server, guarded_catalog, body).await,
+        operation if operation.is_user_change() => {
+            users::change(server, session, operation, body).await
+        }
         // A login elsewhere comes before such a change, or behind it.
         Operation::JoinConsumerGroup | Operation::LeaveConsumerGroup => {
             let is_join = change.operation == Operation::JoinConsumerGroup;
             let act = || match is_join {
-                true => groups::join(here, client, permit, body),
-                false => groups::leave(here, client, body),
+                true => groups::join(server, client, permit, body),
+                false => groups::leave(server, client, body),
             };
-            let Some(group) = session.seat.unless_fenced(act) else { return fenced(session) };
+            let Some(group) = session.registration.unless_fenced(act) else {
+                return evict_fenced(session);
+            };
             group.map(|group| {
-                session.seat.set_joined(group, is_join);
-                Answer::done(&[])
+                session.registration.set_joined(group, is_join);
+                Response::change_succeeded(&[])
             })
         }
         _ => Err(Failure::Refused(Status::FEATURE_UNAVAILABLE)),
     };
     // What was not carried out is asked again under its number, and must not find its refusal.
-    let is_final = answered.as_ref().err().is_none_or(Failure::is_final);
-    let answer = answered.unwrap_or_else(Answer::from);
-    if let (Some(login), Answer::Reply { body, .. }, true) = (&mut session.login, &answer, is_final)
+    let is_final = result.as_ref().err().is_none_or(Failure::is_final);
+    let answer = result.unwrap_or_else(Response::from);
+    if let (Some(login), Response::Reply { body, .. }, true) =
+        (&mut session.login, &answer, is_final)
     {
-        login.keep(change, body.head[..].into());
+        login.cache_reply(change, body.head[..].into());
     }
     answer
 }
 
-impl Here {
+impl ShardServer {
     /// The key of a consumer. Only the hash of a name is stored, so the name is kept for warnings.
-    fn consumer(&self, session: &mut Session, id: Identifier<'_>) -> ConsumerKey {
+    fn consumer_key(&self, session: &mut Session, id: Identifier<'_>) -> ConsumerKey {
         let key = ConsumerKey::consumer(id);
         if let Identifier::String(name) = id
-            && session.consumer.replace(key) != Some(key)
+            && session.last_consumer.replace(key) != Some(key)
         {
-            self.shared.names.remember(key, name.as_str());
+            self.shared.consumer_names.remember(key, name.as_str());
         }
         key
     }
 
     /// The failure for a catalog change. Status 1 tells the client nothing, so its cause is logged.
-    fn not_changed(&self, error: &ChangeError) -> Failure {
-        let failure = status::of_change(error);
-        if failure == Failure::Result(Status::ERROR) {
+    fn change_failure(&self, error: &ChangeError) -> Failure {
+        let failure = status::from_change_error(error);
+        if failure == Failure::InResultSection(Status::ERROR) {
             self.shared.events.change_failed(error);
         }
         failure
@@ -331,7 +365,9 @@ impl Here {
 
     /// The topic of a path.
     fn topic(&self, path: TopicPath<'_>) -> Result<TopicInfo, Status> {
-        self.catalog.topic(path.stream, path.topic).ok_or_else(|| self.missing(path.stream))
+        self.catalog
+            .topic(path.stream, path.topic)
+            .ok_or_else(|| self.not_found_status(path.stream))
     }
 
     /// A partition of a path's topic.
@@ -340,7 +376,7 @@ impl Here {
             self.router.route(path.stream, path.topic, &Partitioning::PartitionId(partition));
         found.ok_or_else(|| match self.catalog.topic(path.stream, path.topic) {
             Some(_) => Status::PARTITION_NOT_FOUND,
-            None => self.missing(path.stream),
+            None => self.not_found_status(path.stream),
         })
     }
 
@@ -350,7 +386,7 @@ impl Here {
     }
 
     /// What is missing where there is no such topic.
-    fn missing(&self, stream: Identifier<'_>) -> Status {
+    fn not_found_status(&self, stream: Identifier<'_>) -> Status {
         match self.router.resolve(stream, None) {
             Some(_) => Status::TOPIC_NOT_FOUND,
             None => Status::STREAM_NOT_FOUND,

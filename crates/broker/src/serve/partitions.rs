@@ -2,28 +2,28 @@
 
 use corelog::streams::Catalog;
 
-use super::access::Permit;
-use super::catalog::done;
-use super::{Answered, Here, cluster};
-use crate::wire::answer::Answer;
+use super::access::AccessPermit;
+use super::catalog::change_response;
+use super::{HandlerResult, ShardServer, cluster};
 use crate::wire::command::{DeleteSegments, Partitions};
+use crate::wire::response::Response;
 use crate::wire::status::{self, Failure, Status};
 
-pub(super) async fn create(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
+pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let Partitions { topic, count } = Partitions::decode(body)?;
-    bounded(count, 1)?;
-    done(here, to.add_partitions(topic.stream, topic.topic, count).await)
+    check_count(count, 1)?;
+    change_response(server, catalog.add_partitions(topic.stream, topic.topic, count).await)
 }
 
-pub(super) async fn delete(here: &Here, to: &Catalog, body: &[u8]) -> Answered {
+pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let Partitions { topic, count } = Partitions::decode(body)?;
-    bounded(count, 1)?;
-    done(here, to.remove_partitions(topic.stream, topic.topic, count).await)
+    check_count(count, 1)?;
+    change_response(server, catalog.remove_partitions(topic.stream, topic.topic, count).await)
 }
 
 /// Refuses a request for fewer partitions than `min`, or too many, before it is asked whose they
 /// are: the reference server looks in this order.
-pub(super) fn bounded(count: u32, min: u32) -> Result<(), Failure> {
+pub(super) fn check_count(count: u32, min: u32) -> Result<(), Failure> {
     const MAX: u32 = 1000;
     match (min..=MAX).contains(&count) {
         true => Ok(()),
@@ -32,25 +32,29 @@ pub(super) fn bounded(count: u32, min: u32) -> Result<(), Failure> {
 }
 
 /// As in the reference server, this succeeds even if consumers hold the segments, so they are logged.
-pub(super) async fn delete_segments(here: &Here, permit: Permit<'_>, body: &[u8]) -> Answered {
+pub(super) async fn delete_segments(
+    server: &ShardServer,
+    permit: AccessPermit<'_>,
+    body: &[u8],
+) -> HandlerResult {
     let DeleteSegments { topic, partition, count } = DeleteSegments::decode(body)?;
-    let client = here.client.pinned();
-    let id = here.partition(topic, partition).map_err(Failure::Result)?;
-    permit.confirm(here, id.stream, id.topic)?;
+    let client = server.client.pinned();
+    let id = server.partition(topic, partition).map_err(Failure::InResultSection)?;
+    permit.confirm(server, id.stream, id.topic)?;
     // If the partition cannot answer, the deletion reports why.
     for hold in client.log(id).holders(count).await.unwrap_or_default() {
-        let name = here.shared.names.of(&client.catalog(), id, hold.consumer);
-        here.shared.events.consumer_blocks_deletion(id, hold, name.as_deref());
+        let name = server.shared.consumer_names.lookup(&client.catalog(), id, hold.consumer);
+        server.shared.events.consumer_blocks_deletion(id, hold, name.as_deref());
     }
-    if let Some(cluster) = &here.shared.cluster {
-        let incarnation = cluster::incarnation(here, permit, topic, id)?;
+    if let Some(cluster) = &server.shared.cluster {
+        let incarnation = cluster::incarnation(server, permit, topic, id)?;
         return match cluster.delete_segments(id, incarnation, count).await {
-            Ok(()) => Ok(Answer::done(&[])),
-            Err(error) => Err(Failure::Refused(status::of_write(error))),
+            Ok(()) => Ok(Response::change_succeeded(&[])),
+            Err(error) => Err(Failure::Refused(status::from_cluster_error(error))),
         };
     }
     match client.delete_segments(id, count).await {
-        Ok(_) => Ok(Answer::done(&[])),
-        Err(error) => Err(Failure::Result(status::of_control(&error))),
+        Ok(_) => Ok(Response::change_succeeded(&[])),
+        Err(error) => Err(Failure::InResultSection(status::from_control_error(&error))),
     }
 }

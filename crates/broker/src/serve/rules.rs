@@ -1,14 +1,14 @@
 //! The one table of what each command needs. A command that it does not list is denied to everyone.
 
-use crate::users::Flags;
-use crate::wire::operation::{Command, Operation as O, Question as Q};
+use crate::users::PermissionFlags;
+use crate::wire::operation::{Command, Operation as O, Query as Q};
 
 /// What a logged-in user needs for a command.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Rule {
     Login,
     /// One of these flags, granted globally or on the command's subject.
-    AnyOf(Flags, Subject),
+    AnyOf(PermissionFlags, Subject),
 }
 
 /// What a command is about, and where its body names that.
@@ -20,23 +20,24 @@ pub(super) enum Subject {
     Stream,
     Topic,
     /// A topic, after a consumer.
-    Consumed,
+    ConsumedTopic,
     /// A topic, in the metadata of a send.
-    Produced,
+    ProducedTopic,
 }
 
-const READ_TOPICS: Flags = Flags::READ_STREAMS.or(Flags::READ_TOPICS);
-const MANAGE_TOPICS: Flags = Flags::MANAGE_STREAMS.or(Flags::MANAGE_TOPICS);
+const READ_TOPICS: PermissionFlags = PermissionFlags::READ_STREAMS.or(PermissionFlags::READ_TOPICS);
+const MANAGE_TOPICS: PermissionFlags =
+    PermissionFlags::MANAGE_STREAMS.or(PermissionFlags::MANAGE_TOPICS);
 /// Also what a member needs to stay in a consumer group.
-pub(super) const USE_GROUPS: Flags = READ_TOPICS;
+pub(super) const USE_GROUPS: PermissionFlags = READ_TOPICS;
 /// What a user needs to change the offsets of a group that has no members.
-pub(super) const MOVE_IDLE_GROUPS: Flags = MANAGE_TOPICS;
+pub(super) const SET_EMPTY_GROUP_OFFSETS: PermissionFlags = MANAGE_TOPICS;
 
 #[rustfmt::skip]
-pub(super) const fn of(command: Command) -> Option<Rule> {
-    use Command::{Operation as Op, Question as Ask};
+pub(super) const fn for_command(command: Command) -> Option<Rule> {
+    use Command::{Operation as Op, Query as Ask};
     use Rule::{AnyOf, Login};
-    use Subject::{Broker, Consumed, Produced, Stream, Topic, User};
+    use Subject::{Broker, ConsumedTopic, ProducedTopic, Stream, Topic, User};
 
     Some(match command {
         Ask(Q::GetMe | Q::GetClusterMetadata | Q::DescribeOptions | Q::GetPersonalAccessTokens)
@@ -44,17 +45,17 @@ pub(super) const fn of(command: Command) -> Option<Rule> {
         | Op(O::CreatePersonalAccessToken | O::DeletePersonalAccessToken)
             => Login,
         Ask(Q::GetStats | Q::GetClient | Q::GetClients | Q::GetSnapshot)
-            => AnyOf(Flags::READ_SERVERS, Broker),
-        Ask(Q::GetUsers) => AnyOf(Flags::READ_USERS, Broker),
-        Ask(Q::GetUser) => AnyOf(Flags::READ_USERS, User),
+            => AnyOf(PermissionFlags::READ_SERVERS, Broker),
+        Ask(Q::GetUsers) => AnyOf(PermissionFlags::READ_USERS, Broker),
+        Ask(Q::GetUser) => AnyOf(PermissionFlags::READ_USERS, User),
         Op(O::CreateUser | O::UpdateUser | O::DeleteUser | O::UpdatePermissions)
-            => AnyOf(Flags::MANAGE_USERS, Broker),
-        Op(O::ChangePassword) => AnyOf(Flags::MANAGE_USERS, User),
-        Ask(Q::GetStreams) => AnyOf(Flags::READ_STREAMS, Broker),
-        Ask(Q::GetStream) => AnyOf(Flags::READ_STREAMS, Stream),
-        Op(O::CreateStream) => AnyOf(Flags::MANAGE_STREAMS, Broker),
+            => AnyOf(PermissionFlags::MANAGE_USERS, Broker),
+        Op(O::ChangePassword) => AnyOf(PermissionFlags::MANAGE_USERS, User),
+        Ask(Q::GetStreams) => AnyOf(PermissionFlags::READ_STREAMS, Broker),
+        Ask(Q::GetStream) => AnyOf(PermissionFlags::READ_STREAMS, Stream),
+        Op(O::CreateStream) => AnyOf(PermissionFlags::MANAGE_STREAMS, Broker),
         Op(O::UpdateStream | O::PurgeStream | O::DeleteStream)
-            => AnyOf(Flags::MANAGE_STREAMS, Stream),
+            => AnyOf(PermissionFlags::MANAGE_STREAMS, Stream),
         Ask(Q::GetTopics) => AnyOf(READ_TOPICS, Stream),
         Ask(Q::GetTopic) => AnyOf(READ_TOPICS, Topic),
         Ask(Q::GetConsumerGroup | Q::GetConsumerGroups | Q::SyncConsumerGroup)
@@ -63,13 +64,13 @@ pub(super) const fn of(command: Command) -> Option<Rule> {
             => AnyOf(USE_GROUPS, Topic),
         Ask(Q::PollMessages | Q::PollMessagesOnPrimary | Q::GetConsumerOffset)
         | Op(O::StoreConsumerOffset | O::DeleteConsumerOffset)
-            => AnyOf(READ_TOPICS.or(Flags::POLL), Consumed),
+            => AnyOf(READ_TOPICS.or(PermissionFlags::POLL), ConsumedTopic),
         Op(O::CreateTopic) => AnyOf(MANAGE_TOPICS, Stream),
         Op(O::UpdateTopic | O::PurgeTopic | O::DeleteTopic)
         | Op(O::CreatePartitions | O::DeletePartitions | O::DeleteSegments)
             => AnyOf(MANAGE_TOPICS, Topic),
-        Op(O::SendMessages) => AnyOf(MANAGE_TOPICS.or(Flags::SEND), Produced),
-        Ask(Q::FlushUnsavedBuffer) => AnyOf(MANAGE_TOPICS.or(Flags::SEND), Topic),
+        Op(O::SendMessages) => AnyOf(MANAGE_TOPICS.or(PermissionFlags::SEND), ProducedTopic),
+        Ask(Q::FlushUnsavedBuffer) => AnyOf(MANAGE_TOPICS.or(PermissionFlags::SEND), Topic),
         _ => return None,
     })
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use corelog::format::broker::{EnvelopeError, USERS_FILE, decode_users, encode_users};
 use serde::{Deserialize, Serialize};
 
-use super::table::Table;
+use super::table::UserTable;
 use super::user::User;
 use crate::root::ROOT_ID;
 
@@ -19,7 +19,7 @@ pub(crate) const NAME: &str = USERS_FILE;
 pub(super) const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Serialize, Deserialize)]
-struct Contents<'a> {
+struct UsersFileContents<'a> {
     next_id: u32,
     users: Vec<Cow<'a, User>>,
 }
@@ -29,11 +29,11 @@ struct Contents<'a> {
 #[error("cannot read {}: {cause}", path.display())]
 pub struct UsersFileError {
     path: PathBuf,
-    cause: Cause,
+    cause: UsersFileErrorKind,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Cause {
+pub(crate) enum UsersFileErrorKind {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("it {0}")]
@@ -45,25 +45,25 @@ pub(crate) enum Cause {
     Corrupt(&'static str),
 }
 
-pub(super) fn encode(table: &Table) -> Vec<u8> {
+pub(super) fn encode(table: &UserTable) -> Vec<u8> {
     let users = table.users().map(|user| match user.id {
         ROOT_ID => Cow::Owned(User { password: String::new(), ..User::clone(user) }),
         _ => Cow::Borrowed(&**user),
     });
-    let contents = Contents { next_id: table.next_id, users: users.collect() };
+    let contents = UsersFileContents { next_id: table.next_id, users: users.collect() };
     let json = serde_json::to_string(&contents).expect("all keys are numbers or strings") + "\n";
     encode_users(&json)
 }
 
 /// The stored users, or only the root user if there is no file. The root user has no password yet.
-pub(crate) fn load(data: &Path) -> Result<Table, UsersFileError> {
+pub(crate) fn load(data: &Path) -> Result<UserTable, UsersFileError> {
     let (path, mut bytes) = (data.join(NAME), Vec::new());
     let limit = 2 * BYTES_MAX as u64;
     let table = match File::open(&path).and_then(|file| file.take(limit).read_to_end(&mut bytes)) {
         Ok(_) => decode(&bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let users = vec![Cow::Owned(User::root())];
-            table(Contents { next_id: ROOT_ID + 1, users })
+            table(UsersFileContents { next_id: ROOT_ID + 1, users })
         }
         Err(error) => Err(error.into()),
     };
@@ -72,29 +72,29 @@ pub(crate) fn load(data: &Path) -> Result<Table, UsersFileError> {
 
 /// False if the file is damaged. One of a newer release is not.
 pub(crate) fn is_sound(bytes: &[u8]) -> bool {
-    !matches!(decode(bytes), Err(Cause::Corrupt(_)))
+    !matches!(decode(bytes), Err(UsersFileErrorKind::Corrupt(_)))
 }
 
-pub(crate) fn decode(bytes: &[u8]) -> Result<Table, Cause> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<UserTable, UsersFileErrorKind> {
     let json = decode_users(bytes).map_err(|why| match why {
-        EnvelopeError::Corrupt(how) => Cause::Corrupt(how),
-        EnvelopeError::Newer { .. } => Cause::Newer(why),
+        EnvelopeError::Corrupt(how) => UsersFileErrorKind::Corrupt(how),
+        EnvelopeError::Newer { .. } => UsersFileErrorKind::Newer(why),
     })?;
     // The parser's message could quote a hash.
-    table(serde_json::from_str(json).map_err(|_| Cause::Corrupt("invalid JSON"))?)
+    table(serde_json::from_str(json).map_err(|_| UsersFileErrorKind::Corrupt("invalid JSON"))?)
 }
 
-fn table(contents: Contents<'_>) -> Result<Table, Cause> {
-    let Contents { next_id, users } = contents;
+fn table(contents: UsersFileContents<'_>) -> Result<UserTable, UsersFileErrorKind> {
+    let UsersFileContents { next_id, users } = contents;
     let users = users.into_iter().map(|user| (user.id, Arc::new(user.into_owned())));
     let users: BTreeMap<_, _> = users.collect();
     if users.range(next_id..).next().is_some() {
-        return Err(Cause::Corrupt("a user's id was never issued"));
+        return Err(UsersFileErrorKind::Corrupt("a user's id was never issued"));
     }
     if !users.contains_key(&ROOT_ID) {
-        return Err(Cause::Corrupt("no root user"));
+        return Err(UsersFileErrorKind::Corrupt("no root user"));
     }
-    Ok(Table::new(next_id, users))
+    Ok(UserTable::new(next_id, users))
 }
 
 #[cfg(test)]

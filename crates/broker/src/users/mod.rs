@@ -19,10 +19,10 @@ mod user;
 use std::time::SystemTime;
 
 pub use file::UsersFileError;
-pub(crate) use permissions::{Created, Flags, Grant, Grants, Permissions};
+pub(crate) use permissions::{CreationTimeLookup, Grant, Grants, PermissionFlags, Permissions};
 pub(crate) use principal::Principal;
-pub(crate) use store::{Users, Writer};
-pub(crate) use table::{Change, Edit, Refusal};
+pub(crate) use store::{UserStore, WriteGuard};
+pub(crate) use table::{UserChange, UserChangeError, UserEdit};
 pub(crate) use user::{Token, User};
 
 /// Microseconds since the Unix epoch.

@@ -11,31 +11,31 @@ use serde::{Deserialize, Serialize};
 /// the last four, which then mean that stream or topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Flags(pub(crate) u16);
+pub(crate) struct PermissionFlags(pub(crate) u16);
 
-impl Flags {
-    pub(crate) const READ_SERVERS: Flags = Flags(1 << 1);
-    pub(crate) const MANAGE_USERS: Flags = Flags(1 << 2);
-    pub(crate) const READ_USERS: Flags = Flags(1 << 3);
-    pub(crate) const MANAGE_STREAMS: Flags = Flags(1 << 4);
-    pub(crate) const READ_STREAMS: Flags = Flags(1 << 5);
-    pub(crate) const MANAGE_TOPICS: Flags = Flags(1 << 6);
-    pub(crate) const READ_TOPICS: Flags = Flags(1 << 7);
-    pub(crate) const POLL: Flags = Flags(1 << 8);
-    pub(crate) const SEND: Flags = Flags(1 << 9);
-    pub(crate) const ALL: Flags = Flags((1 << 10) - 1);
+impl PermissionFlags {
+    pub(crate) const READ_SERVERS: PermissionFlags = PermissionFlags(1 << 1);
+    pub(crate) const MANAGE_USERS: PermissionFlags = PermissionFlags(1 << 2);
+    pub(crate) const READ_USERS: PermissionFlags = PermissionFlags(1 << 3);
+    pub(crate) const MANAGE_STREAMS: PermissionFlags = PermissionFlags(1 << 4);
+    pub(crate) const READ_STREAMS: PermissionFlags = PermissionFlags(1 << 5);
+    pub(crate) const MANAGE_TOPICS: PermissionFlags = PermissionFlags(1 << 6);
+    pub(crate) const READ_TOPICS: PermissionFlags = PermissionFlags(1 << 7);
+    pub(crate) const POLL: PermissionFlags = PermissionFlags(1 << 8);
+    pub(crate) const SEND: PermissionFlags = PermissionFlags(1 << 9);
+    pub(crate) const ALL: PermissionFlags = PermissionFlags((1 << 10) - 1);
 
     /// The bits that exist globally, on a stream and on a topic.
     pub(crate) const GLOBAL_BITS: std::ops::Range<u16> = 0..10;
     pub(crate) const STREAM_BITS: std::ops::Range<u16> = 4..10;
     pub(crate) const TOPIC_BITS: std::ops::Range<u16> = 6..10;
 
-    pub(crate) const fn or(self, other: Flags) -> Flags {
-        Flags(self.0 | other.0)
+    pub(crate) const fn or(self, other: PermissionFlags) -> PermissionFlags {
+        PermissionFlags(self.0 | other.0)
     }
 
     /// True if it has one of `wanted`. Each `manage` flag includes the `read` flag after it.
-    pub(crate) const fn allows(self, wanted: Flags) -> bool {
+    pub(crate) const fn allows(self, wanted: PermissionFlags) -> bool {
         const MANAGE: u16 = 0b0101_0101;
         (self.0 | (self.0 & MANAGE) << 1) & wanted.0 != 0
     }
@@ -44,7 +44,7 @@ impl Flags {
 /// All of a user's permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Permissions {
-    pub(crate) global: Flags,
+    pub(crate) global: PermissionFlags,
     pub(crate) streams: Grants,
 }
 
@@ -54,7 +54,7 @@ pub(crate) type Grants = BTreeMap<u32, Grant>;
 /// The permissions on one stream or topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Grant {
-    pub(crate) flags: Flags,
+    pub(crate) flags: PermissionFlags,
     /// `None` if nothing had the id when this was granted; it then never applies.
     pub(crate) created_us: Option<u64>,
     #[serde(default, skip_serializing_if = "Grants::is_empty")]
@@ -62,19 +62,19 @@ pub(crate) struct Grant {
 }
 
 /// When the stream, or the topic in it, that has an id now was created.
-pub(crate) trait Created: Fn(u32, Option<u32>) -> Option<u64> {}
-impl<F: Fn(u32, Option<u32>) -> Option<u64>> Created for F {}
+pub(crate) trait CreationTimeLookup: Fn(u32, Option<u32>) -> Option<u64> {}
+impl<F: Fn(u32, Option<u32>) -> Option<u64>> CreationTimeLookup for F {}
 
 impl Permissions {
     /// What applies to `target`.
-    pub(crate) fn on(&self, target: Resolved) -> Flags {
+    pub(crate) fn effective_on(&self, target: Resolved) -> PermissionFlags {
         let stream = find(&self.streams, target.stream);
         let topic = stream.zip(target.topic).and_then(|(grant, topic)| find(&grant.topics, topic));
         stream.into_iter().chain(topic).fold(self.global, |all, grant| all.or(grant.flags))
     }
 
     /// Ties each grant to what has its id now. Returns how many found nothing.
-    pub(crate) fn bind(&mut self, created: impl Created) -> usize {
+    pub(crate) fn bind(&mut self, created: impl CreationTimeLookup) -> usize {
         let mut unbound = 0;
         for (&stream, grant) in &mut self.streams {
             grant.created_us = created(stream, None);
@@ -89,7 +89,7 @@ impl Permissions {
 
     /// Without the grants whose id has changed hands. A client that reads, edits and writes permissions
     /// would otherwise pass them to the new owner.
-    pub(crate) fn current(mut self, created: impl Created) -> Permissions {
+    pub(crate) fn without_stale_grants(mut self, created: impl CreationTimeLookup) -> Permissions {
         self.streams.retain(|&stream, grant| {
             grant.topics.retain(|&topic, grant| grant.created_us == created(stream, Some(topic)));
             grant.created_us == created(stream, None)

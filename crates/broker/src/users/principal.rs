@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::store::Users;
-use super::table::Table;
+use super::store::UserStore;
+use super::table::UserTable;
 use super::user::{Token, User};
 
 #[derive(Clone)]
@@ -12,14 +12,14 @@ pub(crate) struct Principal {
     /// The token that it logged in with.
     token: Option<Token>,
     /// The generation of the table that `user` is from.
-    seen: Option<u64>,
+    seen_generation: Option<u64>,
     is_revoked: bool,
 }
 
 impl Principal {
     /// `user` may be from an older table; the first refresh catches up.
     pub(crate) fn new(user: Arc<User>, token: Option<Token>) -> Principal {
-        Principal { user, token, seen: None, is_revoked: false }
+        Principal { user, token, seen_generation: None, is_revoked: false }
     }
 
     /// The user as of the last refresh. `None`, for good, once it was deleted or deactivated, or the
@@ -33,13 +33,13 @@ impl Principal {
     }
 
     /// Catches up with `users`. True if the user has changed or was revoked.
-    pub(crate) fn refresh(&mut self, users: &Users) -> bool {
+    pub(crate) fn refresh(&mut self, users: &UserStore) -> bool {
         let generation = Some(users.generation());
         let is_expired = self.token.as_ref().is_some_and(Token::is_expired);
-        if self.is_revoked || (self.seen == generation && !is_expired) {
+        if self.is_revoked || (self.seen_generation == generation && !is_expired) {
             return false;
         }
-        self.seen = generation;
+        self.seen_generation = generation;
         let table = users.table();
         let Some(current) = self.user_in(&table) else {
             self.is_revoked = true;
@@ -49,11 +49,11 @@ impl Principal {
     }
 
     /// True if it has the same rights in `table`.
-    pub(super) fn is_unchanged_in(&self, table: &Table) -> bool {
+    pub(super) fn is_unchanged_in(&self, table: &UserTable) -> bool {
         self.user_in(table).is_some_and(|user| user.permissions == self.user.permissions)
     }
 
-    fn user_in<'a>(&self, table: &'a Table) -> Option<&'a Arc<User>> {
+    fn user_in<'a>(&self, table: &'a UserTable) -> Option<&'a Arc<User>> {
         table.get(self.user.id).filter(|user| {
             let is_valid = |token: &Token| user.tokens.contains(token) && !token.is_expired();
             self.token.as_ref().is_none_or(is_valid)

@@ -14,34 +14,34 @@ use futures_lite::future::block_on;
 
 use super::file;
 use super::principal::Principal;
-use super::table::{Change, Edit, Refusal, Table};
+use super::table::{UserChange, UserChangeError, UserEdit, UserTable};
 use super::user::User;
 use crate::root::ROOT_ID;
 use crate::sync::lock;
 use crate::{credentials, private_file};
 
 /// Changes that wait to be stored; more are refused for now.
-const WAITING_MAX: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 
 /// Changes that one user may have under way, so that it cannot hold up logins or its own revocation.
-const PER_USER_MAX: usize = 4;
+const CHANGES_PER_USER_MAX: usize = 4;
 
-type Outcome = Result<Arc<User>, Refusal>;
+type ChangeResult = Result<Arc<User>, UserChangeError>;
 
 /// The users of a broker. Reading takes no lock.
-pub(crate) struct Users {
-    published: Arc<Published>,
-    changes: SyncSender<(Principal, Change, oneshot::Sender<Outcome>)>,
+pub(crate) struct UserStore {
+    published: Arc<PublishedUsers>,
+    changes: SyncSender<(Principal, UserChange, oneshot::Sender<ChangeResult>)>,
     /// How many changes each user has under way.
-    under_way: Mutex<HashMap<u32, usize>>,
+    in_flight: Mutex<HashMap<u32, usize>>,
 }
 
 /// One of a user's changes under way.
-pub(crate) struct Slot<'a>(&'a Users, u32);
+pub(crate) struct ChangeGuard<'a>(&'a UserStore, u32);
 
-impl Drop for Slot<'_> {
+impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
-        let mut counts = lock(&self.0.under_way);
+        let mut counts = lock(&self.0.in_flight);
         if let Some(count @ 2..) = counts.remove(&self.1) {
             counts.insert(self.1, count - 1);
         }
@@ -50,8 +50,8 @@ impl Drop for Slot<'_> {
 
 /// Aligned, so that what every request reads shares no cache line with anything that is written often.
 #[repr(align(128))]
-struct Published {
-    table: ArcSwap<Table>,
+struct PublishedUsers {
+    table: ArcSwap<UserTable>,
     /// Incremented after each new table.
     generation: AtomicU64,
     /// The data directory, while it may be written to.
@@ -62,25 +62,25 @@ struct Published {
 
 /// The right to write to the data directory. Dropping it waits for the write in progress, so it must be
 /// dropped before the engine unlocks the directory.
-pub(crate) struct Writer(Arc<Published>);
+pub(crate) struct WriteGuard(Arc<PublishedUsers>);
 
-impl Drop for Writer {
+impl Drop for WriteGuard {
     fn drop(&mut self) {
         *lock(&self.0.data) = None;
         *lock(&self.0.cluster) = None;
     }
 }
 
-impl Users {
+impl UserStore {
     /// Starts the thread, which ends when the `Users` are dropped.
-    pub(crate) fn start(data: &Path, table: Table) -> io::Result<(Users, Writer)> {
+    pub(crate) fn start(data: &Path, table: UserTable) -> io::Result<(UserStore, WriteGuard)> {
         let (table, generation) = (ArcSwap::from_pointee(table), AtomicU64::new(0));
         let (data, cluster) = (Mutex::new(Some(data.to_owned())), Mutex::default());
-        let published = Arc::new(Published { table, generation, data, cluster });
-        let (changes, waiting) = sync_channel(WAITING_MAX);
+        let published = Arc::new(PublishedUsers { table, generation, data, cluster });
+        let (changes, waiting) = sync_channel(QUEUE_CAPACITY);
         let users =
-            Users { published: Arc::clone(&published), changes, under_way: Mutex::default() };
-        let writer = Writer(Arc::clone(&published));
+            UserStore { published: Arc::clone(&published), changes, in_flight: Mutex::default() };
+        let writer = WriteGuard(Arc::clone(&published));
         thread::Builder::new().name("broker-users".to_owned()).spawn(move || {
             for (author, change, outcome) in waiting {
                 let _ = outcome.send(published.commit(&author, change));
@@ -91,7 +91,7 @@ impl Users {
 
     /// The users as a cluster replicates them.
     pub(crate) fn record(&self) -> Arc<dyn Record> {
-        Arc::<Published>::clone(&self.published)
+        Arc::<PublishedUsers>::clone(&self.published)
     }
 
     /// From now on, changes are made through `cluster`.
@@ -99,7 +99,7 @@ impl Users {
         *lock(&self.published.cluster) = Some(cluster);
     }
 
-    pub(crate) fn table(&self) -> Arc<Table> {
+    pub(crate) fn table(&self) -> Arc<UserTable> {
         self.published.table.load_full()
     }
 
@@ -109,49 +109,51 @@ impl Users {
     }
 
     /// To be held from before a password is hashed until the change is made.
-    pub(crate) fn begin_change(&self, author: u32) -> Result<Slot<'_>, Refusal> {
-        let mut counts = lock(&self.under_way);
-        let count = Some(counts.entry(author).or_default()).filter(|count| **count < PER_USER_MAX);
-        *count.ok_or(Refusal::Busy)? += 1;
-        Ok(Slot(self, author))
+    pub(crate) fn begin_change(&self, author: u32) -> Result<ChangeGuard<'_>, UserChangeError> {
+        let mut counts = lock(&self.in_flight);
+        let count =
+            Some(counts.entry(author).or_default()).filter(|count| **count < CHANGES_PER_USER_MAX);
+        *count.ok_or(UserChangeError::Busy)? += 1;
+        Ok(ChangeGuard(self, author))
     }
 
     /// Makes a change, which is durable and in force on all shards when this returns.
-    pub(crate) async fn change(&self, author: Principal, change: Change) -> Outcome {
+    pub(crate) async fn change(&self, author: Principal, change: UserChange) -> ChangeResult {
         let (sender, outcome) = oneshot::channel();
-        self.changes.try_send((author, change, sender)).map_err(|_| Refusal::Busy)?;
-        outcome.await.unwrap_or(Err(Refusal::Busy))
+        self.changes.try_send((author, change, sender)).map_err(|_| UserChangeError::Busy)?;
+        outcome.await.unwrap_or(Err(UserChangeError::Busy))
     }
 }
 
-impl Published {
-    fn commit(&self, author: &Principal, change: Change) -> Outcome {
+impl PublishedUsers {
+    fn commit(&self, author: &Principal, change: UserChange) -> ChangeResult {
         let cluster =
             lock(&self.cluster).clone().map(|cluster| (cluster.record_version(), cluster));
-        let is_root_password = matches!(change, Change::Edit(ROOT_ID, Edit::Password { .. }));
+        let is_root_password =
+            matches!(change, UserChange::UserEdit(ROOT_ID, UserEdit::Password { .. }));
         let before = self.table.load_full();
         // Otherwise a change that was waiting could undo its author's revocation. It is sent again, and
         // checked against the new rights.
         if !author.is_unchanged_in(&before) {
-            return Err(Refusal::Busy);
+            return Err(UserChangeError::Busy);
         }
         let (table, user) = before.apply(change)?;
         let bytes = file::encode(&table);
         // The margin lets a full file still take a deactivation, which adds a byte.
         if bytes.len() > file::BYTES_MAX && bytes.len() > file::encode(&before).len() + 1 {
-            return Err(Refusal::Full);
+            return Err(UserChangeError::Full);
         }
         if let Some((version, cluster)) = cluster {
             return match block_on(
                 cluster.replace_record(version, with_root_password(&table, &bytes)),
             ) {
                 Ok(()) => Ok(user),
-                Err(WriteError::Unknown) => Err(Refusal::Unknown),
-                Err(_) => Err(Refusal::Busy),
+                Err(WriteError::Unknown) => Err(UserChangeError::OutcomeUnknown),
+                Err(_) => Err(UserChangeError::Busy),
             };
         }
         let data = lock(&self.data);
-        let data = data.as_ref().ok_or(Refusal::Busy)?;
+        let data = data.as_ref().ok_or(UserChangeError::Busy)?;
         if is_root_password {
             credentials::store_root_password(data, &user.password)?;
         } else {
@@ -161,19 +163,19 @@ impl Published {
         Ok(user)
     }
 
-    fn publish(&self, table: Table) {
+    fn publish(&self, table: UserTable) {
         self.table.store(Arc::new(table));
         self.generation.fetch_add(1, Ordering::Release);
     }
 }
 
 /// The root user's password hash on a line, then the users `file`.
-fn with_root_password(table: &Table, file: &[u8]) -> Vec<u8> {
+fn with_root_password(table: &UserTable, file: &[u8]) -> Vec<u8> {
     let hash = table.get(ROOT_ID).map_or("", |root| &root.password);
     [hash.as_bytes(), b"\n", file].concat()
 }
 
-impl Record for Published {
+impl Record for PublishedUsers {
     fn current(&self) -> Vec<u8> {
         let table = self.table.load();
         with_root_password(&table, &file::encode(&table))
@@ -198,7 +200,9 @@ impl Record for Published {
         let data = data.as_ref().ok_or_else(|| io::Error::other("the broker is stopping"))?;
         private_file::replace(data, file::NAME, users.as_bytes())?;
         credentials::store_root_password(data, hash)?;
-        self.publish(table.with_root_password(hash.to_owned()).succeeding(&self.table.load()));
+        self.publish(
+            table.with_root_password(hash.to_owned()).with_local_state_from(&self.table.load()),
+        );
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use crate::root::ROOT_ID;
 /// Unexpired tokens per user.
 const TOKENS_MAX: usize = 100;
 
-pub(crate) struct Table {
+pub(crate) struct UserTable {
     /// Ids are never reused.
     pub(super) next_id: u32,
     users: BTreeMap<u32, Arc<User>>,
@@ -21,14 +21,14 @@ pub(crate) struct Table {
 }
 
 /// A change whose secrets are already hashed.
-pub(crate) enum Change {
+pub(crate) enum UserChange {
     /// Its id is assigned when it is applied.
     Create(User),
     Delete(u32),
-    Edit(u32, Edit),
+    UserEdit(u32, UserEdit),
 }
 
-pub(crate) enum Edit {
+pub(crate) enum UserEdit {
     Profile {
         name: Option<String>,
         is_active: Option<bool>,
@@ -45,19 +45,19 @@ pub(crate) enum Edit {
 
 /// Why a change was not made.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum UserChangeError {
     #[error("there is no such user or token")]
     NotFound,
     #[error("a username has 3 to 50 bytes")]
-    Name,
+    InvalidName,
     #[error("the username is taken")]
     NameTaken,
     #[error("the current password is wrong")]
     WrongPassword,
     #[error("the root user cannot be deleted")]
-    RootStays,
+    CannotDeleteRoot,
     #[error("the root user cannot be restricted")]
-    RootIsFree,
+    CannotRestrictRoot,
     #[error("the user has a token of that name")]
     TokenNameTaken,
     #[error("a user has at most {TOKENS_MAX} tokens")]
@@ -67,28 +67,28 @@ pub(crate) enum Refusal {
     #[error("the change was not made and can be retried")]
     Busy,
     #[error("the leader changed; the change may or may not be made")]
-    Unknown,
+    OutcomeUnknown,
     #[error("cannot store the users: {0}")]
     Io(#[from] std::io::Error),
 }
 
-impl Table {
-    pub(super) fn new(next_id: u32, users: BTreeMap<u32, Arc<User>>) -> Table {
+impl UserTable {
+    pub(super) fn new(next_id: u32, users: BTreeMap<u32, Arc<User>>) -> UserTable {
         let by_name = users.values().map(|user| (user.name.clone(), user.id)).collect();
         let by_token = users
             .values()
             .flat_map(|user| user.tokens.iter().map(|token| (token.sha256.clone(), user.id)))
             .collect();
-        Table { next_id, users, by_name, by_token }
+        UserTable { next_id, users, by_name, by_token }
     }
 
-    pub(crate) fn with_root_password(mut self, hash: String) -> Table {
+    pub(crate) fn with_root_password(mut self, hash: String) -> UserTable {
         Arc::make_mut(self.users.get_mut(&ROOT_ID).expect("it cannot be deleted")).password = hash;
         self
     }
 
     /// This table from another node, with what is not replicated carried over from `before`.
-    pub(super) fn succeeding(mut self, before: &Table) -> Table {
+    pub(super) fn with_local_state_from(mut self, before: &UserTable) -> UserTable {
         for user in self.users.values_mut() {
             let Some(earlier) = before.get(user.id) else { continue };
             let deactivations =
@@ -107,14 +107,14 @@ impl Table {
         self.users.get(&id)
     }
 
-    pub(crate) fn named(&self, name: &str) -> Option<&Arc<User>> {
+    pub(crate) fn get_by_name(&self, name: &str) -> Option<&Arc<User>> {
         self.get(*self.by_name.get(name)?)
     }
 
     pub(crate) fn find(&self, user: Identifier<'_>) -> Option<&Arc<User>> {
         match user {
             Identifier::Numeric(id) => self.get(id),
-            Identifier::String(name) => self.named(name.as_str()),
+            Identifier::String(name) => self.get_by_name(name.as_str()),
         }
     }
 
@@ -127,69 +127,72 @@ impl Table {
     }
 
     /// The table after `change`, and the user that it created, changed or deleted.
-    pub(super) fn apply(&self, change: Change) -> Result<(Table, Arc<User>), Refusal> {
+    pub(super) fn apply(
+        &self,
+        change: UserChange,
+    ) -> Result<(UserTable, Arc<User>), UserChangeError> {
         let (mut next_id, mut users) = (self.next_id, self.users.clone());
         let user = match change {
-            Change::Create(user) => {
+            UserChange::Create(user) => {
                 self.check_name(&user.name, next_id)?;
                 let user = User { id: next_id, ..user };
                 // The highest id means "nobody" in the protocol.
-                next_id = next_id.checked_add(1).ok_or(Refusal::Full)?;
+                next_id = next_id.checked_add(1).ok_or(UserChangeError::Full)?;
                 user
             }
-            Change::Delete(ROOT_ID) => return Err(Refusal::RootStays),
-            Change::Delete(id) => {
-                let user = users.remove(&id).ok_or(Refusal::NotFound)?;
-                return Ok((Table::new(next_id, users), user));
+            UserChange::Delete(ROOT_ID) => return Err(UserChangeError::CannotDeleteRoot),
+            UserChange::Delete(id) => {
+                let user = users.remove(&id).ok_or(UserChangeError::NotFound)?;
+                return Ok((UserTable::new(next_id, users), user));
             }
-            Change::Edit(id, edit) => {
-                self.edit(User::clone(self.get(id).ok_or(Refusal::NotFound)?), edit)?
+            UserChange::UserEdit(id, edit) => {
+                self.edit(User::clone(self.get(id).ok_or(UserChangeError::NotFound)?), edit)?
             }
         };
         let user = Arc::new(user);
         users.insert(user.id, Arc::clone(&user));
-        Ok((Table::new(next_id, users), user))
+        Ok((UserTable::new(next_id, users), user))
     }
 
-    fn edit(&self, mut user: User, edit: Edit) -> Result<User, Refusal> {
+    fn edit(&self, mut user: User, edit: UserEdit) -> Result<User, UserChangeError> {
         match edit {
-            Edit::Profile { is_active: Some(false), .. } | Edit::Permissions(_)
+            UserEdit::Profile { is_active: Some(false), .. } | UserEdit::Permissions(_)
                 if user.id == ROOT_ID =>
             {
-                return Err(Refusal::RootIsFree);
+                return Err(UserChangeError::CannotRestrictRoot);
             }
-            Edit::Profile { name, is_active } => {
+            UserEdit::Profile { name, is_active } => {
                 user.name = name.unwrap_or(user.name);
                 self.check_name(&user.name, user.id)?;
                 user.is_active = is_active.unwrap_or(user.is_active);
                 user.deactivations += u64::from(!user.is_active);
             }
-            Edit::Password { checked, new } if checked == user.password => user.password = new,
-            Edit::Password { .. } => return Err(Refusal::WrongPassword),
-            Edit::Permissions(permissions) => user.permissions = permissions,
-            Edit::AddToken(token) => {
+            UserEdit::Password { checked, new } if checked == user.password => user.password = new,
+            UserEdit::Password { .. } => return Err(UserChangeError::WrongPassword),
+            UserEdit::Permissions(permissions) => user.permissions = permissions,
+            UserEdit::AddToken(token) => {
                 user.tokens.retain(|token| !token.is_expired());
                 if user.tokens.iter().any(|other| other.name == token.name) {
-                    return Err(Refusal::TokenNameTaken);
+                    return Err(UserChangeError::TokenNameTaken);
                 }
                 if user.tokens.len() >= TOKENS_MAX {
-                    return Err(Refusal::TooManyTokens);
+                    return Err(UserChangeError::TooManyTokens);
                 }
                 user.tokens.push(token);
             }
-            Edit::DeleteToken(name) => {
+            UserEdit::DeleteToken(name) => {
                 let at = user.tokens.iter().position(|token| token.name == name);
-                user.tokens.remove(at.ok_or(Refusal::NotFound)?);
+                user.tokens.remove(at.ok_or(UserChangeError::NotFound)?);
             }
         }
         Ok(user)
     }
 
     /// Checks that user `id` may have `name`.
-    fn check_name(&self, name: &str, id: u32) -> Result<(), Refusal> {
+    fn check_name(&self, name: &str, id: u32) -> Result<(), UserChangeError> {
         match self.by_name.get(name) {
-            _ if !(3..=50).contains(&name.len()) => Err(Refusal::Name),
-            Some(owner) if *owner != id => Err(Refusal::NameTaken),
+            _ if !(3..=50).contains(&name.len()) => Err(UserChangeError::InvalidName),
+            Some(owner) if *owner != id => Err(UserChangeError::NameTaken),
             _ => Ok(()),
         }
     }

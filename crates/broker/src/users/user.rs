@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use corelog::format::Identifier;
 use serde::{Deserialize, Serialize};
 
-use super::permissions::{Flags, Permissions};
-use crate::root::{ROOT_ID, ROOT_NAME, random};
+use super::permissions::{PermissionFlags, Permissions};
+use crate::root::{ROOT_ID, ROOT_NAME, random_bytes};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct User {
@@ -44,7 +44,10 @@ impl User {
             created_us: 1,
             is_active: true,
             password: String::new(),
-            permissions: Some(Permissions { global: Flags::ALL, ..Permissions::default() }),
+            permissions: Some(Permissions {
+                global: PermissionFlags::ALL,
+                ..Permissions::default()
+            }),
             tokens: Vec::new(),
             deactivations: 0,
         }
@@ -61,7 +64,7 @@ impl User {
 impl Token {
     /// A new token and its secret.
     pub(crate) fn generate(name: &str, expires_us: Option<u64>) -> io::Result<(Token, String)> {
-        let secret = STANDARD.encode(random::<50>()?);
+        let secret = STANDARD.encode(random_bytes::<50>()?);
         let sha256 = Token::hash(secret.as_bytes());
         Ok((Token { name: name.to_owned(), sha256, expires_us }, secret))
     }

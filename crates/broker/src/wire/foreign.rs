@@ -4,7 +4,7 @@
 
 /// A protocol that the client port does not serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Foreign {
+pub(crate) enum ForeignProtocol {
     #[error(
         "unsupported protocol: Iggy before 0.11; upgrade the client to Rust iggy 0.11.0, \
          iggy-cli 0.14.0 or Python apache-iggy 0.9.0"
@@ -24,21 +24,24 @@ pub(crate) const LEGACY_PING: [u8; 8] = [4, 0, 0, 0, 1, 0, 0, 0];
 /// A legacy reply: status 7 (invalid version) and no payload.
 pub(crate) const LEGACY_REFUSAL: &[u8] = &[7, 0, 0, 0, 0, 0, 0, 0];
 
-const HTTP: [&[u8]; 7] =
+const HTTP_PREFIXES: [&[u8]; 7] =
     [b"GET /", b"HEAD /", b"POST /", b"PUT /", b"DELETE /", b"OPTIONS ", b"PRI * "];
 
-impl Foreign {
-    pub(crate) fn of(bytes: &[u8]) -> Option<Foreign> {
+impl ForeignProtocol {
+    pub(crate) fn detect(bytes: &[u8]) -> Option<ForeignProtocol> {
         match *bytes {
             [a, b, 0, 0, c, d, 0, 0, ..]
                 if u16::from_le_bytes([a, b]) >= 4
                     && (1..1000).contains(&u16::from_le_bytes([c, d])) =>
             {
-                Some(Foreign::Legacy)
+                Some(ForeignProtocol::Legacy)
             }
             // A length, then the key and the version of Metadata or ApiVersions.
-            [0, 0, 0..=3, _, 0, 3 | 18, 0, 0..=31, ..] => Some(Foreign::Kafka),
-            _ => HTTP.iter().any(|start| bytes.starts_with(start)).then_some(Foreign::Http),
+            [0, 0, 0..=3, _, 0, 3 | 18, 0, 0..=31, ..] => Some(ForeignProtocol::Kafka),
+            _ => HTTP_PREFIXES
+                .iter()
+                .any(|start| bytes.starts_with(start))
+                .then_some(ForeignProtocol::Http),
         }
     }
 }

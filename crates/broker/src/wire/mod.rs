@@ -10,10 +10,10 @@
 //! | `status` | error codes, and how engine errors map to them |
 //! | `protocol` | protocol and server versions |
 
-pub(crate) mod answer;
 pub(crate) mod command;
 pub(crate) mod foreign;
 pub(crate) mod frame;
 pub(crate) mod operation;
 pub(crate) mod protocol;
+pub(crate) mod response;
 pub(crate) mod status;

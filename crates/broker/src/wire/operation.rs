@@ -36,7 +36,7 @@ numbers! {
     Operation: u8 {
         /// A login.
         Register = 1,
-        /// A question: see [`Question`].
+        /// A question: see [`Query`].
         NonReplicated = 2,
         Logout = 3,
         CreateStream = 128,
@@ -69,7 +69,7 @@ numbers! {
 
 numbers! {
     /// Bytes 196..200 of a request that is not replicated.
-    Question: u32 {
+    Query: u32 {
         Ping = 1,
         GetStats = 10,
         GetSnapshot = 11,
@@ -104,7 +104,7 @@ numbers! {
 
 impl Operation {
     /// The byte by which the reply names it: three are prepared as others.
-    pub(crate) const fn prepared(self) -> u8 {
+    pub(crate) const fn reply_code(self) -> u8 {
         match self {
             Operation::CreateTopic => 64,
             Operation::CreatePartitions => 65,
@@ -114,19 +114,19 @@ impl Operation {
     }
 
     /// True for changes of users, permissions and tokens.
-    pub(crate) const fn is_of_users(self) -> bool {
+    pub(crate) const fn is_user_change(self) -> bool {
         matches!(self as u8, 141..=147)
     }
 
     /// True for sends and offset writes.
-    pub(crate) const fn is_of_partition(self) -> bool {
+    pub(crate) const fn is_partition_write(self) -> bool {
         self as u8 >= Operation::SendMessages as u8
     }
 }
 
-impl Question {
+impl Query {
     /// True for what clients ask only of a cluster. A single node does not know it.
-    pub(crate) const fn is_of_cluster(self) -> bool {
+    pub(crate) const fn is_cluster_only(self) -> bool {
         matches!(self as u32, 14 | 103 | 104 | 123)
     }
 }
@@ -135,14 +135,14 @@ impl Question {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Command {
     Operation(Operation),
-    Question(Question),
+    Query(Query),
 }
 
 impl Command {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Command::Operation(operation) => operation.name(),
-            Command::Question(question) => question.name(),
+            Command::Query(question) => question.name(),
         }
     }
 }
@@ -161,12 +161,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_go_both_ways() {
+    fn operation_and_query_codes_round_trip() {
         for number in 0..=255 {
             let there = Operation::of(number).map(|operation| operation as u8);
             assert!(there.is_none_or(|there| there == number), "{number}");
         }
-        assert_eq!(Question::of(606), Some(Question::SyncConsumerGroup));
+        assert_eq!(Query::of(606), Some(Query::SyncConsumerGroup));
         assert_eq!(Operation::of(0), None);
         assert_eq!(Operation::of(64), None, "those are of the server alone");
     }

@@ -15,7 +15,7 @@ pub(crate) const SERVER_VERSION: &str = "0.9.0-edge.5";
 pub(crate) const SERVER_VERSION_NUMBER: u32 = 9_000;
 
 /// Whether a client of this version is understood: from the oldest on, and not of a later minor.
-pub(crate) const fn is_spoken(version: u32) -> bool {
+pub(crate) const fn is_supported(version: u32) -> bool {
     version >= VERSION_MIN && version >> 10 <= VERSION >> 10
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn option_keys(sdk: &str, sdk_version: &str) -> OptionKeys {
 
 /// True for a released SDK, which gives each send and offset write a new request number. Pre-releases
 /// reuse numbers, and so may clients that are written by hand.
-pub(crate) fn numbers_writes(sdk_version: &str) -> bool {
+pub(crate) fn has_unique_request_numbers(sdk_version: &str) -> bool {
     is_known_release(sdk_version)
 }
 
@@ -47,9 +47,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patches_do_not_matter_and_minors_do() {
+    fn any_patch_of_the_current_minor_version_is_supported() {
         assert_eq!(VERSION, 11_264);
-        assert!(is_spoken(11 << 10) && is_spoken((11 << 10) + 9));
-        assert!(!is_spoken(10 << 10) && !is_spoken(12 << 10) && !is_spoken(1 << 20));
+        assert!(is_supported(11 << 10) && is_supported((11 << 10) + 9));
+        assert!(!is_supported(10 << 10) && !is_supported(12 << 10) && !is_supported(1 << 20));
     }
 }

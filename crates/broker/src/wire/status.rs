@@ -6,7 +6,7 @@ use corelog::error::{
 };
 use corelog_cluster::WriteError;
 
-use crate::users::Refusal;
+use crate::users::UserChangeError;
 
 /// What went wrong, as a number of the wire. 0 is success and none of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(crate) enum Failure {
     /// The header's status; no body.
     Refused(Status),
     /// The result section of the body; the header's status is 0.
-    Result(Status),
+    InResultSection(Status),
 }
 
 impl Failure {
@@ -83,69 +83,71 @@ impl Failure {
     pub(crate) fn is_final(&self) -> bool {
         match self {
             Failure::Refused(_) => false,
-            Failure::Result(status) => ![Status::NOT_DONE, Status::NOT_ACCEPTED].contains(status),
+            Failure::InResultSection(status) => {
+                ![Status::NOT_DONE, Status::NOT_ACCEPTED].contains(status)
+            }
         }
     }
 }
 
 /// A change that was not made.
-pub(crate) fn of_change(error: &ChangeError) -> Failure {
-    let found = |status| Failure::Result(status);
+pub(crate) fn from_change_error(error: &ChangeError) -> Failure {
+    let in_result = |status| Failure::InResultSection(status);
     match error {
         ChangeError::Name(_) => Failure::Refused(Status::INVALID_COMMAND),
-        ChangeError::Unknown { what, .. } => found(match what {
+        ChangeError::Unknown { what, .. } => in_result(match what {
             CatalogItem::Stream => Status::STREAM_NOT_FOUND,
             CatalogItem::Topic => Status::TOPIC_NOT_FOUND,
             CatalogItem::Partition => Status::PARTITION_NOT_FOUND,
             CatalogItem::ConsumerGroup => Status::GROUP_NOT_FOUND,
             _ => Status::ERROR,
         }),
-        ChangeError::NameTaken { what, .. } => found(match what {
+        ChangeError::NameTaken { what, .. } => in_result(match what {
             CatalogItem::Stream => Status::STREAM_NAME_TAKEN,
             CatalogItem::Topic => Status::TOPIC_NAME_TAKEN,
             CatalogItem::ConsumerGroup => Status::GROUP_NAME_TAKEN,
             _ => Status::ERROR,
         }),
-        ChangeError::Full { what, .. } => found(match what {
+        ChangeError::Full { what, .. } => in_result(match what {
             CatalogItem::Stream => Status::TOO_MANY_STREAMS,
             CatalogItem::Topic => Status::TOO_MANY_TOPICS,
             CatalogItem::Partition => Status::PARTITION_IDS_EXHAUSTED,
             _ => Status::ERROR,
         }),
         ChangeError::PartitionsPerRequest { .. } => Failure::Refused(Status::TOO_MANY_PARTITIONS),
-        ChangeError::TooFewPartitions { .. } => found(Status::PARTITIONS_COUNT),
+        ChangeError::TooFewPartitions { .. } => in_result(Status::PARTITIONS_COUNT),
         ChangeError::Option(error) => Failure::Refused(match error {
             OptionError::Unknown { .. } | OptionError::Fixed { .. } => Status::OPTION_KEY,
             OptionError::TopicSize { .. } => Status::TOPIC_SIZE,
             _ => Status::OPTION_VALUE,
         }),
         ChangeError::Config(_) => Failure::Refused(Status::OPTION_VALUE),
-        ChangeError::Busy | ChangeError::BackupRunning => found(Status::NOT_ACCEPTED),
-        ChangeError::Closed => found(Status::NOT_DONE),
-        _ => found(Status::ERROR),
+        ChangeError::Busy | ChangeError::BackupRunning => in_result(Status::NOT_ACCEPTED),
+        ChangeError::Closed => in_result(Status::NOT_DONE),
+        _ => in_result(Status::ERROR),
     }
 }
 
 /// A change of users that was not made.
-pub(crate) fn of_refusal(why: &Refusal) -> Failure {
-    Failure::Result(match why {
-        Refusal::NotFound => Status::RESOURCE_NOT_FOUND,
-        Refusal::Name => Status::INVALID_USERNAME,
-        Refusal::NameTaken => Status::USERNAME_TAKEN,
-        Refusal::WrongPassword => Status::INVALID_CREDENTIALS,
-        Refusal::RootStays => Status::CANNOT_DELETE_USER,
-        Refusal::RootIsFree => Status::CANNOT_CHANGE_PERMISSIONS,
-        Refusal::TokenNameTaken => Status::TOKEN_NAME_TAKEN,
-        Refusal::TooManyTokens => return Failure::Refused(Status::TOO_MANY_TOKENS),
-        Refusal::Full => Status::TOO_MANY_USERS,
-        Refusal::Busy => Status::NOT_ACCEPTED,
-        Refusal::Unknown => Status::NOT_DONE,
-        Refusal::Io(_) => Status::ERROR,
+pub(crate) fn from_user_change_error(why: &UserChangeError) -> Failure {
+    Failure::InResultSection(match why {
+        UserChangeError::NotFound => Status::RESOURCE_NOT_FOUND,
+        UserChangeError::InvalidName => Status::INVALID_USERNAME,
+        UserChangeError::NameTaken => Status::USERNAME_TAKEN,
+        UserChangeError::WrongPassword => Status::INVALID_CREDENTIALS,
+        UserChangeError::CannotDeleteRoot => Status::CANNOT_DELETE_USER,
+        UserChangeError::CannotRestrictRoot => Status::CANNOT_CHANGE_PERMISSIONS,
+        UserChangeError::TokenNameTaken => Status::TOKEN_NAME_TAKEN,
+        UserChangeError::TooManyTokens => return Failure::Refused(Status::TOO_MANY_TOKENS),
+        UserChangeError::Full => Status::TOO_MANY_USERS,
+        UserChangeError::Busy => Status::NOT_ACCEPTED,
+        UserChangeError::OutcomeUnknown => Status::NOT_DONE,
+        UserChangeError::Io(_) => Status::ERROR,
     })
 }
 
 /// A batch that was not appended.
-pub(crate) fn of_append(error: &AppendError) -> Status {
+pub(crate) fn from_append_error(error: &AppendError) -> Status {
     match error {
         AppendError::Refused(error) => match error.kind {
             FormatErrorKind::Checksum { .. } if error.field == "batch_checksum" => {
@@ -173,11 +175,11 @@ pub(crate) fn of_append(error: &AppendError) -> Status {
 }
 
 /// A change that the cluster has not acknowledged.
-pub(crate) fn of_write(error: WriteError) -> Status {
+pub(crate) fn from_cluster_error(error: WriteError) -> Status {
     match error {
         WriteError::NotAccepted => Status::NOT_ACCEPTED,
         WriteError::UnknownPartition => Status::RESOURCE_NOT_FOUND,
-        WriteError::Refused(error) => of_append(&AppendError::Refused(error)),
+        WriteError::Refused(error) => from_append_error(&AppendError::Refused(error)),
         _ => Status::NOT_DONE,
     }
 }
@@ -189,7 +191,7 @@ fn lacks_space(reason: &FailureReason) -> bool {
 }
 
 /// A poll that was not served.
-pub(crate) fn of_poll(error: &PollError) -> Status {
+pub(crate) fn from_poll_error(error: &PollError) -> Status {
     match error {
         // A partition is closed briefly during each reopening, and such a poll commits nothing.
         PollError::Busy | PollError::Storage(storage::PollError::Closed) => Status::NOT_ACCEPTED,
@@ -201,7 +203,7 @@ pub(crate) fn of_poll(error: &PollError) -> Status {
 }
 
 /// An offset that was not stored, deleted or told.
-pub(crate) fn of_offset(error: &OffsetError) -> Status {
+pub(crate) fn from_offset_error(error: &OffsetError) -> Status {
     match error {
         OffsetError::Storage(error) => match error {
             storage::OffsetError::OutOfRange { .. } => Status::INVALID_OFFSET,
@@ -210,13 +212,13 @@ pub(crate) fn of_offset(error: &OffsetError) -> Status {
             storage::OffsetError::Closed => Status::NOT_DONE,
             _ => Status::ERROR,
         },
-        OffsetError::Unavailable(why) => of_unavailable(why),
+        OffsetError::Unavailable(why) => from_unavailable(why),
         _ => Status::ERROR,
     }
 }
 
 /// A request that no shard took.
-fn of_unavailable(why: &Unavailable) -> Status {
+fn from_unavailable(why: &Unavailable) -> Status {
     match why {
         Unavailable::Busy => Status::NOT_ACCEPTED,
         Unavailable::Closed => Status::NOT_DONE,
@@ -226,16 +228,16 @@ fn of_unavailable(why: &Unavailable) -> Status {
 }
 
 /// Something that the engine was to do or to tell about itself.
-pub(crate) fn of_control(error: &ControlError) -> Status {
+pub(crate) fn from_control_error(error: &ControlError) -> Status {
     match error {
-        ControlError::Unavailable(why) => of_unavailable(why),
+        ControlError::Unavailable(why) => from_unavailable(why),
         ControlError::Trim(storage::TrimError::BackupRunning) => Status::NOT_ACCEPTED,
         _ => Status::ERROR,
     }
 }
 
 /// A group that refused a join or a leave.
-pub(crate) fn of_group(error: &GroupError) -> Status {
+pub(crate) fn from_group_error(error: &GroupError) -> Status {
     match error {
         GroupError::Unknown(_) => Status::GROUP_NOT_FOUND,
         GroupError::NotMember(_) => Status::NOT_A_MEMBER,
@@ -250,28 +252,43 @@ mod tests {
 
     #[test]
     fn a_request_that_may_have_been_applied_is_never_reported_as_not_accepted() {
-        assert_eq!(of_append(&AppendError::Closed), Status(57));
-        assert_eq!(of_poll(&PollError::Closed), Status(57));
-        assert_eq!(of_offset(&Unavailable::Closed.into()), Status(57));
-        assert_eq!(of_offset(&OffsetError::Storage(storage::OffsetError::Closed)), Status(57));
-        assert_eq!(of_control(&Unavailable::Closed.into()), Status(57));
+        assert_eq!(from_append_error(&AppendError::Closed), Status(57));
+        assert_eq!(from_poll_error(&PollError::Closed), Status(57));
+        assert_eq!(from_offset_error(&Unavailable::Closed.into()), Status(57));
+        assert_eq!(
+            from_offset_error(&OffsetError::Storage(storage::OffsetError::Closed)),
+            Status(57)
+        );
+        assert_eq!(from_control_error(&Unavailable::Closed.into()), Status(57));
     }
 
     #[test]
     fn a_deletion_during_a_backup_can_be_retried() {
-        assert_eq!(of_change(&ChangeError::BackupRunning), Failure::Result(Status(58)));
-        assert_eq!(of_control(&ControlError::Trim(storage::TrimError::BackupRunning)), Status(58));
+        assert_eq!(
+            from_change_error(&ChangeError::BackupRunning),
+            Failure::InResultSection(Status(58))
+        );
+        assert_eq!(
+            from_control_error(&ControlError::Trim(storage::TrimError::BackupRunning)),
+            Status(58)
+        );
     }
 
     /// A client sends the very same request again: a reply that was kept would refuse it for ever.
     #[test]
-    fn a_change_that_found_no_room_is_not_the_last_word() {
-        for passing in [ChangeError::Busy, ChangeError::Closed] {
-            assert!(!of_change(&passing).is_final(), "{passing}");
+    fn a_transient_failure_of_a_change_is_not_final() {
+        for transient in [ChangeError::Busy, ChangeError::Closed] {
+            assert!(!from_change_error(&transient).is_final(), "{transient}");
         }
         assert!(
-            !Failure::Result(of_group(&GroupError::TooMany { what: "members", max: 1 })).is_final()
+            !Failure::InResultSection(from_group_error(&GroupError::TooMany {
+                what: "members",
+                max: 1
+            }))
+            .is_final()
         );
-        assert!(of_change(&ChangeError::TooFewPartitions { asked: 2, there: 1 }).is_final());
+        assert!(
+            from_change_error(&ChangeError::TooFewPartitions { asked: 2, there: 1 }).is_final()
+        );
     }
 }

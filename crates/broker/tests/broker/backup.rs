@@ -18,7 +18,9 @@ use tempfile::TempDir;
 use crate::accounts::{SECRET, create_token, create_user};
 use crate::client::{Client, join};
 use crate::launch::{PASSWORD_VARIABLE, broker, directory, program};
-use crate::messages::{From, ME, block, create, poll_body, polled, send, to, topic};
+use crate::messages::{
+    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition, topic,
+};
 
 const PASSWORD: &str = "only-in-the-backup";
 const DELETE_TOPIC: u8 = 134;
@@ -26,7 +28,7 @@ const DELETE_TOPIC: u8 = 134;
 fn start(launcher: Launcher) -> (Process, Client) {
     let program = launcher.start();
     let mut client = Client::connect(program.listen());
-    client.log_in(PASSWORD).done();
+    client.log_in(PASSWORD).expect_ok();
     (program, client)
 }
 
@@ -35,26 +37,30 @@ fn payload(offset: u64) -> String {
 }
 
 /// A broker with one topic and `messages` durable messages.
-fn source(data: &Path, messages: u64) -> (Process, Client) {
+fn start_source(data: &Path, messages: u64) -> (Process, Client) {
     let (program, mut client) = start(broker(data).env(PASSWORD_VARIABLE, PASSWORD));
-    create(&mut client, 1, &block(&[("durability", "persisted"), ("segment_size", "1MiB")]));
+    create(
+        &mut client,
+        1,
+        &options_block(&[("durability", "persisted"), ("segment_size", "1MiB")]),
+    );
     for offset in 0..messages {
-        assert_eq!(send(&mut client, &to(0), &[&payload(offset)]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(0), &[&payload(offset)]).status(), 0);
     }
     (program, client)
 }
 
 /// A broker that has only the stored password.
-fn restored(data: &Path) -> (Process, Client) {
+fn start_restored(data: &Path) -> (Process, Client) {
     start(broker(data).env_remove(PASSWORD_VARIABLE))
 }
 
 /// Checks every message and returns their number.
-fn count(client: &mut Client) -> u64 {
+fn check_and_count(client: &mut Client) -> u64 {
     let mut next = 0;
     loop {
-        let body = poll_body(&ME, Some(0), From::Offset(next), 100, false);
-        let messages = polled(&client.question(100, &body)).messages;
+        let body = poll_body(&CONSUMER, Some(0), PollFrom::Offset(next), 100, false);
+        let messages = parse_poll(&client.query(100, &body)).messages;
         if messages.is_empty() {
             return next;
         }
@@ -75,17 +81,17 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     let dir = directory();
     // Longer than a socket address.
     let data = dir.path().join("d".repeat(120));
-    let (program, mut client) = source(&data, 0);
-    let consumer = join([&ME, &topic(), &[1, 0, 0, 0, 0]]);
-    assert_eq!(send(&mut client, &to(0), &[&payload(0), &payload(1)]).status(), 0);
-    client.ask(161, &join([&consumer, &1_u64.to_le_bytes(), &[1]])).done();
-    create_user(&mut client, "alice", &[0]).done();
+    let (program, mut client) = start_source(&data, 0);
+    let consumer = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
+    assert_eq!(send(&mut client, &to_partition(0), &[&payload(0), &payload(1)]).status(), 0);
+    client.execute(161, &join([&consumer, &1_u64.to_le_bytes(), &[1]])).expect_ok();
+    create_user(&mut client, "alice", &[0]).expect_ok();
     let token = create_token(&mut client, "token", 0);
     let (sent, is_done) = (AtomicU64::new(2), AtomicBool::new(false));
     let (before, report) = thread::scope(|scope| {
         scope.spawn(|| {
             for offset in (2..10_000).take_while(|_| !is_done.load(Ordering::SeqCst)) {
-                assert_eq!(send(&mut client, &to(0), &[&payload(offset)]).status(), 0);
+                assert_eq!(send(&mut client, &to_partition(0), &[&payload(offset)]).status(), 0);
                 sent.store(offset + 1, Ordering::SeqCst);
             }
         });
@@ -97,19 +103,19 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     assert!(report.contains("copy, partitions: 1") && !report.contains("linked: 0"), "{report}");
     assert_eq!(fs::metadata(data.join("control.sock")).unwrap().mode() & 0o777, 0o600);
     backup(&dir, data.to_str().unwrap(), "copy").run().expect(1, "copy is not empty");
-    assert_eq!(count(&mut client), sent.into_inner());
-    client.ask(DELETE_TOPIC, &topic()).done();
+    assert_eq!(check_and_count(&mut client), sent.into_inner());
+    client.execute(DELETE_TOPIC, &topic()).expect_ok();
     let log = program.terminate();
     for event in ["backup_started", "backup_completed", "backup_failed"] {
         assert!(log.contains(event), "{event}: {log}");
     }
     assert!(!data.join("control.sock").exists());
 
-    let (program, mut client) = restored(&dir.path().join("copy"));
-    assert!(count(&mut client) >= before);
-    assert_eq!(client.question(120, &consumer).body[12..], 1_u64.to_le_bytes());
-    client.log_in_with("1.0", &[&token]).done();
-    client.log_in_with("1.0", &["alice", SECRET]).done();
+    let (program, mut client) = start_restored(&dir.path().join("copy"));
+    assert!(check_and_count(&mut client) >= before);
+    assert_eq!(client.query(120, &consumer).body[12..], 1_u64.to_le_bytes());
+    client.log_in_with("1.0", &[&token]).expect_ok();
+    client.log_in_with("1.0", &["alice", SECRET]).expect_ok();
     assert!(program.terminate().contains("not_clean=0"));
 }
 
@@ -117,18 +123,18 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
 fn a_backup_needs_no_broker_and_a_stale_socket_is_replaced() {
     let dir = directory();
     let data = dir.path().join("data");
-    drop(source(&data, 3));
+    drop(start_source(&data, 3));
     assert!(data.join("control.sock").exists());
     backup(&dir, "data", "offline").run().success();
-    assert_eq!(count(&mut restored(&dir.path().join("offline")).1), 3);
-    let (program, _) = restored(&data);
+    assert_eq!(check_and_count(&mut start_restored(&dir.path().join("offline")).1), 3);
+    let (program, _) = start_restored(&data);
     backup(&dir, "data", "online").run().success();
     let log = program.terminate();
     assert!(log.contains("backup_completed") && log.contains("omitted_messages"), "{log}");
 }
 
 #[test]
-fn a_backup_of_what_is_no_data_directory_creates_nothing() {
+fn a_backup_of_an_invalid_data_directory_creates_nothing() {
     let dir = directory();
     backup(&dir, "typo", "copy")
         .run()
@@ -142,12 +148,12 @@ fn an_interrupted_backup_is_reported_and_refused() {
     for is_killed in [true, false] {
         let dir = directory();
         let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
-        let (program, mut client) = source(&data, 1);
+        let (program, mut client) = start_source(&data, 1);
         // A sparse file that keeps the backup running.
         File::create(data.join("ballast")).unwrap().set_len(8 << 30).unwrap();
         let running = backup(&dir, "data", "copy").spawn();
         until("copying", || copy.join("ballast").exists(), |exists| *exists);
-        assert_eq!(client.ask(DELETE_TOPIC, &topic()).result(), 58);
+        assert_eq!(client.execute(DELETE_TOPIC, &topic()).result(), 58);
         backup(&dir, "data", "second").run().expect(1, "another backup is running");
         match is_killed {
             true => drop(program),
@@ -163,7 +169,7 @@ fn an_interrupted_backup_is_reported_and_refused() {
 fn bad_backup_requests_are_refused_and_a_disconnect_does_not_cancel() {
     let dir = directory();
     let data = dir.path().join("data");
-    let (program, _) = source(&data, 1);
+    let (program, _) = start_source(&data, 1);
     // The build directory's path may be too long for a socket address.
     let opened = File::open(&data).unwrap();
     let socket = format!("/proc/self/fd/{}/control.sock", std::os::fd::AsRawFd::as_raw_fd(&opened));
@@ -197,11 +203,11 @@ fn bad_backup_requests_are_refused_and_a_disconnect_does_not_cancel() {
 }
 
 #[test]
-fn a_broker_without_its_backup_socket_serves() {
+fn a_broker_that_cannot_bind_its_control_socket_still_serves() {
     let dir = directory();
     fs::create_dir_all(dir.path().join("data/control.sock")).unwrap();
-    let (program, mut client) = source(&dir.path().join("data"), 1);
+    let (program, mut client) = start_source(&dir.path().join("data"), 1);
     backup(&dir, "data", "copy").run().expect(1, "nothing listens on its control socket");
-    assert_eq!(count(&mut client), 1);
+    assert_eq!(check_and_count(&mut client), 1);
     assert!(program.terminate().contains("control_unavailable"));
 }

@@ -1,75 +1,75 @@
 //! Nothing but a greeting is answered before a login: every operation and every code there is.
 
 use crate::client::{Client, PASSWORD};
-use crate::running::Running;
+use crate::running::TestBroker;
 
 /// What a stranger may get.
 #[derive(Debug, PartialEq, Eq)]
-enum Got {
+enum Response {
     Pong,
     Unauthenticated,
-    PutOut(u8),
+    Evicted(u8),
     /// Passed over: nothing, until something else is asked.
-    Nothing,
+    Ignored,
 }
 
 /// The answer to `frame`, told apart from that to the greeting behind it.
-fn got(client: &mut Client, frame: &[u8]) -> Got {
-    let mut greeting = client.frame(2, 1, &[]);
+fn response_to(client: &mut Client, frame: &[u8]) -> Response {
+    let mut ping = client.frame(2, 1, &[]);
     // The reply gives the time back.
-    greeting[160..168].copy_from_slice(&77_u64.to_le_bytes());
-    client.send_raw(&[frame, &greeting].concat());
+    ping[160..168].copy_from_slice(&77_u64.to_le_bytes());
+    client.send_raw(&[frame, &ping].concat());
     let reply = client.receive();
     if reply.command() == 8 && reply.header[192..200] == 77_u64.to_le_bytes() {
-        return Got::Nothing;
+        return Response::Ignored;
     }
-    let answer = match (reply.command(), reply.body.len()) {
-        (13, 0) => Got::PutOut(reply.eviction()),
-        (8, 0) if reply.status() == 40 => Got::Unauthenticated,
-        (8, 0) if reply.status() == 0 => Got::Pong,
+    let response = match (reply.command(), reply.body.len()) {
+        (13, 0) => Response::Evicted(reply.eviction_reason()),
+        (8, 0) if reply.status() == 40 => Response::Unauthenticated,
+        (8, 0) if reply.status() == 0 => Response::Pong,
         _ => panic!("a stranger was told {reply:?}"),
     };
     assert_eq!(client.receive().status(), 0, "the greeting");
-    answer
+    response
 }
 
 #[test]
-fn every_operation_wants_a_login() {
-    let broker = Running::start();
+fn every_operation_requires_a_login() {
+    let broker = TestBroker::start();
     let mut client = broker.connect();
     let known: Vec<u8> = (128..=149).chain(160..=162).collect();
     for operation in 0..=255_u8 {
         let expected = match operation {
-            1 => Got::PutOut(15),
+            1 => Response::Evicted(15),
             // A ping among questions comes below.
-            2 => Got::Unauthenticated,
+            2 => Response::Unauthenticated,
             // Nobody is logged in then, as before.
-            3 => Got::Pong,
-            known_one if known.contains(&known_one) => Got::PutOut(1),
-            _ => Got::Nothing,
+            3 => Response::Pong,
+            known_one if known.contains(&known_one) => Response::Evicted(1),
+            _ => Response::Ignored,
         };
         for body in [&[][..], &[0; 40], &[255; 300]] {
             let frame = client.frame(operation, 0, body);
-            assert_eq!(got(&mut client, &frame), expected, "operation {operation}");
+            assert_eq!(response_to(&mut client, &frame), expected, "operation {operation}");
         }
     }
-    client.log_in(PASSWORD).done();
-    assert!(client.question(201, &[]).body.is_empty(), "nothing was made");
+    client.log_in(PASSWORD).expect_ok();
+    assert!(client.query(201, &[]).body.is_empty(), "nothing was made");
 }
 
 #[test]
-fn every_question_but_a_greeting_wants_a_login() {
-    let broker = Running::start();
+fn every_query_except_a_ping_requires_a_login() {
+    let broker = TestBroker::start();
     let mut client = broker.connect();
     let codes = (0..1000_u32).chain([u32::MAX, 1 << 16, 1 << 31]);
     for code in codes {
         let expected = match code {
-            1 => Got::Pong,
+            1 => Response::Pong,
             // Logins of an older protocol.
-            38 | 44 => Got::PutOut(15),
-            _ => Got::Unauthenticated,
+            38 | 44 => Response::Evicted(15),
+            _ => Response::Unauthenticated,
         };
         let frame = client.frame(2, code, &[1, 1, 4, 0, 0, 0, 0]);
-        assert_eq!(got(&mut client, &frame), expected, "code {code}");
+        assert_eq!(response_to(&mut client, &frame), expected, "code {code}");
     }
 }

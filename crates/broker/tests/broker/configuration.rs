@@ -7,13 +7,13 @@ use tempfile::TempDir;
 use crate::launch::{broker, directory, log_in, program};
 
 /// The program's working directory, with `HOME` at `me` below it.
-struct Place(TempDir);
+struct WorkDir(TempDir);
 
-impl Place {
-    fn new() -> Place {
+impl WorkDir {
+    fn new() -> WorkDir {
         let dir = directory();
         fs::create_dir(dir.path().join("me")).unwrap();
-        Place(dir)
+        WorkDir(dir)
     }
 
     /// The exit code, and the output without comments. `file` is the configuration.
@@ -27,14 +27,14 @@ impl Place {
         (output.status.code().unwrap(), lines.join("\n"))
     }
 
-    fn print(&self, file: &str) -> (i32, String) {
+    fn print_config(&self, file: &str) -> (i32, String) {
         self.run(file.as_bytes(), &["--print-config"], &[("CORELOG_DATA", "d")])
     }
 }
 
 #[test]
-fn ordinary_forms_equal_the_clean_one() {
-    let place = Place::new();
+fn alternative_option_spellings_equal_the_canonical_one() {
+    let work_dir = WorkDir::new();
     let set = rustix::thread::sched_getaffinity(None).unwrap();
     let cpu = (0..).find(|cpu| set.is_set(*cpu)).unwrap();
     let next = cpu + 1;
@@ -57,17 +57,17 @@ fn ordinary_forms_equal_the_clean_one() {
         ("journal = 'AUTO'", "journal = 'auto'"),
         ("metrics = 'off'\nshards = 'auto'\ncpus = 'ALL'\nruntime = 'auto'", ""),
     ] {
-        let expected = place.print(clean);
+        let expected = work_dir.print_config(clean);
         assert_eq!(expected.0, 0, "{clean}: {}", expected.1);
-        assert_eq!(place.print(form), expected, "{form}");
+        assert_eq!(work_dir.print_config(form), expected, "{form}");
     }
     let env = [("CORELOG_DATA", "d\r"), ("CORELOG_SHARDS", "2\r")];
-    assert_eq!(place.run(b"", &["--print-config"], &env), place.print("shards = 2"));
+    assert_eq!(work_dir.run(b"", &["--print-config"], &env), work_dir.print_config("shards = 2"));
 }
 
 #[test]
 fn ambiguous_and_mistyped_options_name_the_cause() {
-    let place = Place::new();
+    let work_dir = WorkDir::new();
     for (file, why) in [
         ("listen = 'localhost'", "the port is missing"),
         ("listen = 8090", "127.0.0.1:8090 for this machine only, or 0.0.0.0:8090"),
@@ -91,7 +91,7 @@ fn ambiguous_and_mistyped_options_name_the_cause() {
         ("data = '$STATE/x'", "variables other than $HOME are not expanded"),
         ("data = '\"x\"'", "the quotes are part of the value"),
     ] {
-        let (code, text) = place.print(file);
+        let (code, text) = work_dir.print_config(file);
         assert!(code == 2 && text.contains(why), "{file}: {text}");
     }
     for (file, args, why) in [
@@ -102,35 +102,36 @@ fn ambiguous_and_mistyped_options_name_the_cause() {
         (b"", &["--config", "\x1b[2J"], "\\u{1b}[2J: No such file"),
         (b"", &["--backup", "x", "--rebuild-catalog"], "cannot be used with"),
     ] {
-        let (code, text) = place.run(file, args, &[]);
+        let (code, text) = work_dir.run(file, args, &[]);
         assert!(code == 2 && text.contains(why), "{why}: {text}");
     }
 }
 
 #[test]
-fn the_journal_options_come_from_every_source() {
-    let place = Place::new();
-    let expected = place.print("journal = true\njournal_bytes = '4GiB'\nopen_lazily = false");
+fn journal_options_can_be_set_by_file_flag_and_variable() {
+    let work_dir = WorkDir::new();
+    let expected =
+        work_dir.print_config("journal = true\njournal_bytes = '4GiB'\nopen_lazily = false");
     let lines = "\njournal = true\njournal_bytes = \"4GiB\"\nopen_lazily = false\n";
     assert!(expected.0 == 0 && expected.1.contains(lines), "{}", expected.1);
     let flags = "--data d --journal --journal-bytes 4GiB --open-lazily=false --print-config";
     let flags: Vec<_> = flags.split(' ').collect();
-    assert_eq!(place.run(b"journal = false\nopen_lazily = true", &flags, &[]), expected);
+    assert_eq!(work_dir.run(b"journal = false\nopen_lazily = true", &flags, &[]), expected);
     let env = [
         ("CORELOG_DATA", "d"),
         ("CORELOG_JOURNAL", "1"),
         ("CORELOG_JOURNAL_BYTES", "4096MiB"),
         ("CORELOG_OPEN_LAZILY", "no"),
     ];
-    assert_eq!(place.run(b"", &["--print-config"], &env), expected);
+    assert_eq!(work_dir.run(b"", &["--print-config"], &env), expected);
     // Saved with a value, it would no longer follow `journal`.
-    assert!(place.print("journal = true").1.contains("# open_lazily is not set"));
+    assert!(work_dir.print_config("journal = true").1.contains("# open_lazily is not set"));
 }
 
 #[test]
 fn a_tilde_is_the_home_directory_in_every_source() {
-    let place = Place::new();
-    let expected = format!("data = \"{}/me/x\"", place.0.path().display());
+    let work_dir = WorkDir::new();
+    let expected = format!("data = \"{}/me/x\"", work_dir.0.path().display());
     for (file, args, env) in [
         ("data = '~/x'", &["--print-config"][..], &[][..]),
         ("data = '${HOME}/x'", &["--print-config", "--config=~/b.toml"], &[]),
@@ -138,26 +139,26 @@ fn a_tilde_is_the_home_directory_in_every_source() {
         ("", &["--print-config"], &[("CORELOG_DATA", "~/x")]),
         ("", &["--print-config", "--data=~/x"], &[]),
     ] {
-        let (_, text) = place.run(file.as_bytes(), args, env);
+        let (_, text) = work_dir.run(file.as_bytes(), args, env);
         assert!(text.contains(&expected), "{file} {args:?} {env:?}: {text}");
     }
-    let launcher = broker("~/x").dir(&place.0).env("HOME", place.0.path().join("me"));
+    let launcher = broker("~/x").dir(&work_dir.0).env("HOME", work_dir.0.path().join("me"));
     let process = launcher.flags("--listen localhost:0").start();
     log_in(&process);
     process.terminate();
-    assert_eq!(place.run(b"data = '~/x'", &["--backup=~/y"], &[]).0, 0);
-    assert!(place.0.path().join("me/y/catalog.redb").exists());
-    assert!(!place.0.path().join("~").exists());
+    assert_eq!(work_dir.run(b"data = '~/x'", &["--backup=~/y"], &[]).0, 0);
+    assert!(work_dir.0.path().join("me/y/catalog.redb").exists());
+    assert!(!work_dir.0.path().join("~").exists());
 
-    let print = |env| place.run(b"data = '~/x'", &["--print-config"], env).1;
+    let print = |env| work_dir.run(b"data = '~/x'", &["--print-config"], env).1;
     assert!(print(&[("HOME", "")]).contains("HOME is not set"));
-    fs::create_dir_all(place.0.path().join("~/x")).unwrap();
+    fs::create_dir_all(work_dir.0.path().join("~/x")).unwrap();
     assert!(print(&[]).contains("write \"./~/x\" or"), "{}", print(&[]));
 }
 
 #[test]
-fn print_config_refuses_what_startup_refuses() {
-    let place = Place::new();
+fn print_config_refuses_the_same_options_as_startup() {
+    let work_dir = WorkDir::new();
     let conflict =
         ["engine_write_bytes =", "engine_cache_bytes (1073741824)", "engine_lease_bytes"];
     for (flags, parts) in [
@@ -174,12 +175,12 @@ fn print_config_refuses_what_startup_refuses() {
     ] {
         let mut args = vec!["--data", "d", "--listen", "127.0.0.1:0"];
         args.extend(flags.split(' '));
-        let (code, text) = place.run(b"", &args, &[]);
+        let (code, text) = work_dir.run(b"", &args, &[]);
         assert!(code == 1 && parts.iter().all(|part| text.contains(part)), "{flags}: {text}");
         args.push("--print-config");
-        assert_eq!(place.run(b"", &args, &[]), (code, text));
+        assert_eq!(work_dir.run(b"", &args, &[]), (code, text));
     }
-    let (code, text) = place.print("listen = '0.0.0.0:9'\nmetrics = 'localhost:9'");
+    let (code, text) = work_dir.print_config("listen = '0.0.0.0:9'\nmetrics = 'localhost:9'");
     assert!(code == 1 && text.contains("listen (0.0.0.0:9) and metrics (127.0.0.1:9)"), "{text}");
-    assert!(!place.0.path().join("d").exists());
+    assert!(!work_dir.0.path().join("d").exists());
 }

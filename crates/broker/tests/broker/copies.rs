@@ -10,15 +10,15 @@ use corelog::machine::Runtime;
 use corelog::{BatchBuilder, Message};
 
 use crate::client::{Client, join};
-use crate::messages::{self, From, ME};
-use crate::running::Running;
+use crate::messages::{self, CONSUMER, PollFrom};
+use crate::running::TestBroker;
 
 /// The tolerance: up to 4 KiB of a batch arrive with its header, and up to 4 KiB are saved for the next write.
-const SLACK: f64 = 0.1;
+const TOLERANCE: f64 = 0.1;
 
 /// What is sent: messages of 1,000 bytes a batch, batches, and the copies that are due. How often a
 /// lone message's block is written again depends on the disk.
-const SHAPES: [(u32, usize, Option<f64>); 3] =
+const WORKLOADS: [(u32, usize, Option<f64>); 3] =
     [(1000, 24, Some(1.0)), (100, 100, Some(1.0)), (1, 300, None)];
 
 // Copies are counted per process, and other tests move uninitialised memory that once held a payload.
@@ -28,10 +28,10 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
     if !corelog_testkit::process::runs_alone(name) {
         return;
     }
-    interpose::check();
+    interpose::self_test();
     for runtime in [Runtime::Glommio, Runtime::Ring] {
-        for (messages, batches, due) in SHAPES {
-            let broker = Running::start_with(move |config| {
+        for (messages, batches, expected) in WORKLOADS {
+            let broker = TestBroker::start_with(move |config| {
                 config.runtime = Some(runtime);
                 config.metrics = Some("127.0.0.1:0".parse().unwrap());
             });
@@ -39,16 +39,19 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
             // Two shards: some are the connection's own, the others are sent on.
             messages::create(&mut client, 4, &[]);
             let what = format!("{messages} a batch on {runtime}");
-            let (bytes, copied) = sent(&mut client, messages, batches);
+            let (bytes, copied) = send_counting_copies(&mut client, messages, batches);
             // While the disk is congested, the log moves unwritten bytes into larger buffers. That
             // depends on the machine, so storage's tests bound it on a simulated disk.
             let carried = broker.http().metric("corelog_log_carried_bytes_total");
             let copies = (copied as f64 - carried) / bytes as f64;
             println!("{what}: {copies:.3} copies in, besides {carried} carried bytes");
-            if let Some(due) = due {
-                assert!((copies - due).abs() < SLACK, "{what}: {copies:.3} copies of a byte");
+            if let Some(expected) = expected {
+                assert!(
+                    (copies - expected).abs() < TOLERANCE,
+                    "{what}: {copies:.3} copies of a byte"
+                );
             }
-            let (polled, copied) = polled(&mut client, messages);
+            let (polled, copied) = poll_counting_copies(&mut client, messages);
             assert!(polled * 10 > bytes * 9, "{what}: {polled} of {bytes} bytes were polled");
             assert_eq!(copied, 0, "{what}: copied on the way out");
         }
@@ -56,15 +59,15 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
 }
 
 /// Sends to all partitions in turn, and has all of it written: bytes of messages, and those copied.
-fn sent(client: &mut Client, messages: u32, batches: usize) -> (u64, u64) {
-    let payload = vec![interpose::PAYLOAD; 1000];
+fn send_counting_copies(client: &mut Client, messages: u32, batches: usize) -> (u64, u64) {
+    let payload = vec![interpose::PAYLOAD_BYTE; 1000];
     let mut batch = BatchBuilder::new();
     for _ in 0..messages {
         batch.push(Message::new(&payload)).unwrap();
     }
     let batch = batch.finish().unwrap().to_vec();
     let frame = |to: usize| {
-        let body = messages::send_body(&messages::to(to as u32 % 4), messages, &batch);
+        let body = messages::send_body(&messages::to_partition(to as u32 % 4), messages, &batch);
         client.frame(160, 0, &body)
     };
     let frames: Vec<_> = (0..batches).map(frame).collect();
@@ -72,7 +75,7 @@ fn sent(client: &mut Client, messages: u32, batches: usize) -> (u64, u64) {
         client.frame(2, 102, &join([&messages::topic(), &partition.to_le_bytes(), &[0]]))
     };
     let flushes: Vec<_> = (0..4).map(flush).collect();
-    let ((), copied) = interpose::copied(|| {
+    let ((), copied) = interpose::count_copied_bytes(|| {
         for frame in frames.iter().chain(&flushes) {
             client.send_raw(frame);
             assert_eq!(client.receive().status(), 0);
@@ -82,15 +85,15 @@ fn sent(client: &mut Client, messages: u32, batches: usize) -> (u64, u64) {
 }
 
 /// Polls all of it: bytes that came, and those copied.
-fn polled(client: &mut Client, messages: u32) -> (u64, u64) {
-    interpose::copied(|| {
+fn poll_counting_copies(client: &mut Client, messages: u32) -> (u64, u64) {
+    interpose::count_copied_bytes(|| {
         let mut bytes = 0;
         for partition in 0..4 {
             let mut offset = 0;
             loop {
-                let from = From::Offset(offset);
-                let poll = messages::poll_body(&ME, Some(partition), from, messages, false);
-                let reply = client.question(100, &poll);
+                let from = PollFrom::Offset(offset);
+                let poll = messages::poll_body(&CONSUMER, Some(partition), from, messages, false);
+                let reply = client.query(100, &poll);
                 assert_eq!(reply.status(), 0);
                 if reply.body.len() <= 16 {
                     break;

@@ -3,46 +3,52 @@
 use corelog::machine::Runtime;
 
 use crate::client::{Client, Reply, join};
-use crate::messages::{From, ME, Polled, create, poll_body, polled, send, to, topic};
-use crate::running::Running;
+use crate::messages::{
+    CONSUMER, PollFrom, PollReply, create, parse_poll, poll_body, send, to_partition, topic,
+};
+use crate::running::TestBroker;
 
-fn poll(client: &mut Client, from: From, count: u32) -> Polled {
-    polled(&client.question(100, &poll_body(&ME, Some(0), from, count, false)))
+fn poll(client: &mut Client, from: PollFrom, count: u32) -> PollReply {
+    parse_poll(&client.query(100, &poll_body(&CONSUMER, Some(0), from, count, false)))
 }
 
-fn texts(polled: &Polled) -> Vec<&str> {
+fn texts(polled: &PollReply) -> Vec<&str> {
     polled.messages.iter().map(|(_, text)| text.as_str()).collect()
 }
 
 #[test]
-fn messages_come_back_by_every_strategy_also_after_a_restart() {
-    come_back(Runtime::Glommio);
+fn every_polling_strategy_works_before_and_after_a_restart() {
+    check_polling_strategies(Runtime::Glommio);
 }
 
 #[test]
-fn messages_come_back_on_the_other_runtime_too() {
-    come_back(Runtime::Ring);
+fn every_polling_strategy_works_on_the_ring_runtime() {
+    check_polling_strategies(Runtime::Ring);
 }
 
-fn come_back(runtime: Runtime) {
-    let mut broker = Running::start_with(move |config| config.runtime = Some(runtime));
+fn check_polling_strategies(runtime: Runtime) {
+    let mut broker = TestBroker::start_with(move |config| config.runtime = Some(runtime));
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
-    let first = send(&mut client, &to(0), &["a", "b", "c"]);
+    let first = send(&mut client, &to_partition(0), &["a", "b", "c"]);
     assert_eq!(first.body[16..24], 0_u64.to_le_bytes());
-    let second = send(&mut client, &to(0), &["d", "e"]);
+    let second = send(&mut client, &to_partition(0), &["d", "e"]);
     assert_eq!(second.body[16..24], 3_u64.to_le_bytes());
     let check = |client: &mut Client| {
-        let all = poll(client, From::First, 100);
+        let all = poll(client, PollFrom::First, 100);
         assert_eq!((all.last_offset, texts(&all)), (4, vec!["a", "b", "c", "d", "e"]));
         assert_eq!(all.messages.iter().map(|(o, _)| *o).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
-        assert_eq!(texts(&poll(client, From::Offset(1), 3)), ["b", "c", "d"]);
-        assert_eq!(texts(&poll(client, From::Last, 2)), ["d", "e"]);
-        assert_eq!(texts(&poll(client, From::Next, 1)), ["a"], "nothing was stored");
-        assert_eq!(texts(&poll(client, From::Timestamp(0), 2)), ["a", "b"]);
-        assert!(poll(client, From::Timestamp(u64::MAX), 2).messages.is_empty());
-        assert!(poll(client, From::Offset(5), 2).messages.is_empty());
-        assert_eq!(poll(client, From::First, 0).last_offset, 4, "no messages, and how far it is");
+        assert_eq!(texts(&poll(client, PollFrom::Offset(1), 3)), ["b", "c", "d"]);
+        assert_eq!(texts(&poll(client, PollFrom::Last, 2)), ["d", "e"]);
+        assert_eq!(texts(&poll(client, PollFrom::Next, 1)), ["a"], "nothing was stored");
+        assert_eq!(texts(&poll(client, PollFrom::Timestamp(0), 2)), ["a", "b"]);
+        assert!(poll(client, PollFrom::Timestamp(u64::MAX), 2).messages.is_empty());
+        assert!(poll(client, PollFrom::Offset(5), 2).messages.is_empty());
+        assert_eq!(
+            poll(client, PollFrom::First, 0).last_offset,
+            4,
+            "no messages, and how far it is"
+        );
     };
     check(&mut client);
     drop(client);
@@ -51,34 +57,34 @@ fn come_back(runtime: Runtime) {
 }
 
 #[test]
-fn offsets_are_stored_told_deleted_and_kept() {
-    let mut broker = Running::start();
+fn offsets_are_stored_reported_deleted_and_survive_a_restart() {
+    let mut broker = TestBroker::start();
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
-    send(&mut client, &to(0), &["a", "b", "c"]);
-    let path = join([&ME, &topic(), &[1, 0, 0, 0, 0]]);
-    let get = |client: &mut Client| client.question(120, &path).body;
+    send(&mut client, &to_partition(0), &["a", "b", "c"]);
+    let path = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
+    let get = |client: &mut Client| client.query(120, &path).body;
     assert!(get(&mut client).is_empty(), "nothing is stored");
-    let body = poll_body(&ME, Some(0), From::Next, 2, true);
-    assert_eq!(texts(&polled(&client.question(100, &body))), ["a", "b"]);
-    assert_eq!(texts(&polled(&client.question(100, &body))), ["c"]);
+    let body = poll_body(&CONSUMER, Some(0), PollFrom::Next, 2, true);
+    assert_eq!(texts(&parse_poll(&client.query(100, &body))), ["a", "b"]);
+    assert_eq!(texts(&parse_poll(&client.query(100, &body))), ["c"]);
     let stored = |offset: u64| join([&[0; 4], &2_u64.to_le_bytes(), &offset.to_le_bytes()]);
     assert_eq!(get(&mut client), stored(2), "polling has stored it");
     let store = |offset: u64| join([&path, &offset.to_le_bytes(), &[1]]);
-    client.ask(161, &store(0)).done();
-    assert_eq!(client.ask(161, &store(3)).status(), 4100, "there is no such message");
+    client.execute(161, &store(0)).expect_ok();
+    assert_eq!(client.execute(161, &store(3)).status(), 4100, "there is no such message");
     drop(client);
     broker.restart();
     let mut client = broker.log_in();
     assert_eq!(get(&mut client), stored(0), "it went back, and stayed there");
-    client.ask(162, &join([&path, &[1]])).done();
-    assert_eq!(client.ask(162, &join([&path, &[1]])).status(), 3021);
+    client.execute(162, &join([&path, &[1]])).expect_ok();
+    assert_eq!(client.execute(162, &join([&path, &[1]])).status(), 3021);
     assert!(get(&mut client).is_empty());
 }
 
 #[test]
-fn keys_and_turns_find_their_partitions() {
-    let broker = Running::start();
+fn key_and_round_robin_partitioning_select_the_right_partitions() {
+    let broker = TestBroker::start();
     let mut client = broker.log_in();
     create(&mut client, 3, &[]);
     let partition = |reply: Reply| {
@@ -91,31 +97,31 @@ fn keys_and_turns_find_their_partitions() {
     assert_eq!(partition(send(&mut client, &key, &["k"])), 1);
     let turns: Vec<u32> = (0..4).map(|_| partition(send(&mut client, &[1, 0], &["t"]))).collect();
     assert_eq!(turns, [0, 1, 2, 0]);
-    assert_eq!(send(&mut client, &to(3), &["x"]).status(), 20, "there is no partition 3");
+    assert_eq!(send(&mut client, &to_partition(3), &["x"]).status(), 20, "there is no partition 3");
 }
 
 #[test]
-fn a_topic_that_asks_for_it_is_answered_when_it_is_durable() {
-    let broker = Running::start();
+fn a_send_with_enforce_fsync_is_acknowledged_only_when_durable() {
+    let broker = TestBroker::start();
     let mut client = broker.log_in();
     // `enforce_fsync`: a string key, a bool.
     let option = [&[2, 13, 0, 0, 0][..], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]].concat();
     create(&mut client, 1, &option);
-    send(&mut client, &to(0), &["kept"]);
+    send(&mut client, &to_partition(0), &["kept"]);
     // Polls end at what is durable there, so that it is seen says that it was.
-    assert_eq!(texts(&poll(&mut client, From::First, 1)), ["kept"]);
+    assert_eq!(texts(&poll(&mut client, PollFrom::First, 1)), ["kept"]);
 }
 
 #[test]
-fn a_flush_reaches_the_device() {
-    let broker = Running::start();
+fn a_flush_succeeds_with_and_without_fsync_and_rejects_other_flags() {
+    let broker = TestBroker::start();
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
-    send(&mut client, &to(0), &["a"]);
+    send(&mut client, &to_partition(0), &["a"]);
     let flush = |fsync: u8| join([&topic(), &[0; 4], &[fsync]]);
     for fsync in [0, 1] {
-        let reply = client.question(102, &flush(fsync));
+        let reply = client.query(102, &flush(fsync));
         assert_eq!((reply.status(), reply.body.len()), (0, 0));
     }
-    assert_eq!(client.question(102, &flush(2)).status(), 3);
+    assert_eq!(client.query(102, &flush(2)).status(), 3);
 }

@@ -46,14 +46,14 @@ fn the_root_password_comes_from_a_file_by_the_usual_precedence() {
     ] {
         fs::write(dir.path().join("secret"), contents).unwrap();
         let program = start(&dir, words);
-        Client::connect(program.listen()).log_in(password).done();
+        Client::connect(program.listen()).log_in(password).expect_ok();
         program.terminate();
     }
     run(&dir, "--root-password-file absent --backup copy").unwrap();
 }
 
 #[test]
-fn an_unusable_password_file_is_named_and_not_quoted() {
+fn an_unusable_password_file_is_reported_without_its_contents() {
     let dir = directory();
     for (contents, words, expected) in [
         ("\n", "secret", "secret: the password must be 3 to 100 bytes long, got 0"),
@@ -142,13 +142,13 @@ fn a_single_node_advertises_the_configured_address_or_the_one_reached() {
             start(&dir, &format!("CORELOG_ROOT_PASSWORD=iggy --listen 0.0.0.0:0 {words}"));
         let bound = program.listen().port();
         let mut client = Client::connect(SocketAddr::from(([127, 0, 0, 1], bound)));
-        client.log_in(PASSWORD).done();
+        client.log_in(PASSWORD).expect_ok();
         let expected = join([
             &[host.len() as u8, 0, 0, 0],
             host.as_bytes(),
             &port.unwrap_or(bound).to_le_bytes(),
         ]);
-        let body = client.question(12, &[]).body;
+        let body = client.query(12, &[]).body;
         assert!(body.windows(expected.len()).any(|it| it == expected), "{}", body.escape_ascii());
         drop(client);
         program.terminate();
@@ -157,7 +157,7 @@ fn a_single_node_advertises_the_configured_address_or_the_one_reached() {
 }
 
 #[test]
-fn other_protocols_are_closed_without_a_timeout_and_named() {
+fn clients_of_other_protocols_are_disconnected_at_once_and_logged() {
     let dir = directory();
     let program = broker(&dir).start();
     let address = program.listen();
@@ -183,7 +183,7 @@ fn other_protocols_are_closed_without_a_timeout_and_named() {
 }
 
 #[test]
-fn without_io_uring_it_falls_back_and_logs_that_once_unless_a_runtime_is_chosen() {
+fn the_fallback_from_io_uring_is_logged_once_unless_a_runtime_is_chosen() {
     let dir = directory();
     corelog_testkit::without_io_uring(rustix::io::Errno::PERM.raw_os_error(), || {
         for (words, warnings) in [("", 1), ("--runtime epoll", 0)] {

@@ -5,31 +5,31 @@ use std::net::TcpStream;
 
 use corelog_testkit::broker::Metrics;
 
-use crate::messages::{From, ME, create, poll_body, send, to};
-use crate::running::Running;
+use crate::messages::{CONSUMER, PollFrom, create, poll_body, send, to_partition};
+use crate::running::TestBroker;
 
-fn with_metrics() -> Running {
-    Running::start_with(|config| config.metrics = Some("127.0.0.1:0".parse().unwrap()))
+fn with_metrics() -> TestBroker {
+    TestBroker::start_with(|config| config.metrics = Some("127.0.0.1:0".parse().unwrap()))
 }
 
 #[test]
-fn what_was_done_is_told_by_the_rules_of_the_format() {
+fn requests_are_counted_in_valid_exposition_format() {
     let broker = with_metrics();
     let http = broker.http();
     http.await_value("corelog_broker_connections", 0.0);
     let mut client = broker.log_in();
     create(&mut client, 2, &[]);
     for sent in 1..=10 {
-        assert_eq!(send(&mut client, &to(1), &["a", "b"]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(1), &["a", "b"]).status(), 0);
         // This also spaces the requests: those less than 20 us apart are only sampled for the histogram.
         http.await_value("corelog_append_batches_total", sent.into());
     }
     for partition in 0..2 {
-        client.question(100, &poll_body(&ME, Some(partition), From::First, 100, false));
+        client.query(100, &poll_body(&CONSUMER, Some(partition), PollFrom::First, 100, false));
     }
-    assert_eq!(client.ask(130, &[2, 1, b'x']).result(), 1009);
-    assert_eq!(client.question(9999, &[]).status(), 3);
-    assert_eq!(broker.connect().log_in("wrong").eviction(), 9);
+    assert_eq!(client.execute(130, &[2, 1, b'x']).result(), 1009);
+    assert_eq!(client.query(9999, &[]).status(), 3);
+    assert_eq!(broker.connect().log_in("wrong").eviction_reason(), 9);
     let expected = [
         ("corelog_append_messages_total", 20.0),
         (r#"corelog_append_seconds_count{ack="appended"}"#, 10.0),
@@ -51,9 +51,9 @@ fn what_was_done_is_told_by_the_rules_of_the_format() {
     }
     let samples = http.metrics();
     assert!(samples.sum("process_resident_memory_bytes") > 1e6);
-    buckets_only_grow(&samples);
+    assert_buckets_are_cumulative(&samples);
     // Counters go on, they do not begin anew.
-    send(&mut client, &to(0), &["c"]);
+    send(&mut client, &to_partition(0), &["c"]);
     http.await_value("corelog_append_batches_total", 11.0);
     http.await_get("/metrics?x", 200, "corelog_build_info");
     let later = http.metrics().0;
@@ -64,18 +64,18 @@ fn what_was_done_is_told_by_the_rules_of_the_format() {
 }
 
 #[test]
-fn every_shard_exports_the_commands_that_it_has_not_served() {
-    let broker = Running::start_with(|config| {
+fn every_shard_exports_zero_counters_for_commands_it_has_not_served() {
+    let broker = TestBroker::start_with(|config| {
         (config.shards, config.metrics) = (Some(12), "127.0.0.1:0".parse().ok());
     });
-    (0..60).for_each(|_| assert_eq!(broker.connect().question(1, &[]).status(), 0));
+    (0..60).for_each(|_| assert_eq!(broker.connect().query(1, &[]).status(), 0));
     broker.http().await_value("corelog_broker_requests_total", 60.0);
     let samples = broker.http().metrics();
     assert_eq!(samples.sum(r#"corelog_broker_requests_total{command="SendMessages"}"#), 0.0);
     assert_eq!(samples.0.keys().filter(|series| series.contains("SendMessages")).count(), 12);
 }
 
-fn buckets_only_grow(samples: &Metrics) {
+fn assert_buckets_are_cumulative(samples: &Metrics) {
     let mut histograms: BTreeMap<String, Vec<(f64, f64)>> = BTreeMap::new();
     for (series, value) in samples.0.iter().filter(|(series, _)| series.contains("_bucket{")) {
         let (labels, end) = series.split_once("le=\"").unwrap();
@@ -91,7 +91,7 @@ fn buckets_only_grow(samples: &Metrics) {
 }
 
 #[test]
-fn nothing_but_two_paths_is_there() {
+fn the_http_endpoint_rejects_bad_requests_and_reports_a_stop() {
     let mut broker = with_metrics();
     let http = broker.http();
     assert_eq!(http.get("/health"), (200, "serving\n".to_owned()));
@@ -110,7 +110,7 @@ fn nothing_but_two_paths_is_there() {
     let mut busy = broker.connect();
     let frame = busy.frame(2, 1, &[1; 100]);
     busy.send_raw(&frame[..300]);
-    broker.connect().question(1, &[]);
+    broker.connect().query(1, &[]);
     broker.drain();
     assert_eq!(http.get("/health"), (503, "stopping\n".to_owned()));
     http.await_value("corelog_broker_stopping", 1.0);

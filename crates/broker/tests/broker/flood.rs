@@ -10,8 +10,8 @@ use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::client::Client;
-use crate::launch::{broker, descriptors, directory, kib};
-use crate::messages::{create, send, to};
+use crate::launch::{broker, descriptors, directory, status_kib};
+use crate::messages::{create, send, to_partition};
 
 /// A process, where it listens, and one who works on it.
 fn start() -> (TempDir, Process, SocketAddr, Client) {
@@ -20,17 +20,17 @@ fn start() -> (TempDir, Process, SocketAddr, Client) {
     let address = process.listen();
     let mut owner = Client::root(address);
     create(&mut owner, 2, &[]);
-    assert_eq!(send(&mut owner, &to(0), &["x"]).status(), 0);
+    assert_eq!(send(&mut owner, &to_partition(0), &["x"]).status(), 0);
     (directory, process, address, owner)
 }
 
 /// Sends the frame until the sockets are full, or this many bytes are on their way.
-fn flood(client: &Client, frame: &[u8], most: usize) -> usize {
+fn flood(client: &Client, frame: &[u8], max_bytes: usize) -> usize {
     let mut socket = client.socket();
     socket.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
     let frames = frame.repeat(200);
     let mut sent = 0;
-    while sent < most {
+    while sent < max_bytes {
         match socket.write(&frames[sent % frames.len()..]) {
             Ok(bytes) => sent += bytes,
             Err(_) => break,
@@ -40,39 +40,43 @@ fn flood(client: &Client, frame: &[u8], most: usize) -> usize {
 }
 
 #[test]
-fn who_asks_without_end_and_takes_no_answer_is_not_listened_to() {
+fn a_client_that_never_reads_replies_gets_backpressure() {
     /// Sockets hold some megabytes each way, whatever the kernel's limits are.
-    const MOST: usize = 200 << 20;
+    const FLOOD_BYTES_MAX: usize = 200 << 20;
     let (_directory, process, address, mut owner) = start();
-    let before = kib(&process, "VmRSS");
+    let before = status_kib(&process, "VmRSS");
     let floods: Vec<_> = (0..6)
         .map(|number| {
             let client = Client::root(address);
             // Pings, and questions whose answers are longer than they.
             let frame = client.frame(2, if number % 2 == 0 { 1 } else { 10 }, &[]);
-            std::thread::spawn(move || (flood(&client, &frame, MOST), client))
+            std::thread::spawn(move || (flood(&client, &frame, FLOOD_BYTES_MAX), client))
         })
         .collect();
     for number in 0..200 {
-        assert_eq!(send(&mut owner, &to(number % 2), &["y"]).status(), 0, "others are served");
+        assert_eq!(
+            send(&mut owner, &to_partition(number % 2), &["y"]).status(),
+            0,
+            "others are served"
+        );
     }
     for flood in floods {
         let (sent, _client) = flood.join().unwrap();
-        assert!(sent > 0 && sent < MOST, "{sent} bytes were taken");
+        assert!(sent > 0 && sent < FLOOD_BYTES_MAX, "{sent} bytes were taken");
     }
-    let grown = kib(&process, "VmRSS").saturating_sub(before);
+    let grown = status_kib(&process, "VmRSS").saturating_sub(before);
     assert!(grown < 64 << 10, "{grown} KiB more than before");
-    assert_eq!(owner.question(1, &[]).status(), 0);
-    let said = process.terminate();
-    assert!(!said.contains("panicked"), "{said}");
+    assert_eq!(owner.query(1, &[]).status(), 0);
+    let log = process.terminate();
+    assert!(!log.contains("panicked"), "{log}");
 }
 
 #[test]
-fn connections_that_come_and_go_leave_nothing() {
+fn short_lived_connections_leak_no_memory_or_descriptors() {
     const CONNECTIONS: usize = 3000;
     let (_directory, process, address, mut owner) = start();
     let mut ended = 0.0;
-    let mut come_and_go = |connections: usize| {
+    let mut connect_and_close = |connections: usize| {
         for number in 0..connections {
             let mut client = Client::connect(address);
             match number % 4 {
@@ -80,24 +84,24 @@ fn connections_that_come_and_go_leave_nothing() {
                 0 => {}
                 1 => client.send_raw(&[5; 100]),
                 2 => client.send_raw(&client.frame(160, 0, &[7; 100_000])[..300]),
-                _ => assert_eq!(client.question(1, &[]).status(), 0),
+                _ => assert_eq!(client.query(1, &[]).status(), 0),
             }
         }
         ended += connections as f64;
         process.http().await_value("corelog_broker_connections_ended_total", ended);
     };
-    come_and_go(200);
-    let (memory, files) = (kib(&process, "VmRSS"), descriptors(&process));
-    come_and_go(CONNECTIONS);
-    let grown = kib(&process, "VmRSS").saturating_sub(memory);
+    connect_and_close(200);
+    let (memory, files) = (status_kib(&process, "VmRSS"), descriptors(&process));
+    connect_and_close(CONNECTIONS);
+    let grown = status_kib(&process, "VmRSS").saturating_sub(memory);
     assert!(grown < 16 << 10, "{grown} KiB more than before");
     until(
         &format!("about {files} descriptors"),
         || descriptors(&process),
         |open| *open <= files + 8,
     );
-    assert_eq!(owner.question(1, &[]).status(), 0);
+    assert_eq!(owner.query(1, &[]).status(), 0);
     assert!(TcpStream::connect(address).is_ok());
-    let said = process.terminate();
-    assert!(!said.contains("panicked"), "{said}");
+    let log = process.terminate();
+    assert!(!log.contains("panicked"), "{log}");
 }

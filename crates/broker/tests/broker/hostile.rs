@@ -6,36 +6,38 @@ use std::net::TcpStream;
 
 use fastrand::Rng;
 
-use crate::client::{Client, HEADER, join, name, named};
-use crate::launch::{broker, directory, kib};
-use crate::messages::{From, ME, batch, create, poll_body, send_body, to, topic};
+use crate::client::{Client, HEADER, join, name, named_id};
+use crate::launch::{broker, directory, status_kib};
+use crate::messages::{
+    CONSUMER, PollFrom, batch, create, poll_body, send_body, to_partition, topic,
+};
 
 /// Frames of each of the clients.
 const FRAMES: usize = 25_000;
 const CLIENTS: u64 = 4;
 /// Frames that are sent before their answers are looked at.
-const IN_ONE_GO: usize = 50;
+const PIPELINE_DEPTH: usize = 50;
 
 fn pick<T: Clone>(random: &mut Rng, all: &[T]) -> T {
     all[random.usize(..all.len())].clone()
 }
 
 /// Requests that are sound, as something to begin with.
-fn sound() -> Vec<(u8, u32, Vec<u8>)> {
-    let group = join([&topic(), &named("g")]);
+fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
+    let group = join([&topic(), &named_id("g")]);
     let ids = join([&[1, 4, 0, 0, 0, 0], &[1, 4, 0, 0, 0, 0]]);
     let options = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
-    let offset = join([&ME, &topic(), &[1, 0, 0, 0, 0]]);
-    let named_topic = join([&named("s"), &4_u32.to_le_bytes(), &name("t"), &options]);
+    let offset = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
+    let named_topic = join([&named_id("s"), &4_u32.to_le_bytes(), &name("t"), &options]);
     let mut all = vec![
         (128, 0, name("s")),
-        (129, 0, join([&named("s"), &name("s")])),
-        (130, 0, named("s")),
-        (131, 0, named("s")),
+        (129, 0, join([&named_id("s"), &name("s")])),
+        (130, 0, named_id("s")),
+        (131, 0, named_id("s")),
         (132, 0, named_topic),
         (133, 0, join([&ids, &name("orders"), &[]])),
-        (134, 0, join([&named("s"), &named("t")])),
-        (135, 0, join([&named("s"), &named("t")])),
+        (134, 0, join([&named_id("s"), &named_id("t")])),
+        (135, 0, join([&named_id("s"), &named_id("t")])),
         (136, 0, join([&ids, &1_u32.to_le_bytes()])),
         (137, 0, join([&ids, &1_u32.to_le_bytes()])),
         (138, 0, join([&ids, &0_u32.to_le_bytes(), &1_u32.to_le_bytes()])),
@@ -43,7 +45,7 @@ fn sound() -> Vec<(u8, u32, Vec<u8>)> {
         (140, 0, join([&ids, &[1, 4, 9, 0, 0, 0]])),
         (148, 0, group.clone()),
         (149, 0, group.clone()),
-        (160, 0, send_body(&to(0), 2, &batch(&["a", "b"]))),
+        (160, 0, send_body(&to_partition(0), 2, &batch(&["a", "b"]))),
         (160, 0, send_body(&[1, 0], 1, &batch(&["c"]))),
         (161, 0, join([&offset, &0_u64.to_le_bytes(), &[1]])),
         (162, 0, join([&offset, &[1]])),
@@ -56,8 +58,8 @@ fn sound() -> Vec<(u8, u32, Vec<u8>)> {
         (21, vec![0; 4]),
         (22, vec![]),
         (31, ids[..6].to_vec()),
-        (100, poll_body(&ME, Some(0), From::Next, 10, true)),
-        (100, poll_body(&[2, 2, 1, b'g'], None, From::First, 9, true)),
+        (100, poll_body(&CONSUMER, Some(0), PollFrom::Next, 10, true)),
+        (100, poll_body(&[2, 2, 1, b'g'], None, PollFrom::First, 9, true)),
         (102, join([&ids, &0_u32.to_le_bytes(), &[0]])),
         (120, offset),
         (200, ids[..6].to_vec()),
@@ -72,8 +74,12 @@ fn sound() -> Vec<(u8, u32, Vec<u8>)> {
 
 /// A frame of anything: a sound one, bent more or less. Whole at any rate: one that is none ends the
 /// connection, which other tests look at.
-fn frame(random: &mut Rng, client: &Client, sound: &[(u8, u32, Vec<u8>)]) -> Vec<u8> {
-    let (mut operation, mut code, mut body) = pick(random, sound);
+fn mutated_frame(
+    random: &mut Rng,
+    client: &Client,
+    valid_requests: &[(u8, u32, Vec<u8>)],
+) -> Vec<u8> {
+    let (mut operation, mut code, mut body) = pick(random, valid_requests);
     if random.usize(..4) == 0 {
         operation = random.u8(..);
     }
@@ -116,17 +122,17 @@ fn frame(random: &mut Rng, client: &Client, sound: &[(u8, u32, Vec<u8>)]) -> Vec
 }
 
 /// Sends frames in runs with a greeting behind each, and reads until its answer is there.
-fn attack(client: &mut Client, seed: u64) {
-    let (mut random, sound) = (Rng::with_seed(seed), sound());
-    for run in 0..(FRAMES / IN_ONE_GO) as u64 {
+fn send_mutated_frames(client: &mut Client, seed: u64) {
+    let (mut random, sound) = (Rng::with_seed(seed), valid_requests());
+    for run in 0..(FRAMES / PIPELINE_DEPTH) as u64 {
         let mut bytes = Vec::new();
-        for _ in 0..IN_ONE_GO {
-            bytes.extend(frame(&mut random, client, &sound));
+        for _ in 0..PIPELINE_DEPTH {
+            bytes.extend(mutated_frame(&mut random, client, &sound));
         }
-        let mut greeting = client.frame(2, 1, &[]);
+        let mut ping = client.frame(2, 1, &[]);
         let mark = (1 << 40) + run;
-        greeting[160..168].copy_from_slice(&mark.to_le_bytes());
-        bytes.extend(&greeting);
+        ping[160..168].copy_from_slice(&mark.to_le_bytes());
+        bytes.extend(&ping);
         let mut out: TcpStream = client.socket();
         std::thread::scope(|scope| {
             scope.spawn(move || out.write_all(&bytes).unwrap());
@@ -140,40 +146,40 @@ fn attack(client: &mut Client, seed: u64) {
             }
         });
         // Whoever was put out or has logged out comes again.
-        if client.question(201, &[]).status() == 40 {
-            client.log_in("iggy").done();
+        if client.query(201, &[]).status() == 40 {
+            client.log_in("iggy").expect_ok();
         }
     }
 }
 
 #[test]
-fn a_hundred_thousand_frames_of_anything_are_answered_or_passed_over() {
+fn the_broker_survives_a_hundred_thousand_mutated_frames() {
     let directory = directory();
     let process = broker(&directory).flags("--log-level error").start();
     let address = process.listen();
     let mut owner = Client::root(address);
     create(&mut owner, 2, &[]);
-    let before = kib(&process, "VmRSS");
+    let before = status_kib(&process, "VmRSS");
     std::thread::scope(|scope| {
         for seed in 1..=CLIENTS {
             scope.spawn(move || {
                 let mut client = Client::root(address);
-                attack(&mut client, seed);
+                send_mutated_frames(&mut client, seed);
             });
         }
     });
-    let grown = kib(&process, "VmRSS").saturating_sub(before);
+    let grown = status_kib(&process, "VmRSS").saturating_sub(before);
     assert!(grown < 256 << 10, "{grown} KiB more than before");
-    assert_eq!(owner.question(1, &[]).status(), 0);
-    owner.log_in("iggy").done();
-    assert_eq!(owner.question(10, &[]).status(), 0);
-    let said = process.terminate();
-    assert!(!said.contains("panicked"), "{said}");
+    assert_eq!(owner.query(1, &[]).status(), 0);
+    owner.log_in("iggy").expect_ok();
+    assert_eq!(owner.query(10, &[]).status(), 0);
+    let log = process.terminate();
+    assert!(!log.contains("panicked"), "{log}");
 }
 
 /// Rubbish instead of frames, from many: each connection is ended or waits, and that is all.
 #[test]
-fn rubbish_ends_its_own_connection() {
+fn random_bytes_close_only_their_own_connection() {
     let directory = directory();
     let process = broker(&directory).start();
     let address = process.listen();
@@ -197,6 +203,6 @@ fn rubbish_ends_its_own_connection() {
         }
     }
     Client::root(address);
-    let said = process.terminate();
-    assert!(!said.contains("panicked"), "{said}");
+    let log = process.terminate();
+    assert!(!log.contains("panicked"), "{log}");
 }

@@ -7,11 +7,13 @@ use corelog_broker::{ClientsMay, Config};
 use corelog_testkit::wait::until;
 
 use crate::client::{Client, PASSWORD};
-use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to};
-use crate::running::Running;
+use crate::messages::{
+    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
+};
+use crate::running::TestBroker;
 
 /// Short, where a test waits for it.
-const SHORT: Duration = Duration::from_millis(300);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 const HOUR: Duration = Duration::from_secs(3600);
 
 const FRAME_BYTES: &str = r#"corelog_broker_memory_bytes{what="frames"}"#;
@@ -21,8 +23,8 @@ const REPLY_WAITS: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#
 const SLOW_FRAMES: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
 const SLOW_REPLIES: &str = r#"corelog_broker_connections_ended_total{why="slow_reply"}"#;
 
-fn with(change: impl Fn(&mut ClientsMay) + 'static) -> Running {
-    Running::start_with(move |config: &mut Config| {
+fn start_with_limits(change: impl Fn(&mut ClientsMay) + 'static) -> TestBroker {
+    TestBroker::start_with(move |config: &mut Config| {
         config.shards = Some(1);
         config.metrics = Some("127.0.0.1:0".parse().unwrap());
         change(&mut config.clients);
@@ -30,20 +32,20 @@ fn with(change: impl Fn(&mut ClientsMay) + 'static) -> Running {
 }
 
 /// Waits until the broker has ended this connection, without an answer.
-fn is_ended(client: &mut Client) {
+fn assert_closed(client: &mut Client) {
     let kind = client.try_receive().unwrap_err().kind();
     assert_ne!(kind, ErrorKind::WouldBlock, "it is still there");
 }
 
 #[test]
-fn who_says_nothing_is_ended_and_who_does_is_not() {
-    let broker = with(|may| may.idle_timeout = 4 * SHORT);
+fn an_idle_connection_is_closed_and_an_active_one_is_not() {
+    let broker = start_with_limits(|limits| limits.idle_timeout = 4 * SHORT_TIMEOUT);
     // Without its requests, the older connection would be ended first.
     let (mut spoke, mut talks, mut silent) = (Instant::now(), broker.log_in(), broker.log_in());
     let mut talk = || {
         let previous = std::mem::replace(&mut spoke, Instant::now());
-        if talks.try_question(201, &[]).is_err() {
-            assert!(previous.elapsed() >= 4 * SHORT, "it was ended although it talks");
+        if talks.try_query(201, &[]).is_err() {
+            assert!(previous.elapsed() >= 4 * SHORT_TIMEOUT, "it was ended although it talks");
             talks = broker.log_in();
         }
     };
@@ -57,92 +59,94 @@ fn who_says_nothing_is_ended_and_who_does_is_not() {
 }
 
 #[test]
-fn who_does_not_log_in_may_not_stay_whatever_it_sends() {
-    let broker = with(|may| may.login_timeout = 10 * SHORT);
-    let mut known = broker.log_in();
-    let mut stranger = broker.connect();
-    assert_eq!(stranger.question(1, &[]).status(), 0);
-    let ended = until("the stranger is ended", || stranger.try_question(1, &[]), Result::is_err);
+fn the_login_timeout_closes_an_unauthenticated_connection_despite_pings() {
+    let broker = start_with_limits(|limits| limits.login_timeout = 10 * SHORT_TIMEOUT);
+    let mut logged_in = broker.log_in();
+    let mut unauthenticated = broker.connect();
+    assert_eq!(unauthenticated.query(1, &[]).status(), 0);
+    let ended =
+        until("the stranger is ended", || unauthenticated.try_query(1, &[]), Result::is_err);
     assert_ne!(ended.unwrap_err().kind(), ErrorKind::WouldBlock);
     // It connected before the stranger, so its time has passed too.
-    assert_eq!(known.question(201, &[]).status(), 0, "one that has may stay");
+    assert_eq!(logged_in.query(201, &[]).status(), 0, "one that has may stay");
 }
 
 /// Bytes that drip in are no progress: the frame has to be whole.
 #[test]
-fn a_frame_that_is_not_whole_in_time_is_the_last_one() {
-    let broker = with(|may| may.frame_timeout = SHORT);
+fn an_incomplete_frame_closes_its_connection_after_the_timeout() {
+    let broker = start_with_limits(|limits| limits.frame_timeout = SHORT_TIMEOUT);
     for cut in [1, 255, 256, 300] {
         let mut client = broker.log_in();
         let frame = client.frame(160, 0, &[7; 100]);
         client.send_raw(&frame[..cut]);
-        is_ended(&mut client);
+        assert_closed(&mut client);
     }
     let mut drips = broker.log_in();
     let frame = drips.frame(160, 0, &[7; 60_000]);
     let mut other = broker.log_in();
     let mut bytes = frame.chunks(1);
     let drip = || {
-        assert_eq!(other.question(1, &[]).status(), 0);
-        drips.send_raw_or_end(bytes.next().unwrap())
+        assert_eq!(other.query(1, &[]).status(), 0);
+        drips.try_send_raw(bytes.next().unwrap())
     };
     until("the dripping one is ended", drip, |is_open| !is_open);
 }
 
 #[test]
-fn who_does_not_take_a_reply_is_ended() {
-    let broker = with(|may| may.reply_timeout = SHORT);
+fn a_client_that_does_not_read_its_replies_is_disconnected() {
+    let broker = start_with_limits(|limits| limits.reply_timeout = SHORT_TIMEOUT);
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
     let payload = "x".repeat(1 << 20);
     for _ in 0..8 {
-        assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0);
     }
     let mut slow = broker.log_in();
-    let poll = slow.frame(2, 100, &poll_body(&ME, Some(0), From::First, 8, false));
+    let poll = slow.frame(2, 100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 8, false));
     let ask = || {
-        assert_eq!(client.question(1, &[]).status(), 0, "others are served");
-        slow.send_raw_or_end(&poll)
+        assert_eq!(client.query(1, &[]).status(), 0, "others are served");
+        slow.try_send_raw(&poll)
     };
     until("the slow one is ended", ask, |is_open| !is_open);
 }
 
 #[test]
-fn there_are_as_many_connections_as_there_may_be() {
+fn connections_beyond_the_limit_are_closed() {
     for (connections, per_shard) in [(3, usize::MAX), (100, 3)] {
-        let broker = with(move |may| {
-            (may.connections, may.connections_per_shard) = (connections, per_shard);
+        let broker = start_with_limits(move |limits| {
+            (limits.connections, limits.connections_per_shard) = (connections, per_shard);
         });
         let mut three = [(); 3].map(|()| broker.log_in());
-        is_ended(&mut broker.connect());
-        assert!(three.iter_mut().all(|client| client.question(1, &[]).status() == 0));
+        assert_closed(&mut broker.connect());
+        assert!(three.iter_mut().all(|client| client.query(1, &[]).status() == 0));
         drop(three);
         // One that goes makes room, a little later.
-        until("room", || broker.connect().try_question(1, &[]), Result::is_ok).unwrap();
+        until("room", || broker.connect().try_query(1, &[]), Result::is_ok).unwrap();
     }
 }
 
 #[test]
-fn a_frame_beyond_the_limit_ends_its_connection() {
-    let broker = with(|may| may.frame_bytes = 100_000);
+fn a_frame_above_the_size_limit_closes_its_connection() {
+    let broker = start_with_limits(|limits| limits.frame_bytes = 100_000);
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
     let batch = batch(&[&"x".repeat(90_000)]);
-    assert_eq!(client.ask(160, &send_body(&to(0), 1, &batch)).status(), 0);
+    assert_eq!(client.execute(160, &send_body(&to_partition(0), 1, &batch)).status(), 0);
     let frame = client.frame(160, 0, &[7; 100_000]);
     client.send_raw(&frame[..256]);
-    is_ended(&mut client);
+    assert_closed(&mut client);
 }
 
 /// Frames above a certain size share what memory there is: the second one waits for the first one,
 /// small ones do not, and one that stands still in the way of another one is ended.
 #[test]
 fn large_frames_wait_for_memory_and_small_ones_do_not() {
-    let broker = with(|may| (may.frame_memory, may.frame_timeout) = (1 << 20, HOUR));
+    let broker =
+        start_with_limits(|limits| (limits.frame_memory, limits.frame_timeout) = (1 << 20, HOUR));
     let mut small = broker.log_in();
     create(&mut small, 1, &[]);
     let batch = batch(&[&"x".repeat(900_000)]);
-    let body = send_body(&to(0), 1, &batch);
+    let body = send_body(&to_partition(0), 1, &batch);
     let (mut first, mut second) = (broker.log_in(), broker.log_in());
     let frame = first.frame(160, 0, &body);
     first.send_raw(&frame[..frame.len() - 1]);
@@ -154,11 +158,11 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
             second.receive().status()
         });
         for _ in 0..100 {
-            assert_eq!(send(&mut small, &to(0), &["y"]).status(), 0);
+            assert_eq!(send(&mut small, &to_partition(0), &["y"]).status(), 0);
         }
         assert_eq!(sent.join().unwrap(), 0, "in the end it has its turn");
     });
-    is_ended(&mut first);
+    assert_closed(&mut first);
     broker.http().await_value(FRAME_WAITS, 1.0);
     broker.http().await_value(SLOW_FRAMES, 1.0);
 }
@@ -166,11 +170,12 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
 /// Frames of the usual size have an end, too, however many clients begin one each; what comes in a
 /// connection's own memory goes on, and so do large frames.
 #[test]
-fn frames_that_are_begun_by_many_have_an_end() {
-    let broker = with(|may| (may.frame_memory, may.frame_timeout) = (1 << 20, HOUR));
+fn partial_frames_of_many_clients_use_bounded_memory() {
+    let broker =
+        start_with_limits(|limits| (limits.frame_memory, limits.frame_timeout) = (1 << 20, HOUR));
     let mut other = broker.log_in();
     create(&mut other, 1, &[]);
-    let body = send_body(&to(0), 1, &batch(&[&"x".repeat(60_000)]));
+    let body = send_body(&to_partition(0), 1, &batch(&[&"x".repeat(60_000)]));
     let mut begun: Vec<Client> = (0..4).map(|_| broker.log_in()).collect();
     for client in &mut begun {
         let frame = client.frame(160, 0, &body);
@@ -190,10 +195,10 @@ fn frames_that_are_begun_by_many_have_an_end() {
         let in_use = http.metric(FRAME_BYTES);
         assert!(in_use <= f64::from(256 << 10), "{in_use}");
         for _ in 0..100 {
-            assert_eq!(send(&mut other, &to(0), &["y"]).status(), 0);
+            assert_eq!(send(&mut other, &to_partition(0), &["y"]).status(), 0);
         }
         let large = "z".repeat(200_000);
-        assert_eq!(send(&mut other, &to(0), &[&large]).status(), 0);
+        assert_eq!(send(&mut other, &to_partition(0), &[&large]).status(), 0);
         assert_eq!(sent.join().unwrap(), 0, "in the end it has its turn");
     });
     // Those that stood still in its way were ended.
@@ -203,15 +208,16 @@ fn frames_that_are_begun_by_many_have_an_end() {
 /// What polls may get is taken before they begin, so that all replies together stay below their
 /// limit, whoever takes them or not.
 #[test]
-fn replies_never_take_more_than_their_memory() {
-    let broker = with(|may| (may.reply_memory, may.reply_timeout) = (1 << 20, HOUR));
+fn replies_never_exceed_the_reply_memory_limit() {
+    let broker =
+        start_with_limits(|limits| (limits.reply_memory, limits.reply_timeout) = (1 << 20, HOUR));
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
     let payload = "x".repeat(100_000);
     for _ in 0..40 {
-        assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0);
     }
-    let body = poll_body(&ME, Some(0), From::First, 40, false);
+    let body = poll_body(&CONSUMER, Some(0), PollFrom::First, 40, false);
     let mut slow: Vec<Client> = (0..8).map(|_| broker.log_in()).collect();
     for client in &mut slow {
         // More than sockets hold.
@@ -222,38 +228,39 @@ fn replies_never_take_more_than_their_memory() {
     http.await_metric(REPLY_WAITS, |waits| waits > 0.0);
     http.await_metric(REPLY_BYTES, |bytes| {
         assert!(bytes <= f64::from(1 << 20), "{bytes}");
-        assert_eq!(client.question(1, &[]).status(), 0, "others are served");
+        assert_eq!(client.query(1, &[]).status(), 0, "others are served");
         samples += usize::from(bytes >= 500_000.0);
         samples == 20
     });
 }
 
 #[test]
-fn an_address_that_guesses_passwords_is_not_heard() {
-    let broker = with(|may| may.failed_logins = 5);
-    let mut known = broker.log_in();
+fn an_address_with_too_many_failed_logins_is_throttled() {
+    let broker = start_with_limits(|limits| limits.failed_logins = 5);
+    let mut logged_in = broker.log_in();
     for number in 0..5 {
-        assert_eq!(broker.connect().log_in(&format!("guess {number}")).eviction(), 9);
+        assert_eq!(broker.connect().log_in(&format!("guess {number}")).eviction_reason(), 9);
     }
     // Whether it is right or wrong: nobody looks, and the client may try again later.
     for password in ["guess", PASSWORD] {
         assert_eq!(broker.connect().log_in(password).result(), 58, "{password}");
     }
     broker.http().await_value(r#"corelog_broker_logins_total{result="busy"}"#, 2.0);
-    assert_eq!(known.question(201, &[]).status(), 0, "who is in stays in");
+    assert_eq!(logged_in.query(201, &[]).status(), 0, "who is in stays in");
 }
 
 /// Replies that are not taken are no reason to read more and more for others.
 #[test]
-fn polls_wait_while_replies_are_not_taken() {
-    let broker = with(|may| (may.reply_memory, may.reply_timeout) = (1 << 20, HOUR));
+fn polls_wait_while_unread_replies_fill_the_reply_memory() {
+    let broker =
+        start_with_limits(|limits| (limits.reply_memory, limits.reply_timeout) = (1 << 20, HOUR));
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
     let payload = "x".repeat(1 << 20);
     for _ in 0..8 {
-        assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0);
     }
-    let body = poll_body(&ME, Some(0), From::First, 8, false);
+    let body = poll_body(&CONSUMER, Some(0), PollFrom::First, 8, false);
     let mut slow: Vec<Client> = (0..2).map(|_| broker.log_in()).collect();
     for client in &mut slow {
         // More than sockets hold.
@@ -263,9 +270,9 @@ fn polls_wait_while_replies_are_not_taken() {
     broker.http().await_metric(REPLY_WAITS, |waits| waits >= 1.0);
     // What is no poll goes on; and a poll in the end, as those that stand still are ended for it.
     for _ in 0..100 {
-        assert_eq!(send(&mut client, &to(0), &["y"]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(0), &["y"]).status(), 0);
     }
-    let poll = client.question(100, &poll_body(&ME, Some(0), From::First, 1, false));
-    assert_eq!(polled(&poll).messages.len(), 1);
+    let poll = client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 1, false));
+    assert_eq!(parse_poll(&poll).messages.len(), 1);
     broker.http().await_metric(SLOW_REPLIES, |ended| ended >= 1.0);
 }

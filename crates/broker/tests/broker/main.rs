@@ -17,7 +17,7 @@ mod hostile;
 mod journal;
 mod limits;
 mod memory;
-mod moving;
+mod migration;
 mod names;
 mod operating;
 mod permissions;
@@ -27,7 +27,7 @@ mod recorded;
 mod released;
 mod repeats;
 mod replay;
-mod shapes;
+mod reply_fields;
 mod stopping;
 mod subcommands;
 #[path = "../support/mod.rs"]

@@ -9,9 +9,11 @@ use corelog_testkit::broker::Process;
 use corelog_testkit::wait::until;
 
 use crate::client::Client;
-use crate::launch::{broker, directory, kib, log_in};
-use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to};
-use crate::running::Running;
+use crate::launch::{broker, directory, log_in, status_kib};
+use crate::messages::{
+    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
+};
+use crate::running::TestBroker;
 
 const LIMIT_MIB: u64 = 256;
 const LONG: usize = 4_000_000;
@@ -19,17 +21,17 @@ const FRAME_BYTES: &str = r#"corelog_broker_memory_bytes{what="frames"}"#;
 const REPLY_WAITS: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#;
 const SLOW_FRAMES: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
 
-fn limited(data: &Path, flags: &str) -> Process {
+fn start_with_memory_limit(data: &Path, flags: &str) -> Process {
     broker(data).env("CORELOG_MEMORY_LIMIT", format!("{LIMIT_MIB}MiB")).flags(flags).start()
 }
 
 /// Runs `clients` producers beside as many consumers, and the consumers again after a restart. Each
 /// producer sends `batches` batches of `bytes` to its own partition, after one short message.
-fn stays_below_the_limit(flags: &str, clients: u32, batches: u64, bytes: usize) {
+fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usize) {
     let (data, short, long) = (directory(), batch(&["short"]), batch(&[&"x".repeat(bytes)]));
     let produce = &|mut client: Client, partition| {
         for batch in std::iter::once(&short).chain((0..batches).map(|_| &long)) {
-            let frame = client.frame(160, 0, &send_body(&to(partition), 1, batch));
+            let frame = client.frame(160, 0, &send_body(&to_partition(partition), 1, batch));
             let send = || {
                 client.send_raw(&frame);
                 client.receive().status()
@@ -40,13 +42,13 @@ fn stays_below_the_limit(flags: &str, clients: u32, batches: u64, bytes: usize) 
     };
     let consume = &|mut client: Client, partition, mut offset| {
         while offset <= batches {
-            let body = poll_body(&ME, Some(partition), From::Offset(offset), 3, false);
-            let count = until("a message", || client.question(100, &body).body[12], |it| *it > 0);
+            let body = poll_body(&CONSUMER, Some(partition), PollFrom::Offset(offset), 3, false);
+            let count = until("a message", || client.query(100, &body).body[12], |it| *it > 0);
             offset += u64::from(count);
         }
     };
     for is_first_run in [true, false] {
-        let program = limited(data.path(), flags);
+        let program = start_with_memory_limit(data.path(), flags);
         let address = program.listen();
         if is_first_run {
             create(&mut log_in(&program), clients, &[]);
@@ -60,7 +62,7 @@ fn stays_below_the_limit(flags: &str, clients: u32, batches: u64, bytes: usize) 
                 }
             }
         });
-        let peak = kib(&program, "VmHWM") >> 10;
+        let peak = status_kib(&program, "VmHWM") >> 10;
         println!("{flags}, batches of {bytes} bytes: {peak} MiB");
         assert!(peak < LIMIT_MIB, "{peak} MiB");
         assert!(!program.terminate().contains("memory_insufficient"));
@@ -68,13 +70,13 @@ fn stays_below_the_limit(flags: &str, clients: u32, batches: u64, bytes: usize) 
 }
 
 #[test]
-fn the_longest_messages_stay_below_the_limit() {
-    stays_below_the_limit("--shards 2", 8, 1, 60_000_000);
+fn the_longest_messages_keep_memory_below_the_limit() {
+    assert_memory_below_limit("--shards 2", 8, 1, 60_000_000);
 }
 
 #[test]
-fn many_batches_of_a_megabyte_stay_below_the_limit() {
-    stays_below_the_limit("--shards 2", 64, 12, 1 << 20);
+fn many_megabyte_batches_keep_memory_below_the_limit() {
+    assert_memory_below_limit("--shards 2", 64, 12, 1 << 20);
 }
 
 #[test]
@@ -88,7 +90,7 @@ fn explicit_settings_that_cannot_fit_cause_a_warning() {
         ("--journal-bytes 200MiB", "journal_bytes 200 MiB"),
         ("--shards 8", "its shards 48 MiB"),
     ] {
-        let log = limited(data.path(), flags).terminate();
+        let log = start_with_memory_limit(data.path(), flags).terminate();
         assert!(log.contains("memory_insufficient") && log.contains(part), "{flags}: {log}");
     }
 }
@@ -96,24 +98,30 @@ fn explicit_settings_that_cannot_fit_cause_a_warning() {
 #[test]
 fn an_idle_broker_releases_the_memory_of_password_hashes() {
     let data = directory();
-    let program = limited(data.path(), "");
+    let program = start_with_memory_limit(data.path(), "");
     for guess in ["first", "second"] {
-        Client::connect(program.listen()).log_in(guess).eviction();
-        until("below the size of one hash", || kib(&program, "RssAnon"), |kib| *kib < 19 << 10);
+        Client::connect(program.listen()).log_in(guess).eviction_reason();
+        until(
+            "below the size of one hash",
+            || status_kib(&program, "RssAnon"),
+            |kib| *kib < 19 << 10,
+        );
     }
 }
 
 #[test]
 fn the_pools_are_resident_from_the_start_only_with_prefault() {
     let data = directory();
-    let start = |flag| limited(data.path(), &format!("--engine-registered-bytes 64MiB {flag}"));
-    let [lazy, eager] = ["", "--prefault"].map(|flag| kib(&start(flag), "RssAnon") >> 10);
+    let start = |flag| {
+        start_with_memory_limit(data.path(), &format!("--engine-registered-bytes 64MiB {flag}"))
+    };
+    let [lazy, eager] = ["", "--prefault"].map(|flag| status_kib(&start(flag), "RssAnon") >> 10);
     assert!(lazy < 64 && eager >= 64, "{lazy} and {eager} MiB");
 }
 
 /// A broker with memory for one poll of a `LONG` message.
-fn scarce() -> Running {
-    Running::start_with(|config| {
+fn start_with_scarce_memory() -> TestBroker {
+    TestBroker::start_with(|config| {
         (config.memory_limit, config.metrics) = (Some(32 << 20), "127.0.0.1:0".parse().ok());
         (config.shards, config.clients.frame_bytes) = (Some(1), 4 << 20);
         (config.clients.frame_memory, config.clients.reply_memory) = (1 << 20, 1 << 20);
@@ -122,22 +130,22 @@ fn scarce() -> Running {
 
 #[test]
 fn a_stalled_oversized_frame_is_evicted_for_a_poll_of_a_long_batch_only() {
-    let mut broker = scarce();
+    let mut broker = start_with_scarce_memory();
     create(&mut broker.log_in(), 1, &[]);
-    send(&mut broker.log_in(), &to(0), &[&"x".repeat(LONG)]);
+    send(&mut broker.log_in(), &to_partition(0), &[&"x".repeat(LONG)]);
     broker.restart();
     let (mut consumer, mut stalled) = (broker.log_in(), broker.log_in());
     let mut poll = |from, padding| {
-        let body = [poll_body(&ME, Some(0), from, 10, true), vec![0; padding]].concat();
-        polled(&consumer.question(100, &body)).messages.len()
+        let body = [poll_body(&CONSUMER, Some(0), from, 10, true), vec![0; padding]].concat();
+        parse_poll(&consumer.query(100, &body)).messages.len()
     };
     // This request is oversized itself, and must not wait for its own memory.
-    assert_eq!(poll(From::Next, 1 << 20), 1);
+    assert_eq!(poll(PollFrom::Next, 1 << 20), 1);
     stalled.send_raw(&stalled.frame(160, 0, &vec![0; 1 << 20])[..1000]);
     broker.http().await_metric(FRAME_BYTES, |bytes| bytes > 0.0);
-    assert_eq!((poll(From::Next, 0), poll(From::Offset(1), 0)), (0, 0));
+    assert_eq!((poll(PollFrom::Next, 0), poll(PollFrom::Offset(1), 0)), (0, 0));
     broker.http().await_value(SLOW_FRAMES, 0.0);
-    assert_eq!(poll(From::First, 0), 1);
+    assert_eq!(poll(PollFrom::First, 0), 1);
     broker.http().await_value(SLOW_FRAMES, 1.0);
 }
 
@@ -146,27 +154,27 @@ fn tiering_fits_the_limit_unless_its_cache_is_too_large() {
     let (data, bucket) = (directory(), directory());
     for (cache, is_too_large) in [("auto", false), ("128MiB", true)] {
         let flags = format!("--tier {} --tier-cache-bytes {cache}", bucket.path().display());
-        let log = limited(data.path(), &flags).terminate();
+        let log = start_with_memory_limit(data.path(), &flags).terminate();
         assert_eq!(log.contains("memory_insufficient"), is_too_large, "{log}");
     }
 }
 
 #[test]
 fn ordinary_backlogs_are_served_while_other_polls_wait_for_oversized_memory() {
-    let mut broker = scarce();
+    let mut broker = start_with_scarce_memory();
     let mut client = broker.log_in();
     create(&mut client, 3, &[]);
     for (partition, len) in [(0, 100_000); 40].into_iter().chain([(1, LONG)]) {
-        assert_eq!(send(&mut client, &to(partition), &[&"x".repeat(len)]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(partition), &[&"x".repeat(len)]).status(), 0);
     }
     drop(client);
     broker.restart();
     let [mut consumer, mut waiter, mut stalled] = [(); 3].map(|()| broker.log_in());
     let poll = |client: &mut Client, partition, offset| {
-        let body = poll_body(&ME, Some(partition), From::Offset(offset), 100, false);
-        polled(&client.question(100, &body)).messages.len()
+        let body = poll_body(&CONSUMER, Some(partition), PollFrom::Offset(offset), 100, false);
+        parse_poll(&client.query(100, &body)).messages.len()
     };
-    assert_eq!(send(&mut stalled, &to(2), &[&"x".repeat(3 << 20)]).status(), 0);
+    assert_eq!(send(&mut stalled, &to_partition(2), &[&"x".repeat(3 << 20)]).status(), 0);
     assert_eq!(poll(&mut consumer, 2, 0), 1);
     assert_eq!([0; 4].map(|offset| poll(&mut consumer, 0, offset)), [10; 4]);
 
@@ -190,11 +198,11 @@ fn ordinary_backlogs_are_served_while_other_polls_wait_for_oversized_memory() {
 }
 
 #[test]
-fn the_final_poll_size_is_logged() {
+fn only_the_final_reduced_poll_size_is_logged() {
     let data = directory();
     for explicit in ["", "--engine-poll-bytes 4MiB"] {
         let flags = format!("--shards 1 --reply-memory 1MiB {explicit}");
-        let log = limited(data.path(), &flags).terminate();
+        let log = start_with_memory_limit(data.path(), &flags).terminate();
         let lines = log.lines().filter(|line| line.contains("reduced engine_poll_bytes"));
         assert_eq!(
             lines.map(|line| line.contains("to 1048576")).collect::<Vec<_>>(),

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::client::{join, name, named};
-use crate::messages::{From, ME, batch};
-use crate::running::Running;
+use crate::client::{join, name, named_id};
+use crate::messages::{CONSUMER, PollFrom, batch};
+use crate::running::TestBroker;
 
 /// Every file below `dir`, by its path.
 fn files(dir: &Path, into: &mut Vec<String>) {
@@ -18,8 +18,8 @@ fn files(dir: &Path, into: &mut Vec<String>) {
 }
 
 #[test]
-fn names_are_no_paths() {
-    let mut broker = Running::start();
+fn names_are_stored_verbatim_and_never_used_as_paths() {
+    let mut broker = TestBroker::start();
     let umlauts = "ä".repeat(127);
     let longest = "x".repeat(255);
     let names = [
@@ -41,14 +41,14 @@ fn names_are_no_paths() {
     ];
     let mut client = broker.log_in();
     for text in names {
-        client.ask(128, &name(text)).done();
-        let topic = join([&named(text), &1_u32.to_le_bytes(), &name(text)]);
-        client.ask(132, &topic).done();
-        client.ask(139, &join([&named(text), &named(text), &name(text)])).done();
+        client.execute(128, &name(text)).expect_ok();
+        let topic = join([&named_id(text), &1_u32.to_le_bytes(), &name(text)]);
+        client.execute(132, &topic).expect_ok();
+        client.execute(139, &join([&named_id(text), &named_id(text), &name(text)])).expect_ok();
         let metadata =
-            join([&named(text), &named(text), &[2, 4, 0, 0, 0, 0], &1_u32.to_le_bytes()]);
+            join([&named_id(text), &named_id(text), &[2, 4, 0, 0, 0, 0], &1_u32.to_le_bytes()]);
         let len = (metadata.len() as u32).to_le_bytes();
-        let sent = client.ask(160, &join([&len, &metadata, &batch(&["x"])]));
+        let sent = client.execute(160, &join([&len, &metadata, &batch(&["x"])]));
         assert_eq!(sent.status(), 0, "{text:?}");
     }
     let mut all = Vec::new();
@@ -66,15 +66,15 @@ fn names_are_no_paths() {
     broker.restart();
     let mut client = broker.log_in();
     for text in names {
-        let found = client.question(200, &named(text)).body;
+        let found = client.query(200, &named_id(text)).body;
         assert_eq!(found[32], text.len() as u8, "{text:?}");
         assert_eq!(&found[33..33 + text.len()], text.as_bytes());
-        let mut poll = crate::messages::poll_body(&ME, Some(0), From::First, 1, false);
+        let mut poll = crate::messages::poll_body(&CONSUMER, Some(0), PollFrom::First, 1, false);
         let topic = crate::messages::topic();
         let at = poll.windows(topic.len()).position(|window| window == topic).unwrap();
-        poll.splice(at..at + topic.len(), join([&named(text), &named(text)]));
-        assert_eq!(client.question(100, &poll).body[12..16], 1_u32.to_le_bytes(), "{text:?}");
+        poll.splice(at..at + topic.len(), join([&named_id(text), &named_id(text)]));
+        assert_eq!(client.query(100, &poll).body[12..16], 1_u32.to_le_bytes(), "{text:?}");
     }
-    assert_eq!(client.ask(128, &[0]).status(), 3, "an empty name is none");
-    assert_eq!(client.ask(128, &[2, 0xff, 0xfe]).status(), 3, "nor are bytes that are no text");
+    assert_eq!(client.execute(128, &[0]).status(), 3, "an empty name is none");
+    assert_eq!(client.execute(128, &[2, 0xff, 0xfe]).status(), 3, "nor are bytes that are no text");
 }

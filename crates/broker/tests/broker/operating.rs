@@ -8,10 +8,12 @@ use corelog_testkit::broker::{Process, Signal};
 use corelog_testkit::wait::until;
 use redb::{ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
-use crate::client::{Client, join, name, named};
-use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in, own_address, program};
-use crate::messages::{From, ME, block, create, poll_body, polled, send, to, topic};
-use crate::running::Running;
+use crate::client::{Client, join, name, named_id};
+use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in, program, unique_address};
+use crate::messages::{
+    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition, topic,
+};
+use crate::running::TestBroker;
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
 const LAG: &str = "corelog_broker_consumer_lag_messages";
@@ -19,28 +21,28 @@ const LAG: &str = "corelog_broker_consumer_lag_messages";
 /// 40 messages, 11 per segment of 1 MiB.
 fn send_forty(client: &mut Client) {
     for _ in 0..40 {
-        assert_eq!(send(client, &to(0), &[&".".repeat(100_000)]).status(), 0);
+        assert_eq!(send(client, &to_partition(0), &[&".".repeat(100_000)]).status(), 0);
     }
 }
 
 /// The offsets that a `Next` consumer gets, and the status that ends them.
-fn consume(broker: &Running, consumer: &str) -> (Vec<u64>, u32) {
+fn consume(broker: &TestBroker, consumer: &str) -> (Vec<u64>, u32) {
     let (mut client, mut offsets) = (broker.log_in(), Vec::new());
     loop {
-        let body = poll_body(&join([&[1], &named(consumer)]), Some(0), From::Next, 7, true);
-        let reply = client.question(100, &body);
-        if reply.status() != 0 || polled(&reply).messages.is_empty() {
+        let body = poll_body(&join([&[1], &named_id(consumer)]), Some(0), PollFrom::Next, 7, true);
+        let reply = client.query(100, &body);
+        if reply.status() != 0 || parse_poll(&reply).messages.is_empty() {
             return (offsets, reply.status());
         }
-        offsets.extend(polled(&reply).messages.iter().map(|(offset, _)| offset));
+        offsets.extend(parse_poll(&reply).messages.iter().map(|(offset, _)| offset));
     }
 }
 
 #[test]
 fn a_gap_is_an_error_until_it_is_repaired_or_skipped() {
     for lost in [13..14, 21..22, 11..22, 0..11] {
-        let mut broker = Running::start();
-        create(&mut broker.log_in(), 1, &block(&[("segment_size", "1MiB")]));
+        let mut broker = TestBroker::start();
+        create(&mut broker.log_in(), 1, &options_block(&[("segment_size", "1MiB")]));
         send_forty(&mut broker.log_in());
         broker.restart_with(|config| {
             let log = config.data.join(format!("{PARTITION}/{:020}.log", lost.start / 11 * 11));
@@ -62,8 +64,8 @@ fn a_gap_is_an_error_until_it_is_repaired_or_skipped() {
 }
 
 #[test]
-fn a_partition_that_is_not_served_fails_polls_and_readiness() {
-    let mut broker = Running::start_with(|config| config.metrics = Some(config.listen));
+fn an_unavailable_partition_fails_polls_and_readiness() {
+    let mut broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     create(&mut broker.log_in(), 1, &[]);
     assert_eq!(broker.http().await_get("/ready", 200, ""), "ready\n");
     broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION)).unwrap());
@@ -72,31 +74,32 @@ fn a_partition_that_is_not_served_fails_polls_and_readiness() {
 }
 
 /// A consumer that reads one message and never returns, in a topic that outgrows its limit.
-fn abandon(client: &mut Client, consumer: &[u8]) {
-    create(client, 1, &block(&[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]));
-    send(client, &to(0), &["first"]);
-    polled(&client.question(100, &poll_body(consumer, Some(0), From::Next, 1, true)));
+fn abandon_consumer(client: &mut Client, consumer: &[u8]) {
+    create(client, 1, &options_block(&[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]));
+    send(client, &to_partition(0), &["first"]);
+    parse_poll(&client.query(100, &poll_body(consumer, Some(0), PollFrom::Next, 1, true)));
     send_forty(client);
 }
 
 #[test]
-fn an_abandoned_consumer_shows_in_metrics_and_can_be_overruled() {
-    let mut broker = Running::start_with(|config| config.metrics = Some(config.listen));
-    abandon(&mut broker.log_in(), &ME);
+fn an_abandoned_consumer_shows_in_metrics_and_retention_can_ignore_it() {
+    let mut broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
+    abandon_consumer(&mut broker.log_in(), &CONSUMER);
     broker.http().await_value("corelog_broker_retention_held_bytes", 2_206_997.0);
     broker.http().await_value(&format!(r#"{LAG}{{partition="0",kind="consumer",id="1"}}"#), 40.0);
     broker.restart_with(|config| config.retention_ignores_consumers = true);
-    let (mut client, next) = (broker.log_in(), poll_body(&ME, Some(0), From::Next, 1, false));
-    until("deleted", || polled(&client.question(100, &next)).messages[0].0, |first| *first == 23);
+    let (mut client, next) =
+        (broker.log_in(), poll_body(&CONSUMER, Some(0), PollFrom::Next, 1, false));
+    until("deleted", || parse_poll(&client.query(100, &next)).messages[0].0, |first| *first == 23);
 }
 
 #[test]
 fn the_lag_series_of_a_deleted_stream_disappear() {
-    let broker = Running::start_with(|config| config.metrics = Some(config.listen));
+    let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     let mut client = broker.log_in();
-    abandon(&mut client, &ME);
+    abandon_consumer(&mut client, &CONSUMER);
     broker.http().await_metric(LAG, |lag| lag > 0.0);
-    client.ask(DELETE_STREAM, &STREAM_0).done();
+    client.execute(DELETE_STREAM, &STREAM_0).expect_ok();
     until("no lag series", || broker.http().metrics().find(LAG), Option::is_none);
 }
 
@@ -104,24 +107,24 @@ fn the_lag_series_of_a_deleted_stream_disappear() {
 fn an_abandoned_consumer_is_named_in_the_log() {
     let data = directory();
     let program = broker(&data).start();
-    abandon(&mut log_in(&program), &join([&[1], &named("nightly-export")]));
+    abandon_consumer(&mut log_in(&program), &join([&[1], &named_id("nightly-export")]));
     program.await_log("nightly-export");
 }
 
 #[test]
-fn those_who_keep_segments_from_being_deleted_are_named_in_the_log() {
+fn consumers_that_block_segment_deletion_are_named_in_the_log() {
     let data = directory();
     let program = broker(&data).start();
     let mut client = log_in(&program);
-    let options = block(&[("segment_size", "1MiB"), ("durability", "persisted")]);
+    let options = options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]);
     create(&mut client, 1, &options);
     send_forty(&mut client);
     for (consumer, offset) in [("forgotten", 0), ("straggler", 20), ("finished", 21)] {
-        let consumer = join([&[1], &named(consumer)]);
-        let poll = poll_body(&consumer, Some(0), From::Offset(offset), 1, true);
-        polled(&client.question(100, &poll));
+        let consumer = join([&[1], &named_id(consumer)]);
+        let poll = poll_body(&consumer, Some(0), PollFrom::Offset(offset), 1, true);
+        parse_poll(&client.query(100, &poll));
     }
-    client.ask(138, &join([&topic(), &0_u32.to_le_bytes(), &2_u32.to_le_bytes()])).done();
+    client.execute(138, &join([&topic(), &0_u32.to_le_bytes(), &2_u32.to_le_bytes()])).expect_ok();
     program.signal(Signal::TERM);
     let log = program.wait().log;
     let held = Vec::from_iter(log.lines().filter(|it| it.contains("consumer_blocks_deletion")));
@@ -130,21 +133,21 @@ fn those_who_keep_segments_from_being_deleted_are_named_in_the_log() {
 }
 
 #[test]
-fn a_group_lags_in_partitions_where_it_has_stored_nothing() {
-    let broker = Running::start_with(|config| config.metrics = Some(config.listen));
+fn group_lag_includes_partitions_without_a_stored_offset() {
+    let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     let mut client = broker.log_in();
     create(&mut client, 3, &[]);
     for (partition, count) in [(0, 5), (1, 40), (2, 60)] {
-        send(&mut client, &to(partition), &vec!["x"; count]).done();
+        send(&mut client, &to_partition(partition), &vec!["x"; count]).expect_ok();
     }
     // More lags than a shard lists: a total also counts those that are omitted.
     for groups in [0..2, 2..1100] {
         for group in groups.clone() {
-            client.ask(139, &join([&topic(), &name(&format!("g{group}"))])).done();
+            client.execute(139, &join([&topic(), &name(&format!("g{group}"))])).expect_ok();
         }
-        client.ask(148, &join([&topic(), &named("g0")])).done();
-        let poll = poll_body(&join([&[2], &named("g0")]), Some(0), From::First, 5, true);
-        polled(&client.question(100, &poll));
+        client.execute(148, &join([&topic(), &named_id("g0")])).expect_ok();
+        let poll = poll_body(&join([&[2], &named_id("g0")]), Some(0), PollFrom::First, 5, true);
+        parse_poll(&client.query(100, &poll));
         let metrics = broker.http().metrics();
         let total =
             |id| metrics.find(&format!(r#"corelog_broker_group_lag_messages{{id="{id}"}}"#));
@@ -167,7 +170,7 @@ fn help_wraps_to_the_terminal() {
 
 #[test]
 fn the_port_is_free_at_once_after_a_stop_with_a_client_connected() {
-    let (data, listen) = (directory(), own_address(19_091).to_string());
+    let (data, listen) = (directory(), unique_address(19_091).to_string());
     let mut clients = Vec::new();
     for stop in [Signal::TERM, Signal::KILL, Signal::TERM] {
         let program = broker(&data).args(["--listen", &listen, "--shards", "2"]).start();
@@ -178,7 +181,7 @@ fn the_port_is_free_at_once_after_a_stop_with_a_client_connected() {
 }
 
 #[test]
-fn a_thousand_partitions_work_under_low_limits() {
+fn a_thousand_partitions_work_under_a_low_open_file_limit() {
     let data = directory();
     // As many shards as the machine has CPUs.
     let launcher = program().flags("--listen 127.0.0.1:0 --data").arg(data.path());
@@ -187,7 +190,7 @@ fn a_thousand_partitions_work_under_low_limits() {
     let mut client = log_in(&program);
     create(&mut client, 1000, &[]);
     for partition in 0..1000 {
-        assert_eq!(send(&mut client, &to(partition), &["x"]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(partition), &["x"]).status(), 0);
     }
     let log = program.terminate();
     // Whether the disk is slow depends on the machine's load, not on the limits.
@@ -211,8 +214,8 @@ fn no_extreme_value_of_any_option_panics() {
             let exit = broker(&data).args([flag, value]).try_start().map(|program| {
                 let mut client = log_in(&program);
                 create(&mut client, 1, &[]);
-                send(&mut client, &to(0), &[&".".repeat(100_000)]);
-                client.question(100, &poll_body(&ME, Some(0), From::Next, 1, true));
+                send(&mut client, &to_partition(0), &[&".".repeat(100_000)]);
+                client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::Next, 1, true));
                 program.signal(Signal::TERM);
                 served += 1;
                 program.wait()
@@ -235,8 +238,8 @@ fn copy(from: &Path, to: &Path) {
 fn with_one_message(data: &Path) -> (Process, Client) {
     let program = broker(data).start();
     let mut client = log_in(&program);
-    create(&mut client, 1, &block(&[("durability", "persisted")]));
-    assert_eq!(send(&mut client, &to(0), &["x"]).status(), 0);
+    create(&mut client, 1, &options_block(&[("durability", "persisted")]));
+    assert_eq!(send(&mut client, &to_partition(0), &["x"]).status(), 0);
     (program, client)
 }
 
@@ -256,11 +259,11 @@ fn tombstones(data: &Path) -> Result<u64, Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn a_backup_that_is_restored_after_a_kill_is_kept() {
+fn files_of_a_deleted_stream_that_are_restored_after_a_kill_are_kept() {
     let (data, backup) = (directory(), directory());
     let (program, mut client) = with_one_message(data.path());
     copy(&data.path().join("streams"), backup.path());
-    client.ask(DELETE_STREAM, &STREAM_0).done();
+    client.execute(DELETE_STREAM, &STREAM_0).expect_ok();
     until("no tombstone", || tombstones(data.path()), |left| matches!(left, Ok(0))).unwrap();
     drop(program);
     copy(backup.path(), &data.path().join("streams"));
@@ -269,12 +272,12 @@ fn a_backup_that_is_restored_after_a_kill_is_kept() {
 }
 
 #[test]
-fn a_deletion_that_a_start_completes_is_logged() {
+fn a_deletion_that_resumes_at_startup_is_logged() {
     let data = directory();
     let (program, mut client) = with_one_message(data.path());
     // A file in place of the trash makes the deletion fail after its commit.
     fs::write(data.path().join("trash"), "").unwrap();
-    client.ask(DELETE_STREAM, &STREAM_0);
+    client.execute(DELETE_STREAM, &STREAM_0);
     drop(program);
     fs::remove_file(data.path().join("trash")).unwrap();
     let log = broker(&data).start().terminate();
@@ -283,14 +286,14 @@ fn a_deletion_that_a_start_completes_is_logged() {
 }
 
 #[test]
-fn linked_data_that_a_deletion_leaves_is_logged() {
+fn symlinked_data_that_a_deletion_leaves_behind_is_logged() {
     let (data, elsewhere) = (directory(), directory());
     with_one_message(data.path()).0.terminate();
     let (link, target) = (data.path().join(PARTITION), elsewhere.path().join("moved-log"));
     fs::rename(&link, &target).unwrap();
     std::os::unix::fs::symlink(&target, &link).unwrap();
     let program = broker(&data).start();
-    log_in(&program).ask(DELETE_STREAM, &STREAM_0).done();
+    log_in(&program).execute(DELETE_STREAM, &STREAM_0).expect_ok();
     let log = program.terminate();
     assert!(log.lines().any(|line| line.contains("directory_left") && line.contains("moved-log")));
 }
@@ -301,38 +304,42 @@ fn a_rebuild_reports_renamed_streams_and_missing_directories() {
     let catalog = data.path().join("catalog.redb");
     let rebuild = || program().flags("--rebuild-catalog --data").arg(data.path()).run().stdout;
     let (program, mut client) = with_one_message(data.path());
-    client.ask(129, &join([&STREAM_0, &name("alice")])).done();
+    client.execute(129, &join([&STREAM_0, &name("alice")])).expect_ok();
     program.terminate();
     let saved = fs::read(&catalog).unwrap();
     let program = broker(&data).start();
-    log_in(&program).ask(DELETE_STREAM, &STREAM_0).done();
+    log_in(&program).execute(DELETE_STREAM, &STREAM_0).expect_ok();
     program.terminate();
     with_one_message(data.path()).0.terminate();
     fs::write(&catalog, saved).unwrap();
-    let said = rebuild();
-    assert!(said.contains(r#"renamed from "alice" to "stream-0""#), "{said}");
+    let output = rebuild();
+    assert!(output.contains(r#"renamed from "alice" to "stream-0""#), "{output}");
     fs::remove_dir_all(data.path().join(PARTITION)).unwrap();
-    let said = rebuild();
-    assert!(said.contains(&format!("{PARTITION}: listed, but")), "{said}");
+    let output = rebuild();
+    assert!(output.contains(&format!("{PARTITION}: listed, but")), "{output}");
 }
 
 #[test]
 fn readiness_returns_only_when_a_segment_can_be_created_again() {
-    let broker = Running::start_with(|config| config.metrics = Some(config.listen));
+    let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     let http = broker.http();
     let mut client = broker.log_in();
-    create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
+    create(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
     // A directory takes the name of the second segment. Unlike a change of mode, this also stops root.
     let partition = broker.directory().join("data").join(PARTITION);
     let obstacle = partition.join(format!("{:020}.log", 11));
     fs::create_dir(&obstacle).unwrap();
     let large = ".".repeat(100_000);
-    until("a refusal", || send(&mut client, &to(0), &[&large]).status(), |status| *status != 0);
+    until(
+        "a refusal",
+        || send(&mut client, &to_partition(0), &[&large]).status(),
+        |status| *status != 0,
+    );
     // Checks are a second apart, and the refusal itself counts for three seconds.
     http.await_rise("corelog_broker_health_checks_total", 4);
     let why = http.await_get("/ready", 503, "appends are failing");
     assert!(why.contains(PARTITION), "{why}");
     fs::remove_dir(obstacle).unwrap();
     http.await_get("/ready", 200, "");
-    assert_eq!(send(&mut client, &to(0), &["last"]).status(), 0);
+    assert_eq!(send(&mut client, &to_partition(0), &["last"]).status(), 0);
 }

@@ -1,11 +1,12 @@
 //! Every command against every flag, and what becomes of a permission afterwards.
 
-use crate::accounts::{self, SECRET, grant, new_user, permissions_of, permit, set_active};
-use crate::client::{Client, Reply, join, name, named};
+use crate::accounts::{self, SECRET, grant, new_user, permissions_of, set_active, set_permissions};
+use crate::client::{Client, Reply, join, name, named_id};
 use crate::messages::{
-    From, ME, STREAM, TOPIC, batch, create, poll_body, send, send_body, to, topic,
+    CONSUMER, PollFrom, STREAM, TOPIC, batch, create, poll_body, send, send_body, to_partition,
+    topic,
 };
-use crate::running::Running;
+use crate::running::TestBroker;
 
 /// The flags that allow a command, from the table in the protocol's description.
 const ANYONE: &str = "anyone";
@@ -26,31 +27,31 @@ fn commands(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>, String)> {
     let poll = format!("{get_topic} poll s.poll t.poll");
     let manage_topic = format!("{CREATE_TOPIC} t.manage_topic");
     let send = format!("{manage_topic} send s.send t.send");
-    let (stream, group) = (named(STREAM), join([&topic(), &named("g")]));
-    let (offset, one) = (join([&ME, &topic(), &[1, 0, 0, 0, 0]]), 1_u32.to_le_bytes());
+    let (stream, group) = (named_id(STREAM), join([&topic(), &named_id("g")]));
+    let (offset, one) = (join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]), 1_u32.to_le_bytes());
     let (new, passwords) = (format!("new-{round}"), join([&name(SECRET), &name(SECRET)]));
     let all = [
         (Err(1), vec![], ANYONE),
         (Err(12), vec![], ANYONE),
         (Err(13), vec![1], ANYONE),
         (Err(20), vec![], ANYONE),
-        (Err(31), named("alice"), ANYONE),
+        (Err(31), named_id("alice"), ANYONE),
         (Err(41), vec![], ANYONE),
-        (Ok(144), join([&named("alice"), &passwords]), ANYONE),
+        (Ok(144), join([&named_id("alice"), &passwords]), ANYONE),
         (Ok(146), join([&name("token"), &[0; 8]]), ANYONE),
         (Ok(147), name("token"), ANYONE),
         (Err(10), vec![], SERVERS),
         (Err(11), vec![], SERVERS),
         (Err(21), vec![0; 4], SERVERS),
         (Err(22), vec![], SERVERS),
-        (Err(31), named("iggy"), READ_USERS),
-        (Err(31), named("nobody"), READ_USERS),
+        (Err(31), named_id("iggy"), READ_USERS),
+        (Err(31), named_id("nobody"), READ_USERS),
         (Err(32), vec![], READ_USERS),
         (Ok(141), join([&name(&new), &name(SECRET), &[1, 0]]), MANAGE_USERS),
-        (Ok(142), join([&named("alice"), &[0, 0]]), MANAGE_USERS),
-        (Ok(144), join([&named(&new), &passwords]), MANAGE_USERS),
-        (Ok(145), join([&named(&new), &[0]]), MANAGE_USERS),
-        (Ok(143), named(&new), MANAGE_USERS),
+        (Ok(142), join([&named_id("alice"), &[0, 0]]), MANAGE_USERS),
+        (Ok(144), join([&named_id(&new), &passwords]), MANAGE_USERS),
+        (Ok(145), join([&named_id(&new), &[0]]), MANAGE_USERS),
+        (Ok(143), named_id(&new), MANAGE_USERS),
         (Err(201), vec![], LIST_STREAMS),
         (Err(200), stream.clone(), GET_STREAM),
         (Ok(128), name(&new), CREATE_STREAM),
@@ -64,11 +65,11 @@ fn commands(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>, String)> {
         (Err(606), group.clone(), &get_topic),
         (Ok(149), group.clone(), &get_topic),
         (Ok(140), group, &get_topic),
-        (Err(100), poll_body(&ME, Some(0), From::First, 1, true), &poll),
+        (Err(100), poll_body(&CONSUMER, Some(0), PollFrom::First, 1, true), &poll),
         (Ok(161), join([&offset, &[0; 8], &[1]]), &poll),
         (Err(120), offset.clone(), &poll),
         (Ok(162), join([&offset, &[1]]), &poll),
-        (Ok(160), send_body(&to(0), 1, &batch(&["x"])), &send),
+        (Ok(160), send_body(&to_partition(0), 1, &batch(&["x"])), &send),
         (Err(102), join([&topic(), &[0; 5]]), &send),
         (Ok(132), join([&stream, &one, &name(&new)]), CREATE_TOPIC),
         (Ok(133), join([&topic(), &name(TOPIC)]), &manage_topic),
@@ -83,36 +84,36 @@ fn commands(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>, String)> {
     all.into_iter().map(|(code, body, flags)| (code, body, flags.to_owned())).collect()
 }
 
-fn ask(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> Reply {
+fn send_command(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> Reply {
     match code {
-        Ok(operation) => client.ask(operation, body),
-        Err(question) => client.question(question, body),
+        Ok(operation) => client.execute(operation, body),
+        Err(question) => client.query(question, body),
     }
 }
 
 /// The error code, from the place where clients look for a denial.
-fn outcome(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> u32 {
-    let reply = ask(client, code, body);
+fn error_code(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> u32 {
+    let reply = send_command(client, code, body);
     if matches!(code, Ok(..160)) { reply.result() } else { reply.status() }
 }
 
 /// Creates the stream, the topic and a group anew, and returns the stream's id.
 fn reset(root: &mut Client) -> u32 {
-    root.ask(130, &named(STREAM));
+    root.execute(130, &named_id(STREAM));
     create(root, 1, &[]);
-    root.ask(139, &join([&topic(), &name("g")])).done();
-    assert_eq!(send(root, &to(0), &["first"]).status(), 0);
-    u32::from_le_bytes(root.question(200, &named(STREAM)).body[..4].try_into().unwrap())
+    root.execute(139, &join([&topic(), &name("g")])).expect_ok();
+    assert_eq!(send(root, &to_partition(0), &["first"]).status(), 0);
+    u32::from_le_bytes(root.query(200, &named_id(STREAM)).body[..4].try_into().unwrap())
 }
 
 #[test]
-fn every_command_against_every_flag() {
-    let broker = Running::start();
+fn each_command_is_allowed_by_exactly_its_documented_flags() {
+    let broker = TestBroker::start();
     let (mut root, mut alice) = (broker.log_in(), new_user(&broker, "alice", &[0]));
-    let flags = ["none"].iter().chain(&accounts::GLOBAL).chain(&accounts::STREAM);
-    for (round, flag) in flags.chain(&accounts::TOPIC).enumerate() {
+    let flags = ["none"].iter().chain(&accounts::GLOBAL_FLAGS).chain(&accounts::STREAM_FLAGS);
+    for (round, flag) in flags.chain(&accounts::TOPIC_FLAGS).enumerate() {
         let stream = reset(&mut root);
-        permit(&mut root, "alice", &grant(&[flag], stream, 0));
+        set_permissions(&mut root, "alice", &grant(&[flag], stream, 0));
         for (code, body, flags) in commands(round) {
             let expected = match flags.split(' ').any(|it| it == *flag || it == ANYONE) {
                 // Snapshots are not supported.
@@ -120,89 +121,90 @@ fn every_command_against_every_flag() {
                 true => 0,
                 false => 41,
             };
-            assert_eq!(outcome(&mut alice, code, &body), expected, "{code:?} with {flag}");
+            assert_eq!(error_code(&mut alice, code, &body), expected, "{code:?} with {flag}");
         }
     }
 }
 
 #[test]
-fn the_matrix_has_every_command_that_is_served() {
-    let broker = Running::start();
+fn the_permission_matrix_lists_every_supported_command() {
+    let broker = TestBroker::start();
     let (mut root, listed) = (broker.log_in(), commands(0));
     let is_listed = |code| listed.iter().any(|(listed, ..)| *listed == code);
     assert!((128..=149).chain(160..=162).map(Ok).all(is_listed));
     for code in (0..1000).filter(|code| !is_listed(Err(*code)) && ![38, 44].contains(code)) {
-        assert!([3, 5].contains(&root.question(code, &[]).status()), "{code}");
+        assert!([3, 5].contains(&root.query(code, &[]).status()), "{code}");
     }
 }
 
 #[test]
-fn a_grant_reaches_no_other_stream_or_topic_and_no_successor() {
-    let mut broker = Running::start();
+fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
+    let mut broker = TestBroker::start();
     let (mut root, mut alice) = (broker.log_in(), new_user(&broker, "alice", &[0]));
-    let all = [&accounts::STREAM[..], &accounts::TOPIC].concat();
+    let all = [&accounts::STREAM_FLAGS[..], &accounts::TOPIC_FLAGS].concat();
     let is_denied_everything = |alice: &mut Client, case: &str| {
         for (code, body, _) in commands(0).iter().filter(|(.., flags)| flags != ANYONE) {
-            assert_eq!(outcome(alice, *code, body), 41, "{code:?}, {case}");
+            assert_eq!(error_code(alice, *code, body), 41, "{code:?}, {case}");
         }
     };
     assert_eq!(reset(&mut root), 0);
-    root.ask(128, &name("other")).done();
-    root.ask(132, &join([&named("other"), &[1, 0, 0, 0], &name(TOPIC)])).done();
-    root.ask(132, &join([&named(STREAM), &[1, 0, 0, 0], &name("other")])).done();
-    permit(&mut root, "alice", &grant(&all, 1, 0));
+    root.execute(128, &name("other")).expect_ok();
+    root.execute(132, &join([&named_id("other"), &[1, 0, 0, 0], &name(TOPIC)])).expect_ok();
+    root.execute(132, &join([&named_id(STREAM), &[1, 0, 0, 0], &name("other")])).expect_ok();
+    set_permissions(&mut root, "alice", &grant(&all, 1, 0));
     is_denied_everything(&mut alice, "another stream");
-    permit(&mut root, "alice", &grant(&accounts::TOPIC, 0, 1));
+    set_permissions(&mut root, "alice", &grant(&accounts::TOPIC_FLAGS, 0, 1));
     is_denied_everything(&mut alice, "another topic");
 
-    permit(&mut root, "alice", &grant(&accounts::TOPIC, 0, 0));
-    root.ask(134, &topic()).done();
-    root.ask(132, &join([&named(STREAM), &[1, 0, 0, 0], &name(TOPIC)])).done();
+    set_permissions(&mut root, "alice", &grant(&accounts::TOPIC_FLAGS, 0, 0));
+    root.execute(134, &topic()).expect_ok();
+    root.execute(132, &join([&named_id(STREAM), &[1, 0, 0, 0], &name(TOPIC)])).expect_ok();
     is_denied_everything(&mut alice, "the topic's successor");
 
-    permit(&mut root, "alice", &grant(&all, 0, 0));
-    root.ask(131, &named(STREAM)).done();
+    set_permissions(&mut root, "alice", &grant(&all, 0, 0));
+    root.execute(131, &named_id(STREAM)).expect_ok();
     broker.restart();
     let (mut root, mut alice) = (broker.log_in(), accounts::log_in_as(&broker, &["alice", SECRET]));
     assert_eq!(permissions_of(&mut root, "alice"), grant(&all, 0, 0));
-    assert_eq!(send(&mut alice, &to(0), &["after a purge and a restart"]).status(), 0);
+    assert_eq!(send(&mut alice, &to_partition(0), &["after a purge and a restart"]).status(), 0);
     assert_eq!(reset(&mut root), 0);
     is_denied_everything(&mut alice, "the stream's successor");
     assert_eq!(permissions_of(&mut root, "alice"), grant(&[], 0, 0), "it cannot be written back");
 
-    root.ask(130, &named(STREAM)).done();
-    permit(&mut root, "alice", &grant(&all, 0, 0));
+    root.execute(130, &named_id(STREAM)).expect_ok();
+    set_permissions(&mut root, "alice", &grant(&all, 0, 0));
     assert_eq!(permissions_of(&mut root, "alice"), grant(&all, 0, 0));
     assert_eq!(reset(&mut root), 0);
     is_denied_everything(&mut alice, "granted between the two");
 }
 
 #[test]
-fn what_does_not_exist_is_reported_as_it_is_to_root() {
-    let broker = Running::start();
+fn missing_streams_and_topics_give_a_user_the_same_reply_as_root() {
+    let broker = TestBroker::start();
     let (mut root, mut alice) = (broker.log_in(), new_user(&broker, "alice", &[0]));
     for level in ["s.", "t."] {
         for (code, body, _) in commands(0).iter().filter(|(.., flags)| flags.contains(level)) {
-            let [hers, roots] = [&mut alice, &mut root].map(|client| ask(client, *code, body));
+            let [hers, roots] =
+                [&mut alice, &mut root].map(|client| send_command(client, *code, body));
             assert_eq!((hers.status(), &hers.body), (roots.status(), &roots.body), "{code:?}");
         }
-        root.ask(128, &name(STREAM));
+        root.execute(128, &name(STREAM));
     }
 }
 
 #[test]
 fn revocation_reaches_open_connections_and_frees_their_partitions() {
-    let broker = Running::start();
+    let broker = TestBroker::start();
     let mut root = broker.log_in();
     reset(&mut root);
-    let group = join([&topic(), &named("g")]);
+    let group = join([&topic(), &named_id("g")]);
     type Revoke = fn(&mut Client, &str);
     let ways: [(&str, Revoke); 3] = [
-        ("restricted", |root, user| permit(root, user, &[0])),
-        ("deleted", |root, user| assert_eq!(root.ask(143, &named(user)).result(), 0)),
+        ("restricted", |root, user| set_permissions(root, user, &[0])),
+        ("deleted", |root, user| assert_eq!(root.execute(143, &named_id(user)).result(), 0)),
         ("reactivated", |root, user| {
-            set_active(root, user, false).done();
-            set_active(root, user, true).done();
+            set_active(root, user, false).expect_ok();
+            set_active(root, user, true).expect_ok();
         }),
     ];
     for (user, revoke) in ways {
@@ -211,44 +213,44 @@ fn revocation_reaches_open_connections_and_frees_their_partitions() {
         let others = (0..7).map(|_| accounts::log_in_as(&broker, &[user, SECRET]));
         let mut clients: Vec<Client> = others.chain([first]).collect();
         for client in &mut clients {
-            client.ask(148, &group).done();
-            assert_eq!(send(client, &to(0), &["before"]).status(), 0);
+            client.execute(148, &group).expect_ok();
+            assert_eq!(send(client, &to_partition(0), &["before"]).status(), 0);
         }
-        root.ask(146, &join([&name(user), &[0; 8]])).done();
-        assert_eq!(clients[0].question(1, &[]).status(), 0);
-        assert_eq!(root.question(600, &group).body[8], 8, "another user's change removes nobody");
+        root.execute(146, &join([&name(user), &[0; 8]])).expect_ok();
+        assert_eq!(clients[0].query(1, &[]).status(), 0);
+        assert_eq!(root.query(600, &group).body[8], 8, "another user's change removes nobody");
         revoke(&mut root, user);
-        assert_eq!(clients[0].question(1, &[]).status(), 0, "a heartbeat is enough");
+        assert_eq!(clients[0].query(1, &[]).status(), 0, "a heartbeat is enough");
         for client in &mut clients[1..] {
-            assert_eq!(send(client, &to(0), &["after"]).status(), 41, "{user}");
+            assert_eq!(send(client, &to_partition(0), &["after"]).status(), 41, "{user}");
         }
-        assert_eq!(root.question(600, &group).body[8], 0, "{user}: members");
+        assert_eq!(root.query(600, &group).body[8], 0, "{user}: members");
     }
 }
 
 #[test]
 fn a_user_cannot_fence_another_by_using_its_client_id() {
-    let broker = Running::start();
+    let broker = TestBroker::start();
     let (mut root, mut alice) = (broker.log_in(), new_user(&broker, "alice", &[0]));
-    accounts::create_user(&mut root, "bob", &[0]).done();
+    accounts::create_user(&mut root, "bob", &[0]).expect_ok();
     for victim in [&mut root, &mut alice] {
         let mut bob = broker.connect();
         bob.id = victim.id;
-        bob.log_in_with("1.0", &["bob", SECRET]).done();
-        assert_eq!(victim.question(20, &[]).command(), 8);
+        bob.log_in_with("1.0", &["bob", SECRET]).expect_ok();
+        assert_eq!(victim.query(20, &[]).command(), 8);
     }
 }
 
 /// The deletion is checked while the topic exists, and waits in the catalog behind its replacement.
 #[test]
-fn a_queued_change_does_not_reach_the_topic_that_took_the_id() {
-    let broker = Running::start_with(|config| config.shards = Some(1));
+fn a_queued_deletion_does_not_apply_to_a_new_topic_with_the_same_id() {
+    let broker = TestBroker::start_with(|config| config.shards = Some(1));
     let mut alice = new_user(&broker, "alice", &[0]);
     let [mut root, mut slow, mut deleter, mut creator] = [(); 4].map(|()| broker.log_in());
     reset(&mut root);
-    permit(&mut root, "alice", &grant(&["t.manage_topic"], 0, 0));
+    set_permissions(&mut root, "alice", &grant(&["t.manage_topic"], 0, 0));
     let new =
-        |partitions: u32, topic| join([&named(STREAM), &partitions.to_le_bytes(), &name(topic)]);
+        |partitions: u32, topic| join([&named_id(STREAM), &partitions.to_le_bytes(), &name(topic)]);
     let mut requests = [
         (&mut slow, 132, new(200, "slow")),
         (&mut deleter, 134, topic()),
@@ -258,9 +260,9 @@ fn a_queued_change_does_not_reach_the_topic_that_took_the_id() {
     for (client, operation, body) in &mut requests {
         client.send_raw(&client.frame(*operation, 0, body));
         // The shard has taken the request when it has answered two later ones.
-        (0..2).for_each(|_| drop(root.question(1, &[])));
+        (0..2).for_each(|_| drop(root.query(1, &[])));
     }
     let codes = requests.map(|(client, ..)| client.receive().result());
     assert!(matches!(codes, [0, 0, 0, 2010 | 41]), "{codes:?}");
-    assert!(!root.question(300, &topic()).body.is_empty());
+    assert!(!root.query(300, &topic()).body.is_empty());
 }

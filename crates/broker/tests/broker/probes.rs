@@ -7,9 +7,9 @@ use corelog_testkit::broker::Http;
 use corelog_testkit::wait::until;
 use rustix::fs::{CWD, Mode, mkfifoat};
 
-use crate::launch::{broker, directory, log_in, own_address};
-use crate::messages::{create, send, to};
-use crate::running::Running;
+use crate::launch::{broker, directory, log_in, unique_address};
+use crate::messages::{create, send, to_partition};
+use crate::running::TestBroker;
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
 
@@ -23,7 +23,7 @@ fn a_starting_broker_is_healthy_and_reports_its_progress() {
     mkfifoat(CWD, data.path().join("users"), Mode::RWXU).unwrap();
 
     // The address is printed only after startup.
-    let http = Http(own_address(19_090));
+    let http = Http(unique_address(19_090));
     let _program = broker(&data).args(["--metrics", &http.0.to_string()]).spawn();
     until("bound", || TcpStream::connect(http.0), Result::is_ok).unwrap();
     http.await_get("/ready", 503, "3 of 3 partitions opened");
@@ -33,13 +33,13 @@ fn a_starting_broker_is_healthy_and_reports_its_progress() {
 
 #[test]
 fn a_lost_partition_fails_only_the_ready_probe() {
-    let mut broker = Running::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok());
+    let mut broker = TestBroker::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok());
     create(&mut broker.log_in(), 2, &[]);
     broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION)).unwrap());
     let http = broker.http();
     let probes = || ["/health", "/serving", "/leader", "/ready"].map(|it| http.get(it).0);
     assert_eq!(probes(), [200, 200, 200, 503]);
-    assert_eq!(send(&mut broker.log_in(), &to(1), &["served"]).status(), 0);
+    assert_eq!(send(&mut broker.log_in(), &to_partition(1), &["served"]).status(), 0);
     broker.drain();
     assert_eq!(probes(), [503; 4]);
 }

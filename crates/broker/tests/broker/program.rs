@@ -7,76 +7,81 @@ use corelog_testkit::wait::until;
 use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
 use crate::client::{Client, name};
-use crate::launch::{PASSWORD_VARIABLE, broker, descriptors, directory, kib, log_in};
-use crate::messages::{From, ME, create, poll_body, polled, send, to};
+use crate::launch::{PASSWORD_VARIABLE, broker, descriptors, directory, log_in, status_kib};
+use crate::messages::{CONSUMER, PollFrom, create, parse_poll, poll_body, send, to_partition};
 
 #[test]
-fn it_ends_in_order_and_has_everything_the_next_time() {
+fn a_clean_shutdown_keeps_all_messages() {
     let directory = directory();
     let start = || broker(&directory).start();
     let process = start();
     let mut client = log_in(&process);
     create(&mut client, 1, &[]);
     for number in 0..100 {
-        assert_eq!(send(&mut client, &to(0), &[&number.to_string()]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(0), &[&number.to_string()]).status(), 0);
     }
     process.terminate();
     let process = start();
     let mut client = log_in(&process);
-    let all = polled(&client.question(100, &poll_body(&ME, Some(0), From::First, 1000, false)));
+    let all = parse_poll(
+        &client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 1000, false)),
+    );
     assert_eq!((all.messages.len(), all.last_offset), (100, 99));
     process.terminate();
 }
 
 #[test]
-fn a_password_is_made_up_where_none_is_given() {
+fn a_password_is_generated_if_none_is_configured() {
     let directory = directory();
     let process = broker(&directory).env_remove(PASSWORD_VARIABLE).start();
     let log = process.await_log("password for user iggy is");
     let line = log.lines().find(|line| line.contains("password for user iggy is")).unwrap();
     let password = line.rsplit(' ').next().unwrap();
     let mut client = Client::connect(process.listen());
-    assert_eq!(client.log_in("iggy").eviction(), 9);
-    client.log_in(password).done();
-    client.ask(128, &name("s")).done();
+    assert_eq!(client.log_in("iggy").eviction_reason(), 9);
+    client.log_in(password).expect_ok();
+    client.execute(128, &name("s")).expect_ok();
     process.signal(Signal::INT);
     process.wait().success();
     // It is kept, and not said again; a given one takes its place.
     let process = broker(&directory).env_remove(PASSWORD_VARIABLE).start();
-    Client::connect(process.listen()).log_in(password).done();
-    let said = process.terminate();
-    assert!(!said.contains(password) && !said.contains("password for user"), "{said}");
+    Client::connect(process.listen()).log_in(password).expect_ok();
+    let second_log = process.terminate();
+    assert!(
+        !second_log.contains(password) && !second_log.contains("password for user"),
+        "{second_log}"
+    );
     let process = broker(&directory).start();
     let mut client = Client::connect(process.listen());
-    assert_eq!(client.log_in(password).eviction(), 9);
-    client.log_in("iggy").done();
+    assert_eq!(client.log_in(password).eviction_reason(), 9);
+    client.log_in("iggy").expect_ok();
     assert!(process.terminate().contains("password_changed"));
 }
 
 /// It is on no command line and in no file but as a hash.
 #[test]
-fn a_password_is_not_written_down() {
+fn the_password_is_never_stored_or_logged_in_plain_text() {
     let directory = directory();
     let secret = "not-to-be-found-anywhere";
     let process = broker(&directory).env(PASSWORD_VARIABLE, secret).start();
-    Client::connect(process.listen()).log_in(secret).done();
+    Client::connect(process.listen()).log_in(secret).expect_ok();
     let line = std::fs::read(format!("/proc/{}/cmdline", process.pid())).unwrap();
     let has = |bytes: &[u8]| bytes.windows(secret.len()).any(|part| part == secret.as_bytes());
     assert!(!has(&line));
-    let said = process.terminate();
-    assert!(!said.contains(secret), "{said}");
-    let mut looked_at = 0;
+    let log = process.terminate();
+    assert!(!log.contains(secret), "{log}");
+    let mut files_checked = 0;
     for entry in std::fs::read_dir(directory.path()).unwrap().flatten() {
         if entry.path().is_file() {
             assert!(!has(&std::fs::read(entry.path()).unwrap()), "{:?}", entry.path());
-            looked_at += 1;
+            files_checked += 1;
         }
     }
-    assert!(looked_at >= 3, "the lock, the catalog, the hash");
+    assert!(files_checked >= 3, "the lock, the catalog, the hash");
 }
 
 #[test]
-fn what_holds_is_printed_and_what_is_unknown_is_told_by_line() {
+fn print_config_shows_effective_values_and_the_line_of_an_unknown_key() {
     let directory = directory();
     let file = directory.path().join("broker.toml");
     let run = |text: &str| {
@@ -93,14 +98,14 @@ fn what_holds_is_printed_and_what_is_unknown_is_told_by_line() {
 }
 
 #[test]
-fn logs_are_lines_of_json_where_that_is_asked_for() {
+fn log_format_json_writes_one_json_object_per_line() {
     let directory = directory();
     let process = broker(&directory).flags("--log-format json").start();
     let mut client = Client::connect(process.listen());
-    assert_eq!(client.log_in("wrong").eviction(), 9);
-    client.log_in("iggy").done();
-    let said = process.terminate();
-    let lines = said.lines().map(|line| -> serde_json::Value {
+    assert_eq!(client.log_in("wrong").eviction_reason(), 9);
+    client.log_in("iggy").expect_ok();
+    let log = process.terminate();
+    let lines = log.lines().map(|line| -> serde_json::Value {
         serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))
     });
     let events: Vec<String> = lines.map(|line| line["event"].as_str().unwrap().into()).collect();
@@ -113,34 +118,34 @@ fn logs_are_lines_of_json_where_that_is_asked_for() {
 }
 
 #[test]
-fn what_it_cannot_work_with_is_said_at_once() {
+fn startup_fails_with_a_short_password_or_a_busy_port_or_directory() {
     let directory = directory();
-    let said = |launcher: Launcher| {
+    let failure_log = |launcher: Launcher| {
         let exit = launcher.run();
         assert!(!exit.status.success(), "{exit}");
         exit.log
     };
-    assert!(said(broker(&directory).env(PASSWORD_VARIABLE, "ab")).contains("3 to 100"));
+    assert!(failure_log(broker(&directory).env(PASSWORD_VARIABLE, "ab")).contains("3 to 100"));
     // An address that somebody has, and a directory.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let text = said(broker(&directory).args(["--listen", &address]));
+    let text = failure_log(broker(&directory).args(["--listen", &address]));
     assert!(text.contains(&format!("cannot listen on {address}")), "{text}");
     let process = broker(&directory).start();
-    let text = said(broker(&directory));
+    let text = failure_log(broker(&directory));
     assert!(text.contains("open in another engine"), "{text}");
     process.terminate();
 }
 
 /// Who has not logged in cannot fill the broker's memory.
 #[test]
-fn a_stranger_s_frames_are_not_kept() {
+fn frames_of_unauthenticated_clients_are_not_buffered() {
     let directory = directory();
     let process = broker(&directory).start();
     let address = process.listen();
-    let before = kib(&process, "VmRSS");
+    let before = status_kib(&process, "VmRSS");
     let body = vec![7; 60 << 20];
-    let strangers: Vec<Client> = (0..4)
+    let unauthenticated: Vec<Client> = (0..4)
         .map(|_| {
             let mut client = Client::connect(address);
             let frame = client.frame(160, 0, &body);
@@ -148,19 +153,19 @@ fn a_stranger_s_frames_are_not_kept() {
             client
         })
         .collect();
-    let grown = kib(&process, "VmRSS").saturating_sub(before);
+    let grown = status_kib(&process, "VmRSS").saturating_sub(before);
     assert!(grown < 60 << 10, "{grown} KiB more for 4 frames of 60 MiB");
-    for mut client in strangers {
+    for mut client in unauthenticated {
         client.send_raw(&[7]);
-        assert_eq!(client.receive().eviction(), 1);
-        client.log_in("iggy").done();
+        assert_eq!(client.receive().eviction_reason(), 1);
+        client.log_in("iggy").expect_ok();
     }
     process.terminate();
 }
 
 /// Descriptors that are used up are waited for, and not asked for again and again.
 #[test]
-fn a_process_without_descriptors_rests_and_goes_on() {
+fn accept_backs_off_without_descriptors_and_then_resumes() {
     let directory = directory();
     let process = broker(&directory).start();
     let mut first = log_in(&process);
@@ -171,10 +176,10 @@ fn a_process_without_descriptors_rests_and_goes_on() {
     let failures = |log: &String| log.matches("failed to accept a connection").count();
     until("ten failures", || process.log(), |log| failures(log) >= 10);
     assert!(began.elapsed() >= Duration::from_millis(400), "no rest of 50 ms after each");
-    assert_eq!(first.question(1, &[]).status(), 0, "others are served");
+    assert_eq!(first.query(1, &[]).status(), 0, "others are served");
     prlimit(pid, Resource::Nofile, old).unwrap();
     for client in &mut waiting {
-        client.log_in("iggy").done();
+        client.log_in("iggy").expect_ok();
     }
     process.terminate();
 }
@@ -190,5 +195,5 @@ fn connections_leave_descriptors_for_the_engine() {
     let ended = late.try_receive().unwrap_err().kind();
     assert_ne!(ended, std::io::ErrorKind::WouldBlock, "it was let in");
     create(&mut clients[0], 8, &[]);
-    assert_eq!(send(&mut clients[0], &to(7), &["x"]).status(), 0);
+    assert_eq!(send(&mut clients[0], &to_partition(7), &["x"]).status(), 0);
 }

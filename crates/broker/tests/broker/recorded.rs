@@ -12,17 +12,17 @@ pub(crate) struct Exchange {
     pub(crate) reply: Vec<u8>,
 }
 
-fn in_crate(path: &str) -> PathBuf {
+fn crate_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
 /// All exchanges, in order.
 pub(crate) fn exchanges() -> Vec<Exchange> {
-    let text = std::fs::read_to_string(in_crate("tests/vectors/exchanges.jsonl")).unwrap();
-    text.lines().map(exchange).collect()
+    let text = std::fs::read_to_string(crate_path("tests/vectors/exchanges.jsonl")).unwrap();
+    text.lines().map(parse_exchange).collect()
 }
 
-fn exchange(line: &str) -> Exchange {
+fn parse_exchange(line: &str) -> Exchange {
     let value: serde_json::Value = serde_json::from_str(line).unwrap();
     let number = |key: &str| value[key].as_u64().unwrap_or(0);
     let bytes = |key: &str| unhex(value[key].as_str().unwrap());
@@ -44,14 +44,14 @@ fn unhex(text: &str) -> Vec<u8> {
 /// The batches of partition 0, as they were stored.
 pub(crate) fn batches() -> Vec<Vec<u8>> {
     let log = "../format/tests/vectors/iggy-0.11/partition-0/00000000000000000000.log";
-    let log = std::fs::read(in_crate(log)).unwrap();
+    let log = std::fs::read(crate_path(log)).unwrap();
     let mut rest = &log[..];
     let mut batches = Vec::new();
     while !rest.is_empty() {
         let len = u64::from_le_bytes(rest[32..40].try_into().unwrap()) as usize;
-        let (batch, behind) = rest.split_at(len);
+        let (batch, remaining) = rest.split_at(len);
         batches.push(batch.to_vec());
-        rest = behind;
+        rest = remaining;
     }
     batches
 }

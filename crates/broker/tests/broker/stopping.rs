@@ -9,64 +9,70 @@ use corelog_testkit::wait::until;
 
 use crate::client::Client;
 use crate::launch::{broker, directory};
-use crate::messages::{From, ME, batch, create, poll_body, polled, send_body, to};
+use crate::messages::{
+    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send_body, to_partition,
+};
 
 /// Sends until the connection ends, and answers what was confirmed.
-fn send_on(address: SocketAddr, number: usize, answered: &AtomicUsize) -> Vec<String> {
+fn send_until_closed(
+    address: SocketAddr,
+    number: usize,
+    acknowledged: &AtomicUsize,
+) -> Vec<String> {
     let mut client = Client::root(address);
     let mut confirmed = Vec::new();
     for turn in 0.. {
         let payload = format!("{number}.{turn}");
-        let body = send_body(&to((turn % 2) as u32), 1, &batch(&[&payload]));
+        let body = send_body(&to_partition((turn % 2) as u32), 1, &batch(&[&payload]));
         // An end is one: nothing of an answer, or all of it.
-        let Ok(reply) = client.try_ask(160, &body) else { break };
+        let Ok(reply) = client.try_execute(160, &body) else { break };
         assert_eq!(reply.status(), 0);
         confirmed.push(payload);
-        answered.fetch_add(1, Ordering::Relaxed);
+        acknowledged.fetch_add(1, Ordering::Relaxed);
     }
     confirmed
 }
 
 #[test]
-fn what_was_answered_before_a_stop_is_there_behind_it() {
+fn messages_acknowledged_before_a_stop_survive_it() {
     let directory = directory();
     let process = broker(&directory).flags("--shards 2").start();
     let address_of = process.listen();
     let mut client = Client::root(address_of);
     create(&mut client, 2, &[]);
-    let answered = AtomicUsize::new(0);
+    let acknowledged = AtomicUsize::new(0);
     let confirmed: Vec<String> = std::thread::scope(|scope| {
-        let answered = &answered;
+        let acknowledged = &acknowledged;
         let senders: Vec<_> = (0..4)
-            .map(|number| scope.spawn(move || send_on(address_of, number, answered)))
+            .map(|number| scope.spawn(move || send_until_closed(address_of, number, acknowledged)))
             .collect();
-        until("500 answers", || answered.load(Ordering::Relaxed), |count| *count >= 500);
+        until("500 answers", || acknowledged.load(Ordering::Relaxed), |count| *count >= 500);
         process.signal(Signal::TERM);
         senders.into_iter().flat_map(|sender| sender.join().unwrap()).collect()
     });
-    let said = process.wait().success().log;
-    assert!(said.contains("broker_stopped") && said.contains("engine_closed"), "{said}");
+    let log = process.wait().success().log;
+    assert!(log.contains("broker_stopped") && log.contains("engine_closed"), "{log}");
     let process = broker(&directory).start();
     let mut client = Client::root(process.listen());
-    let mut there = BTreeSet::new();
+    let mut stored = BTreeSet::new();
     for partition in 0..2 {
         let mut next = 0;
         loop {
-            let body = poll_body(&ME, Some(partition), From::Offset(next), 1000, false);
-            let messages = polled(&client.question(100, &body)).messages;
+            let body = poll_body(&CONSUMER, Some(partition), PollFrom::Offset(next), 1000, false);
+            let messages = parse_poll(&client.query(100, &body)).messages;
             let Some((last, _)) = messages.last() else { break };
             next = last + 1;
-            there.extend(messages.into_iter().map(|(_, payload)| payload));
+            stored.extend(messages.into_iter().map(|(_, payload)| payload));
         }
     }
-    let lost: Vec<&String> = confirmed.iter().filter(|one| !there.contains(*one)).collect();
+    let lost: Vec<&String> = confirmed.iter().filter(|one| !stored.contains(*one)).collect();
     assert!(lost.is_empty(), "{} of {}: {lost:?}", lost.len(), confirmed.len());
     assert!(confirmed.len() >= 500);
 }
 
 /// An idle connection is no reason to wait, and one in the middle of a frame is.
 #[test]
-fn a_stop_waits_for_what_is_under_way_and_a_second_signal_ends_that() {
+fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     let directory = directory();
     let process = broker(&directory).flags("--stop-timeout 1h --frame-timeout 1h").start();
     let address = process.listen();
@@ -74,15 +80,15 @@ fn a_stop_waits_for_what_is_under_way_and_a_second_signal_ends_that() {
     create(&mut idle, 1, &[]);
     let (mut finishes, mut hangs) = (Client::connect(address), Client::connect(address));
     for client in [&mut finishes, &mut hangs] {
-        client.log_in("iggy").done();
-        let frame = client.frame(160, 0, &send_body(&to(0), 1, &batch(&["x"])));
+        client.log_in("iggy").expect_ok();
+        let frame = client.frame(160, 0, &send_body(&to_partition(0), 1, &batch(&["x"])));
         client.send_raw(&frame[..300]);
     }
     // Behind what they have sent, so that the broker has seen it: all are on one shard.
-    assert_eq!(idle.question(1, &[]).status(), 0);
+    assert_eq!(idle.query(1, &[]).status(), 0);
     process.signal(Signal::TERM);
     assert!(idle.try_receive().is_err(), "idle ones are ended");
-    let frame = finishes.frame(160, 0, &send_body(&to(0), 1, &batch(&["x"])));
+    let frame = finishes.frame(160, 0, &send_body(&to_partition(0), 1, &batch(&["x"])));
     finishes.send_raw(&frame[300..]);
     assert_eq!(finishes.receive().status(), 0, "what was begun is answered");
     assert!(finishes.try_receive().is_err(), "and is the last one");
@@ -90,9 +96,9 @@ fn a_stop_waits_for_what_is_under_way_and_a_second_signal_ends_that() {
     drop(finishes);
     assert!(!process.has_exited(), "it waits for the other one");
     process.signal(Signal::TERM);
-    let said = process.wait().success().log;
-    assert!(said.contains("broker_stopped"), "{said}");
+    let log = process.wait().success().log;
+    assert!(log.contains("broker_stopped"), "{log}");
     // It may not have been seen yet that the one which has finished is over.
-    assert!(said.contains("left=1") || said.contains("left=2"), "{said}");
+    assert!(log.contains("left=1") || log.contains("left=2"), "{log}");
     drop(hangs);
 }

@@ -7,7 +7,7 @@ use corelog_broker::config::{self, ConfigError, Settings};
 
 use crate::launch::{broker, directory, program};
 
-fn read(line: &str) -> Result<Settings, ConfigError> {
+fn parse_args(line: &str) -> Result<Settings, ConfigError> {
     let args = ["corelog-broker"].into_iter().chain(line.split_whitespace()).map(OsString::from);
     config::read(args, |name| (name == "CORELOG_DATA").then(|| "from-env".into()))
 }
@@ -29,7 +29,7 @@ fn commands(path: &str) -> Vec<String> {
 
 #[test]
 fn every_released_flag_means_the_same_as_its_subcommand() {
-    let mut seen = vec![format!("{:?}", read("").unwrap())];
+    let mut seen = vec![format!("{:?}", parse_args("").unwrap())];
     for (released, subcommand) in [
         ("--backup to", "backup to"),
         ("--data backup --backup=-x", "backup --data backup -- -x"),
@@ -59,7 +59,7 @@ fn every_released_flag_means_the_same_as_its_subcommand() {
         ("--print-config --listen 127.0.0.1:1", "print-config --listen 127.0.0.1:1"),
     ] {
         let [old, new] =
-            [released, subcommand].map(|line| format!("{:?}", read(line).expect(line)));
+            [released, subcommand].map(|line| format!("{:?}", parse_args(line).expect(line)));
         assert_eq!(old, new, "{released}");
         assert!(!seen.contains(&new), "{subcommand} means the same as an earlier row");
         seen.push(new);
@@ -67,17 +67,17 @@ fn every_released_flag_means_the_same_as_its_subcommand() {
 }
 
 #[test]
-fn a_flag_without_effect_is_refused_by_a_subcommand_and_only_reported_in_a_released_form() {
+fn an_ineffective_flag_fails_a_subcommand_but_only_warns_with_a_released_flag() {
     for (released, subcommand, flags, why) in [
         ("--scrub", "scrub", "--scrub-bytes-per-second 1GiB", "use --scrub-bytes-per-second"),
         ("--backup to", "backup to", "--tier ./t", "add --self-contained"),
         ("--losses", "losses", "--log-level debug --listen 127.0.0.1:1", "--listen, --log-level"),
         ("--cluster status", "cluster status", "--data d", "use --data"),
     ] {
-        let settings = read(&format!("{released} {flags}")).unwrap();
+        let settings = parse_args(&format!("{released} {flags}")).unwrap();
         assert!(matches!(settings.warnings(), [only] if only.contains(why)), "{settings:?}");
         for line in [format!("{subcommand} {flags}"), format!("{flags} {subcommand}")] {
-            assert!(read(&line).unwrap_err().to_string().contains(why), "{line}");
+            assert!(parse_args(&line).unwrap_err().to_string().contains(why), "{line}");
         }
     }
     for (line, why) in [
@@ -88,7 +88,7 @@ fn a_flag_without_effect_is_refused_by_a_subcommand_and_only_reported_in_a_relea
         ("scrub --full", "unexpected argument"),
         ("man tier nothing", "no command \"nothing\""),
     ] {
-        let error = read(line).unwrap_err().to_string();
+        let error = parse_args(line).unwrap_err().to_string();
         assert!(error.contains(why), "{line}: {error}");
     }
     let printed = program().flags("--data d --backup to --print-config").run().success();
@@ -103,12 +103,15 @@ fn an_option_of_a_feature_that_is_off_gets_a_warning() {
         ("--cluster-checkpoint 9s", "--cluster-listen 127.0.0.1:1"),
         ("--journal false --journal-bytes 1MiB", "--journal auto"),
     ] {
-        assert_eq!(read(flags).unwrap().warnings().len(), 1, "{flags}");
-        assert!(read(&format!("{flags} {feature}")).unwrap().warnings().is_empty(), "{flags}");
+        assert_eq!(parse_args(flags).unwrap().warnings().len(), 1, "{flags}");
+        assert!(
+            parse_args(&format!("{flags} {feature}")).unwrap().warnings().is_empty(),
+            "{flags}"
+        );
     }
     let dir = directory();
     let saved = dir.path().join("saved.toml");
-    std::fs::write(&saved, read("").unwrap().printed()).unwrap();
+    std::fs::write(&saved, parse_args("").unwrap().printed()).unwrap();
     let server = broker(dir.path().join("data")).arg("--config").arg(saved);
     let log = server.env("CORELOG_TIER_LOCAL_AGE", "1h").start().terminate();
     assert_eq!(log.matches("option_ignored").count(), 1, "{log}");
@@ -116,11 +119,11 @@ fn an_option_of_a_feature_that_is_off_gets_a_warning() {
 }
 
 #[test]
-fn a_command_warns_about_flags_that_the_directorys_broker_overrides() {
+fn a_command_warns_about_flags_that_the_data_directory_overrides() {
     let dir = directory();
     let warnings = |command: &str| {
         let line = format!("{command} --tier ./other --data {}", dir.path().display());
-        read(&line).unwrap().warnings().join("\n")
+        parse_args(&line).unwrap().warnings().join("\n")
     };
     for (file, command) in [("control.sock", "losses"), (OWNER_FILE, "tier discard")] {
         assert_eq!(warnings(command), "");
@@ -140,8 +143,9 @@ fn no_subcommand_writes_its_output_into_the_bucket() {
         ("--self-contained --backup", "backup --self-contained"),
     ] {
         let [old, new, beside] =
-            [(released, "link/x"), (subcommand, "link/x"), (subcommand, "bucket2")]
-                .map(|(command, to)| read(&format!("{command} {root}/{to} --tier {root}/bucket")));
+            [(released, "link/x"), (subcommand, "link/x"), (subcommand, "bucket2")].map(
+                |(command, to)| parse_args(&format!("{command} {root}/{to} --tier {root}/bucket")),
+            );
         assert!(old.unwrap().warnings()[0].contains("inside the bucket"));
         assert!(new.unwrap_err().to_string().contains("inside the bucket"));
         assert!(beside.unwrap().warnings().is_empty());
@@ -159,7 +163,7 @@ fn each_short_help_fits_two_screens_and_has_examples_that_can_be_pasted() {
         for example in examples.lines() {
             // A wrapped example would continue on a line without the program's name.
             let (_, args) = example.split_once("corelog-broker ").expect(example);
-            match read(args.split(['|', ')']).next().unwrap()) {
+            match parse_args(args.split(['|', ')']).next().unwrap()) {
                 Ok(settings) => assert!(settings.warnings().is_empty(), "{example}"),
                 Err(ConfigError::Document(_) | ConfigError::File { .. }) => {}
                 Err(error) => panic!("{example}: {error}"),

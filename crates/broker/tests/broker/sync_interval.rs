@@ -1,7 +1,7 @@
 //! `--sync-interval` and its metric.
 
 use crate::launch::{broker, directory, log_in};
-use crate::messages::{block, create, send, to};
+use crate::messages::{create, options_block, send, to_partition};
 
 const AGE: &str = "corelog_unsynced_age_seconds";
 
@@ -11,8 +11,8 @@ fn a_lone_message_is_synced_unless_the_timer_is_off() {
         let dir = directory();
         let process = broker(&dir).flags("--metrics 127.0.0.1:0").flags(flag).start();
         let mut client = log_in(&process);
-        create(&mut client, 1, &block(&[]));
-        assert_eq!(send(&mut client, &to(0), &["lone"]).status(), 0);
+        create(&mut client, 1, &options_block(&[]));
+        assert_eq!(send(&mut client, &to_partition(0), &["lone"]).status(), 0);
         (process, dir)
     });
     default.http().await_value(AGE, 0.0);
@@ -22,7 +22,7 @@ fn a_lone_message_is_synced_unless_the_timer_is_off() {
 }
 
 #[test]
-fn off_is_printed_with_the_configuration_and_zero_is_refused() {
+fn sync_interval_off_is_printed_and_zero_is_refused() {
     let dir = directory();
     let print = |flags| broker(&dir).flags("--print-config").flags(flags).run();
     print("").expect(0, "\nsync_interval = \"5s\"");

@@ -20,43 +20,50 @@ use tempfile::TempDir;
 use crate::accounts::{SECRET, create_user};
 use crate::client::Client;
 use crate::launch::{broker, directory, log_in, program};
-use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
+use crate::messages::{
+    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,
+};
 
-const KEYS: [(&str, &str); 2] =
+const AWS_KEYS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
 const CANNOT_READ: u32 = 4011;
 
-struct Place {
+struct TierFixture {
     dir: TempDir,
     url: String,
 }
 
 /// A broker process. Dropping it sends SIGKILL.
-struct Run {
+struct RunningBroker {
     program: Process,
     client: Client,
     listen: SocketAddr,
     http: Http,
 }
 
-impl Place {
-    fn new() -> Place {
+impl TierFixture {
+    fn new() -> TierFixture {
         let dir = directory();
         let url = match std::env::var("CORELOG_TEST_S3") {
             Ok(endpoint) => format!("s3://test/{:x}?endpoint={endpoint}", fastrand::u64(..)),
             Err(_) => format!("{}/cold", dir.path().display()),
         };
-        Place { dir, url }
+        TierFixture { dir, url }
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn start(&self, data: &str, flags: &str) -> Run {
+    fn start(&self, data: &str, flags: &str) -> RunningBroker {
         let launcher = broker(self.path(data)).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
-        let program = launcher.args(["--tier", &self.url]).flags(flags).envs(&KEYS).start();
-        Run { client: log_in(&program), listen: program.listen(), http: program.http(), program }
+        let program = launcher.args(["--tier", &self.url]).flags(flags).envs(&AWS_KEYS).start();
+        RunningBroker {
+            client: log_in(&program),
+            listen: program.listen(),
+            http: program.http(),
+            program,
+        }
     }
 
     /// The names of the local segments.
@@ -73,12 +80,12 @@ impl Place {
     }
 
     /// A broker with `messages` messages, of which it has evicted all but those of the last segment.
-    fn filled(&self, messages: u64) -> Run {
+    fn start_filled(&self, messages: u64) -> RunningBroker {
         let mut run = self.start("data", "");
         create(
             &mut run.client,
             1,
-            &block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
+            &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
         );
         run.send(0..messages);
         run.await_value("evicted_segments_total", (messages - 1) / 4);
@@ -90,7 +97,7 @@ impl Place {
 
     fn restore(&self, data: &str) -> Launcher {
         let launcher = program().arg("--data").arg(self.path(data));
-        launcher.args(["--restore", "--tier", &self.url]).envs(&KEYS)
+        launcher.args(["--restore", "--tier", &self.url]).envs(&AWS_KEYS)
     }
 }
 
@@ -99,20 +106,21 @@ fn payload(offset: u64) -> String {
     format!("{offset:8}").repeat(32 << 10)
 }
 
-fn poll(offset: u64) -> Vec<u8> {
-    poll_body(&ME, Some(0), From::Offset(offset), 100, false)
+fn poll_body_from(offset: u64) -> Vec<u8> {
+    poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 100, false)
 }
 
-impl Run {
+impl RunningBroker {
     fn send(&mut self, offsets: std::ops::Range<u64>) {
-        offsets
-            .for_each(|at| assert_eq!(send(&mut self.client, &to(0), &[&payload(at)]).status(), 0));
+        offsets.for_each(|at| {
+            assert_eq!(send(&mut self.client, &to_partition(0), &[&payload(at)]).status(), 0)
+        });
     }
 
     /// Checks the messages from `next` on, and returns the end of the log.
     fn check(&mut self, mut next: u64) -> u64 {
         loop {
-            let messages = polled(&self.client.question(100, &poll(next))).messages;
+            let messages = parse_poll(&self.client.query(100, &poll_body_from(next))).messages;
             if messages.is_empty() {
                 return next;
             }
@@ -137,71 +145,74 @@ impl Run {
 
 #[test]
 fn a_lost_node_is_restored_with_its_users_and_the_former_one_turns_unready() {
-    let place = Place::new();
-    let mut former = place.filled(10);
-    create_user(&mut former.client, "alice", &[0]).done();
-    place.await_published("alice");
+    let fixture = TierFixture::new();
+    let mut former = fixture.start_filled(10);
+    create_user(&mut former.client, "alice", &[0]).expect_ok();
+    fixture.await_published("alice");
     assert_eq!(former.check(0), 10);
-    place.restore("new").run().expect(0, "first offset 0, next offset 8, 2 segments");
-    assert!(place.path("new/root-password").exists());
-    place.restore("new").run().expect(1, "is not empty");
+    fixture.restore("new").run().expect(0, "first offset 0, next offset 8, 2 segments");
+    assert!(fixture.path("new/root-password").exists());
+    fixture.restore("new").run().expect(1, "is not empty");
     former.send(10..13);
     former.http.await_get("/ready", 503, "owns the bucket");
     drop(former);
-    let mut restored = place.start("new", "");
-    Client::connect(restored.listen).log_in_with("1.0", &["alice", SECRET]).done();
+    let mut restored = fixture.start("new", "");
+    Client::connect(restored.listen).log_in_with("1.0", &["alice", SECRET]).expect_ok();
     restored.send(8..9);
     assert_eq!(restored.check(0), 9);
 }
 
 #[test]
 fn kills_during_uploads_evictions_and_restores_lose_nothing() {
-    let (place, mut rng) = (Place::new(), fastrand::Rng::with_seed(1));
-    let (mut end, mut run) = (5, place.filled(5));
+    let (fixture, mut rng) = (TierFixture::new(), fastrand::Rng::with_seed(1));
+    let (mut end, mut run) = (5, fixture.start_filled(5));
     for _ in 0..8 {
         run.send(end..end + 24);
         // The delay selects the step that the kill interrupts. Any outcome must pass.
         sleep(Duration::from_millis(rng.u64(..60)));
         drop(run);
-        run = place.start("data", "");
+        run = fixture.start("data", "");
         end += 24;
         assert_eq!(run.check(end - 25), end);
         run.await_value("catalog_current", 1);
     }
     drop(run);
-    let run = place.start("data", "--tier-seal-after 1ms");
+    let run = fixture.start("data", "--tier-seal-after 1ms");
     let last = format!("{end:020}.log");
-    until("all evicted", || place.segments(), |names| names.iter().all(|name| *name == last));
+    until("all evicted", || fixture.segments(), |names| names.iter().all(|name| *name == last));
     drop(run);
     for delay_ms in std::iter::successors(Some(0), |ms| Some(ms + 3 + ms / 16)) {
         assert!(delay_ms < 30_000, "no restore completes");
-        let restore = place.restore("new").spawn();
+        let restore = fixture.restore("new").spawn();
         sleep(Duration::from_millis(delay_ms));
         restore.kill();
-        if place.path("new/catalog.redb").exists() && !place.path("new/RESTORE-INCOMPLETE").exists()
+        if fixture.path("new/catalog.redb").exists()
+            && !fixture.path("new/RESTORE-INCOMPLETE").exists()
         {
             break;
         }
     }
-    assert_eq!(place.start("new", "").check(0), end);
+    assert_eq!(fixture.start("new", "").check(0), end);
 }
 
 /// A place whose first segment is evicted, and whose store then accepts requests and never responds.
-fn with_silent_store() -> (Place, TcpListener) {
-    let mut place = Place::new();
-    drop(place.filled(6));
+fn with_silent_store() -> (TierFixture, TcpListener) {
+    let mut fixture = TierFixture::new();
+    drop(fixture.start_filled(6));
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    place.url = format!("s3://test?endpoint=http://{}", silent.local_addr().unwrap());
-    (place, silent)
+    fixture.url = format!("s3://test?endpoint=http://{}", silent.local_addr().unwrap());
+    (fixture, silent)
 }
 
 #[test]
-fn polls_that_wait_for_a_silent_store_leave_the_reply_memory_to_the_others() {
-    let (place, _silent) = with_silent_store();
+fn polls_that_wait_for_a_silent_store_hold_no_reply_memory() {
+    let (fixture, _silent) = with_silent_store();
     // Room for one poll.
-    let mut run = place.start("data", "--reply-memory 8MiB --tier-poll-timeout 1h");
+    let mut run = fixture.start("data", "--reply-memory 8MiB --tier-poll-timeout 1h");
     let mut waiting: Vec<Client> = (0..4).map(|_| Client::root(run.listen)).collect();
-    waiting.iter_mut().for_each(|client| client.send_raw(&client.frame(2, 100, &poll(0))));
+    waiting
+        .iter_mut()
+        .for_each(|client| client.send_raw(&client.frame(2, 100, &poll_body_from(0))));
     run.await_value("fetches_total", 1);
     run.send(6..12);
     assert_eq!(run.check(4), 12);
@@ -213,17 +224,17 @@ fn polls_that_wait_for_a_silent_store_leave_the_reply_memory_to_the_others() {
 
 #[test]
 fn a_poll_of_a_silent_store_times_out_and_no_key_is_logged() {
-    let (place, _silent) = with_silent_store();
-    let mut run = place.start("data", "--tier-poll-timeout 300ms --log-level trace");
-    assert_eq!(run.client.question(100, &poll(0)).status(), CANNOT_READ);
+    let (fixture, _silent) = with_silent_store();
+    let mut run = fixture.start("data", "--tier-poll-timeout 300ms --log-level trace");
+    assert_eq!(run.client.query(100, &poll_body_from(0)).status(), CANNOT_READ);
     let log = run.program.await_log("poll_timed_out");
     assert!(!log.contains("testtest") && !log.contains("hyper"), "{log}");
 }
 
 #[test]
-fn the_document_lists_every_metric_of_tiering_and_no_other() {
-    let place = Place::new();
-    let scraped = place.start("data", "").http.scrape();
+fn the_tiering_guide_lists_exactly_the_exported_tier_metrics() {
+    let fixture = TierFixture::new();
+    let scraped = fixture.start("data", "").http.scrape();
     let names = |text: &str, before: &str| -> BTreeSet<String> {
         let rests = text
             .lines()
@@ -238,10 +249,10 @@ fn the_document_lists_every_metric_of_tiering_and_no_other() {
 
 #[test]
 fn a_bad_url_or_missing_keys_stop_the_start_and_no_secret_is_printed() {
-    let place = Place::new();
+    let fixture = TierFixture::new();
     let endpoint = "s3://test?endpoint=http://127.0.0.1:1";
-    let (secret, inside) = (("AWS_SECRET_ACCESS_KEY", "hunter2"), place.path("data/cold"));
-    for (args, id, code, said) in [
+    let (secret, inside) = (("AWS_SECRET_ACCESS_KEY", "hunter2"), fixture.path("data/cold"));
+    for (args, id, code, expected) in [
         (&["--tier", "s3://id:hunter2@test"][..], "id", 2, "must not contain keys"),
         (&["--tier", endpoint], "", 1, "no credentials"),
         (&["--restore"], "id", 1, "--tier"),
@@ -253,9 +264,9 @@ fn a_bad_url_or_missing_keys_stop_the_start_and_no_secret_is_printed() {
             "tier_seal_after = \"off\"",
         ),
     ] {
-        let launcher = program().arg("--data").arg(place.path("data")).args(args);
-        let exit = launcher.envs(&[secret, ("AWS_ACCESS_KEY_ID", id)]).run().expect(code, said);
+        let launcher = program().arg("--data").arg(fixture.path("data")).args(args);
+        let exit = launcher.envs(&[secret, ("AWS_ACCESS_KEY_ID", id)]).run().expect(code, expected);
         assert!(!exit.text().contains("hunter2"), "{exit}");
-        assert!(!place.path("data").exists());
+        assert!(!fixture.path("data").exists());
     }
 }

@@ -21,8 +21,10 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVer
 
 use crate::client::{Client, PASSWORD};
 use crate::launch::{broker, directory};
-use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to};
-use crate::running::Running;
+use crate::messages::{
+    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
+};
+use crate::running::TestBroker;
 
 /// A self-signed certificate for localhost, and its key.
 struct Identity {
@@ -60,14 +62,14 @@ impl Identity {
     }
 
     fn is_served(&self, address: SocketAddr) -> bool {
-        self.client(address, &TLS13).try_question(1, &[]).is_ok()
+        self.client(address, &TLS13).try_query(1, &[]).is_ok()
     }
 }
 
-fn start(change: impl Fn(&mut Config) + 'static) -> (Running, Identity) {
+fn start(change: impl Fn(&mut Config) + 'static) -> (TestBroker, Identity) {
     let (identity, dir) = (Identity::new(|_| ()), directory());
     identity.write(dir.path());
-    let broker = Running::start_with(move |config| {
+    let broker = TestBroker::start_with(move |config| {
         config.tls_cert = Some(dir.path().join("cert.pem"));
         config.tls_key = Some(dir.path().join("key.pem"));
         config.metrics = Some("127.0.0.1:0".parse().unwrap());
@@ -77,42 +79,39 @@ fn start(change: impl Fn(&mut Config) + 'static) -> (Running, Identity) {
 }
 
 #[test]
-fn frames_of_every_size_pass_on_both_runtimes_and_versions() {
+fn frames_of_every_size_work_on_glommio_and_ring_and_both_tls_versions() {
     for (runtime, version) in
         [(Runtime::Ring, &TLS13), (Runtime::Glommio, &TLS13), (Runtime::Ring, &TLS12)]
     {
         let (broker, identity) = start(move |config| config.runtime = Some(runtime));
         let mut client = identity.client(broker.broker().listen(), version);
-        assert_eq!(
-            client.question(201, &[0; 100_000]).status(),
-            40,
-            "a stranger's body is skipped"
-        );
-        client.log_in(PASSWORD).done();
+        assert_eq!(client.query(201, &[0; 100_000]).status(), 40, "a stranger's body is skipped");
+        client.log_in(PASSWORD).expect_ok();
         create(&mut client, 1, &[]);
         let sizes = [1, 3400, 3500, 4096, 16_000, 16_384, 65_536, 300_000, 9_000_000];
         for (offset, size) in (0..).zip(sizes) {
             let text = "abcdefghijklmnopqrstuvw".repeat(size / 23 + 1)[..size].to_owned();
-            assert_eq!(send(&mut client, &to(0), &[&text]).status(), 0);
-            let poll = poll_body(&ME, Some(0), From::Offset(offset), 1, false);
-            assert!(polled(&client.question(100, &poll)).messages == [(offset, text)], "{size}");
+            assert_eq!(send(&mut client, &to_partition(0), &[&text]).status(), 0);
+            let poll = poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
+            assert!(parse_poll(&client.query(100, &poll)).messages == [(offset, text)], "{size}");
         }
     }
 }
 
 #[test]
-fn requests_that_share_records_survive_a_move_to_another_shard() {
+fn requests_that_share_tls_records_survive_a_migration_to_another_shard() {
     let (mut broker, identity) = start(|_| ());
     let mut client = identity.client(broker.broker().listen(), &TLS13);
-    client.log_in(PASSWORD).done();
+    client.log_in(PASSWORD).expect_ok();
     create(&mut client, 2, &[]);
     for partition in [0, 1] {
-        let body = |number: u32| send_body(&to(partition), 1, &batch(&[&number.to_string()]));
+        let body =
+            |number: u32| send_body(&to_partition(partition), 1, &batch(&[&number.to_string()]));
         let frames: Vec<u8> = (0..100).flat_map(|it| client.frame(160, 0, &body(it))).collect();
         client.send_raw(&frames);
         (0..100).for_each(|_| assert_eq!(client.receive().status(), 0));
-        let poll = poll_body(&ME, Some(partition), From::First, 1000, false);
-        let stored = polled(&client.question(100, &poll)).messages;
+        let poll = poll_body(&CONSUMER, Some(partition), PollFrom::First, 1000, false);
+        let stored = parse_poll(&client.query(100, &poll)).messages;
         assert!(stored.into_iter().eq((0..100).map(|it| (it, it.to_string()))));
     }
     broker.http().await_metric("corelog_broker_connections_moved_total", |moves| moves >= 1.0);
@@ -121,7 +120,7 @@ fn requests_that_share_records_survive_a_move_to_another_shard() {
 }
 
 #[test]
-fn stalled_and_failed_handshakes_end_and_hold_up_nobody() {
+fn stalled_and_failed_handshakes_are_closed_and_block_no_other_client() {
     let (broker, identity) = start(|config| config.clients.login_timeout = Duration::from_secs(3));
     let address = broker.broker().listen();
     let endless = [&[22, 3, 1, 64, 0, 1, 255, 255, 255][..], &[0; 16_380]].concat();
@@ -144,7 +143,7 @@ fn stalled_and_failed_handshakes_end_and_hold_up_nobody() {
 }
 
 #[test]
-fn a_bad_certificate_or_key_is_named_before_anything_is_created() {
+fn a_bad_certificate_or_key_is_reported_before_anything_is_created() {
     let (good, other, dir) = (Identity::new(|_| ()), Identity::new(|_| ()), directory());
     let expired = Identity::new(|params| params.not_after = date_time_ymd(2020, 1, 2));
     let early = Identity::new(|params| params.not_before = date_time_ymd(2999, 1, 1));
@@ -187,7 +186,7 @@ fn sighup_replaces_the_certificate_unless_the_new_one_is_bad() {
     let program = broker("data").dir(&dir).flags("--tls-cert cert.pem --tls-key key.pem").start();
     let address = program.listen();
     let mut open = first.client(address, &TLS13);
-    open.log_in(PASSWORD).done();
+    open.log_in(PASSWORD).expect_ok();
     fs::write(dir.path().join("cert.pem"), &second.cert).unwrap();
     program.signal(Signal::HUP);
     program.await_log("tls_not_reloaded");
@@ -196,9 +195,9 @@ fn sighup_replaces_the_certificate_unless_the_new_one_is_bad() {
     program.signal(Signal::HUP);
     until("reloaded", || second.is_served(address), |is_served| *is_served);
     assert!(!first.is_served(address));
-    assert_eq!(open.question(201, &[]).status(), 0);
+    assert_eq!(open.query(201, &[]).status(), 0);
     program.await_log("the client rejects the certificate");
-    assert!(Client::connect(address).try_question(1, &[]).is_err());
+    assert!(Client::connect(address).try_query(1, &[]).is_err());
     program.await_log("the client does not seem to use TLS");
     Identity::new(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained))
         .write(dir.path());
@@ -207,7 +206,7 @@ fn sighup_replaces_the_certificate_unless_the_new_one_is_bad() {
 }
 
 #[test]
-fn without_tls_the_broker_warns_beyond_loopback_and_names_a_tls_client() {
+fn without_tls_the_broker_warns_on_a_public_address_and_logs_tls_clients() {
     for (listen, is_warned) in [("127.0.0.1:0", false), ("0.0.0.0:0", true)] {
         let dir = directory();
         let program = broker(&dir).args(["--listen", listen]).start();

@@ -4,38 +4,38 @@ use corelog_testkit::wait::until;
 
 use crate::accounts::{create_token, grant, log_in_as, new_user, set_active};
 use crate::client::{join, name};
-use crate::running::Running;
+use crate::running::TestBroker;
 
 #[test]
 fn a_token_acts_as_its_user_until_it_is_deleted() {
-    let broker = Running::start_with(|config| config.clients.failed_logins = 1);
+    let broker = TestBroker::start_with(|config| config.clients.failed_logins = 1);
     let mut alice = new_user(&broker, "alice", &grant(&["read_streams"], 0, 0));
     let (token, other) = (create_token(&mut alice, "ci", 0), create_token(&mut alice, "other", 0));
     assert_eq!(token.len(), 68);
-    assert_eq!(alice.ask(146, &join([&name("ci"), &[0; 8]])).result(), 51);
-    assert!(broker.log_in().question(41, &[]).body.is_empty(), "each user has its own");
+    assert_eq!(alice.execute(146, &join([&name("ci"), &[0; 8]])).result(), 51);
+    assert!(broker.log_in().query(41, &[]).body.is_empty(), "each user has its own");
     let (mut by_token, mut by_other) =
         (log_in_as(&broker, &[&token]), log_in_as(&broker, &[&other]));
-    assert_eq!([201, 32].map(|code| by_token.question(code, &[]).status()), [0, 41]);
-    alice.ask(147, &name("ci")).done();
+    assert_eq!([201, 32].map(|code| by_token.query(code, &[]).status()), [0, 41]);
+    alice.execute(147, &name("ci")).expect_ok();
     create_token(&mut alice, "ci", 0);
-    assert_eq!(by_token.question(201, &[]).status(), 41);
-    assert_eq!(by_token.ask(146, &join([&name("escape"), &[0; 8]])).result(), 41);
-    assert_eq!(by_other.question(201, &[]).status(), 0);
+    assert_eq!(by_token.query(201, &[]).status(), 41);
+    assert_eq!(by_token.execute(146, &join([&name("escape"), &[0; 8]])).result(), 41);
+    assert_eq!(by_other.query(201, &[]).status(), 0);
     for _ in 0..3 {
-        assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction(), 10);
+        assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction_reason(), 10);
     }
-    set_active(&mut broker.log_in(), "alice", false).done();
-    assert_eq!(broker.connect().log_in_with("1.0", &[&other]).eviction(), 11);
+    set_active(&mut broker.log_in(), "alice", false).expect_ok();
+    assert_eq!(broker.connect().log_in_with("1.0", &[&other]).eviction_reason(), 11);
 }
 
 #[test]
-fn expiry_ends_a_token_and_its_connections_and_frees_its_name() {
-    let broker = Running::start();
+fn an_expired_token_loses_its_access_and_frees_its_name() {
+    let broker = TestBroker::start();
     let mut root = broker.log_in();
     create_token(&mut root, "long", 3_600_000_000);
-    assert_ne!(root.question(41, &[]).body[5..], [0; 8]);
-    root.ask(147, &name("long")).done();
+    assert_ne!(root.query(41, &[]).body[5..], [0; 8]);
+    root.execute(147, &name("long")).expect_ok();
     // A token that expires before its first use frees its name for the next one.
     let mut client = broker.connect();
     let log_in = || {
@@ -43,20 +43,20 @@ fn expiry_ends_a_token_and_its_connections_and_frees_its_name() {
         (client.log_in_with("1.0", &[&token]).command(), token)
     };
     let (_, token) = until("a login before the expiry", log_in, |(command, _)| *command == 8);
-    until("expired", || client.question(201, &[]).status(), |status| *status == 41);
-    assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction(), 10);
-    assert!(root.question(41, &[]).body.is_empty());
+    until("expired", || client.query(201, &[]).status(), |status| *status == 41);
+    assert_eq!(broker.connect().log_in_with("1.0", &[&token]).eviction_reason(), 10);
+    assert!(root.query(41, &[]).body.is_empty());
     create_token(&mut root, "short", u64::MAX);
-    assert_eq!(root.question(41, &[]).body, join([&name("short"), &[0; 8]]));
+    assert_eq!(root.query(41, &[]).body, join([&name("short"), &[0; 8]]));
 }
 
 #[test]
-fn a_user_has_a_hundred_tokens_and_a_repeated_request_makes_one() {
-    let broker = Running::start();
+fn a_user_may_have_100_tokens_and_a_repeated_creation_returns_the_same_one() {
+    let broker = TestBroker::start();
     let mut root = broker.log_in();
     (0..99).for_each(|number| drop(create_token(&mut root, &number.to_string(), 0)));
     let last = create_token(&mut root, "last", 0);
     root.request -= 1;
     assert_eq!(create_token(&mut root, "last", 0), last);
-    assert_eq!(root.ask(146, &join([&name("more"), &[0; 8]])).status(), 52);
+    assert_eq!(root.execute(146, &join([&name("more"), &[0; 8]])).status(), 52);
 }

@@ -5,15 +5,16 @@ use std::fs;
 use corelog_testkit::broker::{Http, Metrics};
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, join, name, named};
+use crate::client::{Client, join, name, named_id};
 use crate::launch::{self, directory, log_in};
 use crate::messages::{
-    From, ME, STREAM, TOPIC, batch, block, create, poll_body, polled, send, to, topic,
+    CONSUMER, PollFrom, STREAM, TOPIC, batch, create, options_block, parse_poll, poll_body, send,
+    to_partition, topic,
 };
 use crate::nodes::Nodes;
 use crate::nodes::leader::label;
 use crate::nodes::segments::{LARGE, segments};
-use crate::running::Running;
+use crate::running::TestBroker;
 
 const CREATE_STREAM: u8 = 128;
 const CREATE_TOPIC: u8 = 132;
@@ -22,12 +23,14 @@ const PURGE_TOPIC: u8 = 135;
 /// The length of a poll's reply before its batches.
 const POLL_HEAD: usize = 16;
 
-fn start() -> Running {
-    Running::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok())
+fn start() -> TestBroker {
+    TestBroker::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok())
 }
 
 fn create_topic(client: &mut Client, topic: &str) {
-    client.ask(CREATE_TOPIC, &join([&named(STREAM), &1_u32.to_le_bytes(), &name(topic)])).done();
+    client
+        .execute(CREATE_TOPIC, &join([&named_id(STREAM), &1_u32.to_le_bytes(), &name(topic)]))
+        .expect_ok();
 }
 
 fn value(metrics: &Metrics, metric: &str, topic: &str) -> usize {
@@ -52,38 +55,38 @@ fn sizes(http: Http) -> [usize; 2] {
 }
 
 #[test]
-fn traffic_outlasts_a_purge_but_not_its_topic() {
+fn traffic_counters_survive_a_purge_but_not_a_topic_deletion() {
     let broker = start();
     let (mut client, http) = (broker.log_in(), broker.http());
     create(&mut client, 2, &[]);
     create_topic(&mut client, "idle");
     (0..2).for_each(|partition| {
-        assert_eq!(send(&mut client, &to(partition), &["a", "b"]).status(), 0)
+        assert_eq!(send(&mut client, &to_partition(partition), &["a", "b"]).status(), 0)
     });
-    assert_ne!(send(&mut client, &to(2), &["refused"]).status(), 0);
-    let reply = client.question(100, &poll_body(&ME, Some(1), From::First, 1, false));
-    assert_eq!(polled(&reply).messages.len(), 1);
+    assert_ne!(send(&mut client, &to_partition(2), &["refused"]).status(), 0);
+    let reply = client.query(100, &poll_body(&CONSUMER, Some(1), PollFrom::First, 1, false));
+    assert_eq!(parse_poll(&reply).messages.len(), 1);
     let sent = 2 * batch(&["a", "b"]).len();
     assert_eq!(sizes(http)[0], sent);
-    assert_eq!(send(&mut client, &to(0), &["c"]).status(), 0);
-    client.ask(PURGE_TOPIC, &topic()).done();
+    assert_eq!(send(&mut client, &to_partition(0), &["c"]).status(), 0);
+    client.execute(PURGE_TOPIC, &topic()).expect_ok();
     let one = batch(&["c"]).len();
     assert_eq!(traffic(http, "0"), [5, sent + one, 1, reply.body.len() - POLL_HEAD]);
     assert_eq!((traffic(http, "1"), traffic(http, "other")), ([0; 4], [0; 4]));
     assert_eq!(sizes(http)[0], 0);
 
     // No scrape sees this send, or the time without the topic.
-    assert_eq!(send(&mut client, &to(0), &["d"]).status(), 0);
-    client.ask(DELETE_TOPIC, &topic()).done();
+    assert_eq!(send(&mut client, &to_partition(0), &["d"]).status(), 0);
+    client.execute(DELETE_TOPIC, &topic()).expect_ok();
     create_topic(&mut client, TOPIC);
-    assert_eq!(send(&mut client, &to(0), &["c"]).status(), 0);
+    assert_eq!(send(&mut client, &to_partition(0), &["c"]).status(), 0);
     assert_eq!(traffic(http, "0"), [1, one, 0, 0]);
-    client.ask(DELETE_TOPIC, &topic()).done();
+    client.execute(DELETE_TOPIC, &topic()).expect_ok();
     assert!(!http.scrape().contains("topic=\"0\""));
 }
 
 #[test]
-fn names_are_escaped() {
+fn topic_names_are_escaped_in_metric_labels() {
     let broker = start();
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
@@ -102,11 +105,15 @@ fn names_are_escaped() {
 fn sizes_match_the_files_also_after_a_lazy_start_and_a_roll_empties_the_cache() {
     let mut broker = start();
     let mut client = broker.log_in();
-    create(&mut client, 1, &block(&[("segment_size", "1MiB"), ("durability", "persisted")]));
+    create(
+        &mut client,
+        1,
+        &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
+    );
     let payload = "x".repeat(LARGE);
-    (0..9).for_each(|_| assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0));
+    (0..9).for_each(|_| assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0));
     drop(client);
-    let check = |broker: &Running| {
+    let check = |broker: &TestBroker| {
         let observe = || {
             let files = segments(&broker.directory().join("data"));
             let on_disk = files.iter().map(|path| fs::metadata(path).unwrap().len() as usize);
@@ -123,11 +130,11 @@ fn sizes_match_the_files_also_after_a_lazy_start_and_a_roll_empties_the_cache() 
 
 #[test]
 fn topics_beyond_the_limit_share_one_series_until_they_are_larger_or_busier() {
-    let broker = Running::start_with(|config| {
+    let broker = TestBroker::start_with(|config| {
         (config.metrics, config.metrics_topics) = ("127.0.0.1:0".parse().ok(), 1);
     });
     let (mut client, http) = (broker.log_in(), broker.http());
-    client.ask(CREATE_STREAM, &name(STREAM)).done();
+    client.execute(CREATE_STREAM, &name(STREAM)).expect_ok();
     create_topic(&mut client, "idle");
     create_topic(&mut client, TOPIC);
     let scrape = |listed| {
@@ -140,7 +147,7 @@ fn topics_beyond_the_limit_share_one_series_until_they_are_larger_or_busier() {
     };
     scrape("0");
     let counts = [&["a", "b"][..], &["c"]].map(|payloads| {
-        assert_eq!(send(&mut client, &to(0), payloads).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(0), payloads).status(), 0);
         let metrics = scrape("1");
         ["other", "1"].map(|topic| value(&metrics, "messages_in_total", topic))
     });
@@ -154,8 +161,12 @@ fn evicted_segments_count_in_the_log_but_not_on_disk() {
         launch::broker(dir.path().join("data")).arg("--tier").arg(dir.path().join("cold"));
     let program = launcher.flags("--metrics 127.0.0.1:0 --tier-local-bytes 0").start();
     let (mut client, payload) = (log_in(&program), "x".repeat(LARGE));
-    create(&mut client, 1, &block(&[("segment_size", "1MiB"), ("durability", "persisted")]));
-    (0..9).for_each(|_| assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0));
+    create(
+        &mut client,
+        1,
+        &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
+    );
+    (0..9).for_each(|_| assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0));
     let [log, _] = until("one local segment", || sizes(program.http()), |it| it[1] <= 1 << 20);
     assert_eq!(log, 9 * batch(&[&payload]).len());
 }

@@ -8,16 +8,16 @@ use corelog_broker::{Broker, Config, RootPassword};
 use corelog_testkit::broker::Signal;
 
 use crate::accounts::{
-    SECRET, create_token, create_user, grant, log_in_as, new_user, permissions_of, permit,
-    set_active,
+    SECRET, create_token, create_user, grant, log_in_as, new_user, permissions_of, set_active,
+    set_permissions,
 };
-use crate::client::{Client, PASSWORD, join, name, named};
+use crate::client::{Client, PASSWORD, join, name, named_id};
 use crate::launch::{broker, directory, log_in};
-use crate::messages::block;
-use crate::running::Running;
+use crate::messages::options_block;
+use crate::running::TestBroker;
 
 fn change_password(client: &mut Client, user: &str, current: &str, new: &str) -> u32 {
-    client.ask(144, &join([&named(user), &name(current), &name(new)])).result()
+    client.execute(144, &join([&named_id(user), &name(current), &name(new)])).result()
 }
 
 fn id_of(body: &[u8]) -> u32 {
@@ -26,34 +26,34 @@ fn id_of(body: &[u8]) -> u32 {
 
 #[test]
 fn a_user_is_created_renamed_deactivated_and_deleted() {
-    let mut broker = Running::start();
+    let mut broker = TestBroker::start();
     let mut root = broker.log_in();
-    assert_eq!(id_of(create_user(&mut root, "alice", &[0]).done()), 1);
+    assert_eq!(id_of(create_user(&mut root, "alice", &[0]).expect_ok()), 1);
     assert_eq!(permissions_of(&mut root, "alice"), [0; 4]);
-    root.ask(142, &join([&named("alice"), &[1], &name("алиса"), &[0]])).done();
+    root.execute(142, &join([&named_id("alice"), &[1], &name("алиса"), &[0]])).expect_ok();
     let mut client = broker.connect();
-    assert_eq!(client.log_in_with("1.0", &["alice", SECRET]).eviction(), 9);
-    assert_eq!(id_of(client.log_in_with("1.0", &["алиса", SECRET]).done()), 1);
-    assert_eq!(id_of(&client.question(20, &[]).body[4..]), 1);
-    set_active(&mut root, "алиса", false).done();
+    assert_eq!(client.log_in_with("1.0", &["alice", SECRET]).eviction_reason(), 9);
+    assert_eq!(id_of(client.log_in_with("1.0", &["алиса", SECRET]).expect_ok()), 1);
+    assert_eq!(id_of(&client.query(20, &[]).body[4..]), 1);
+    set_active(&mut root, "алиса", false).expect_ok();
     broker.restart();
     let mut root = broker.log_in();
-    assert_eq!(root.question(31, &named("алиса")).body[12], 2);
-    assert_eq!(broker.connect().log_in_with("1.0", &["алиса", SECRET]).eviction(), 9);
-    root.ask(143, &named("алиса")).done();
-    assert!(root.question(31, &named("алиса")).body.is_empty());
+    assert_eq!(root.query(31, &named_id("алиса")).body[12], 2);
+    assert_eq!(broker.connect().log_in_with("1.0", &["алиса", SECRET]).eviction_reason(), 9);
+    root.execute(143, &named_id("алиса")).expect_ok();
+    assert!(root.query(31, &named_id("алиса")).body.is_empty());
     broker.restart();
-    assert_eq!(id_of(create_user(&mut broker.log_in(), "алиса", &[0]).done()), 2, "a new id");
+    assert_eq!(id_of(create_user(&mut broker.log_in(), "алиса", &[0]).expect_ok()), 2, "a new id");
 }
 
 #[test]
 fn each_invalid_change_has_its_code_and_changes_nothing() {
-    let broker = Running::start();
+    let broker = TestBroker::start();
     let mut root = broker.log_in();
-    create_user(&mut root, "alice", &[0]).done();
+    create_user(&mut root, "alice", &[0]).expect_ok();
     let before = fs::read(broker.directory().join("data/users")).unwrap();
     let new = |user: &str, password: &str| join([&name(user), &name(password), &[1, 0]]);
-    let rename = |to: &str| join([&named("alice"), &[1], &name(to), &[0]]);
+    let rename = |to: &str| join([&named_id("alice"), &[1], &name(to), &[0]]);
     for (operation, body, code) in [
         (141, new("al", SECRET), 43),
         (141, new(&"a".repeat(51), SECRET), 43),
@@ -62,46 +62,46 @@ fn each_invalid_change_has_its_code_and_changes_nothing() {
         (141, new("alice", SECRET), 46),
         (142, rename("al"), 43),
         (142, rename("iggy"), 46),
-        (142, join([&named("bob"), &[0, 0]]), 20),
-        (142, join([&named("iggy"), &[0, 1, 2]]), 49),
-        (143, named("iggy"), 48),
-        (143, named("bob"), 20),
-        (144, join([&named("alice"), &name("wrong"), &name("new")]), 42),
-        (144, join([&named("alice"), &name(SECRET), &name("ab")]), 44),
-        (145, join([&named("iggy"), &[0]]), 49),
-        (145, join([&named("bob"), &[0]]), 20),
+        (142, join([&named_id("bob"), &[0, 0]]), 20),
+        (142, join([&named_id("iggy"), &[0, 1, 2]]), 49),
+        (143, named_id("iggy"), 48),
+        (143, named_id("bob"), 20),
+        (144, join([&named_id("alice"), &name("wrong"), &name("new")]), 42),
+        (144, join([&named_id("alice"), &name(SECRET), &name("ab")]), 44),
+        (145, join([&named_id("iggy"), &[0]]), 49),
+        (145, join([&named_id("bob"), &[0]]), 20),
         (146, join([&name("t"), &(u64::MAX - 1).to_le_bytes()]), 56),
         (147, name("t"), 20),
     ] {
-        assert_eq!(root.ask(operation, &body).result(), code, "{operation} {body:?}");
+        assert_eq!(root.execute(operation, &body).result(), code, "{operation} {body:?}");
     }
     let topics: Vec<u8> =
         (0..20_000_u32).flat_map(|id| join([&[1], &id.to_le_bytes(), &[1; 4]])).collect();
     let many = join([&[0; 10], &[1, 0, 0, 0, 0], &[0; 6], &topics, &[0, 0]]);
-    let many = join([&named("alice"), &[1], &(many.len() as u32).to_le_bytes(), &many]);
-    let option = block(&[("key", "value")]);
+    let many = join([&named_id("alice"), &[1], &(many.len() as u32).to_le_bytes(), &many]);
+    let option = options_block(&[("key", "value")]);
     for (operation, body, code) in [
         (141, join([&new("bob", SECRET), &option]), 4041),
-        (142, join([&named("alice"), &[0, 0], &option]), 4041),
-        (142, join([&named("alice"), &[0, 1, 3]]), 3),
-        (145, join([&named("alice"), &[1, 255, 255, 255, 255]]), 3),
+        (142, join([&named_id("alice"), &[0, 0], &option]), 4041),
+        (142, join([&named_id("alice"), &[0, 1, 3]]), 3),
+        (145, join([&named_id("alice"), &[1, 255, 255, 255, 255]]), 3),
         (145, many, 3),
     ] {
-        assert_eq!(root.ask(operation, &body).status(), code, "{operation}");
+        assert_eq!(root.execute(operation, &body).status(), code, "{operation}");
     }
     assert_eq!(fs::read(broker.directory().join("data/users")).unwrap(), before);
 }
 
 #[test]
 fn a_changed_password_replaces_the_old_one_at_once_and_after_a_restart() {
-    let mut broker = Running::start();
+    let mut broker = TestBroker::start();
     let mut alice = new_user(&broker, "alice", &[0]);
     assert_eq!(change_password(&mut alice, "alice", SECRET, "hers"), 0);
     assert_eq!(change_password(&mut broker.log_in(), "iggy", PASSWORD, "roots"), 0);
-    assert_eq!(alice.question(20, &[]).status(), 0, "her connection goes on");
+    assert_eq!(alice.query(20, &[]).status(), 0, "her connection goes on");
     for _ in 0..2 {
         for (user, old, new) in [("alice", SECRET, "hers"), ("iggy", PASSWORD, "roots")] {
-            assert_eq!(broker.connect().log_in_with("1.0", &[user, old]).eviction(), 9);
+            assert_eq!(broker.connect().log_in_with("1.0", &[user, old]).eviction_reason(), 9);
             log_in_as(&broker, &[user, new]);
         }
         broker.restart_with(|config| config.password = None);
@@ -111,43 +111,46 @@ fn a_changed_password_replaces_the_old_one_at_once_and_after_a_restart() {
 }
 
 #[test]
-fn a_password_change_is_no_way_around_the_limit_on_guessing() {
-    let broker = Running::start_with(|config| config.clients.failed_logins = 2);
+fn password_changes_count_towards_the_failed_login_limit() {
+    let broker = TestBroker::start_with(|config| config.clients.failed_logins = 2);
     let mut admin = new_user(&broker, "admin", &grant(&["manage_users"], 0, 0));
     let codes = ["one", "two", PASSWORD].map(|it| change_password(&mut admin, "iggy", it, "new"));
     assert_eq!(codes, [42, 42, 58]);
 }
 
 #[test]
-fn a_waiting_change_cannot_undo_its_authors_revocation() {
-    let broker = Running::start();
+fn a_queued_change_cannot_undo_the_revocation_of_its_author() {
+    let broker = TestBroker::start();
     let (mut root, admin) = (broker.log_in(), grant(&["manage_users"], 0, 0));
-    create_user(&mut root, "mallory", &[0]).done();
+    create_user(&mut root, "mallory", &[0]).expect_ok();
     for _ in 0..5 {
-        permit(&mut root, "mallory", &admin);
+        set_permissions(&mut root, "mallory", &admin);
         let mut clients = [(); 3].map(|()| log_in_as(&broker, &["mallory", SECRET]));
         for client in &mut clients {
             for _ in 0..20 {
                 client.request += 1;
-                client.send_raw(&client.frame(145, 0, &join([&named("mallory"), &admin])));
+                client.send_raw(&client.frame(145, 0, &join([&named_id("mallory"), &admin])));
             }
         }
-        permit(&mut root, "mallory", &[0]);
+        set_permissions(&mut root, "mallory", &[0]);
         clients.iter_mut().for_each(|client| (0..20).for_each(|_| drop(client.receive())));
         assert_eq!(permissions_of(&mut root, "mallory"), [0; 4]);
     }
     let mut admin = new_user(&broker, "admin", &admin);
-    assert_eq!(admin.ask(142, &join([&named("iggy"), &[1], &name("hidden"), &[0]])).result(), 49);
+    assert_eq!(
+        admin.execute(142, &join([&named_id("iggy"), &[1], &name("hidden"), &[0]])).result(),
+        49
+    );
 }
 
 #[test]
 fn one_user_cannot_fill_the_queue_that_logins_wait_in() {
     let data = directory();
     let program = broker(&data).start();
-    create_user(&mut log_in(&program), "mallory", &[0]).done();
+    create_user(&mut log_in(&program), "mallory", &[0]).expect_ok();
     let mut clients: Vec<_> = (0..60).map(|_| Client::connect(program.listen())).collect();
-    clients.iter_mut().for_each(|it| _ = it.log_in_with("1.0", &["mallory", SECRET]).done());
-    let body = join([&named("mallory"), &name(SECRET), &name(SECRET)]);
+    clients.iter_mut().for_each(|it| _ = it.log_in_with("1.0", &["mallory", SECRET]).expect_ok());
+    let body = join([&named_id("mallory"), &name(SECRET), &name(SECRET)]);
     // All requests arrive at once.
     program.signal(Signal::STOP);
     clients.iter_mut().for_each(|client| client.send_raw(&client.frame(144, 0, &body)));
@@ -157,10 +160,10 @@ fn one_user_cannot_fill_the_queue_that_logins_wait_in() {
 }
 
 #[test]
-fn a_full_file_refuses_growth_and_still_takes_revocations() {
-    let mut broker = Running::start();
+fn a_full_users_file_refuses_new_users_but_accepts_revocations() {
+    let mut broker = TestBroker::start();
     let mut root = broker.log_in();
-    create_user(&mut root, "alice", &[0]).done();
+    create_user(&mut root, "alice", &[0]).expect_ok();
     // A padded hash brings the file to exactly its limit.
     broker.restart_with(|config| {
         let bytes = fs::read(config.data.join("users")).unwrap();
@@ -170,29 +173,29 @@ fn a_full_file_refuses_growth_and_still_takes_revocations() {
     });
     let mut root = broker.log_in();
     assert_eq!(create_user(&mut root, "next", &[0]).result(), 55);
-    set_active(&mut root, "alice", false).done();
-    root.ask(143, &named("alice")).done();
-    create_user(&mut root, "next", &[0]).done();
+    set_active(&mut root, "alice", false).expect_ok();
+    root.execute(143, &named_id("alice")).expect_ok();
+    create_user(&mut root, "next", &[0]).expect_ok();
 }
 
 #[test]
 fn a_second_login_does_not_keep_the_first_users_rights() {
-    let broker = Running::start();
+    let broker = TestBroker::start();
     let mut client = broker.log_in();
-    create_user(&mut client, "alice", &[0]).done();
-    client.log_in_with("1.0", &["alice", SECRET]).done();
-    assert_eq!(client.question(32, &[]).status(), 41);
+    create_user(&mut client, "alice", &[0]).expect_ok();
+    client.log_in_with("1.0", &["alice", SECRET]).expect_ok();
+    assert_eq!(client.query(32, &[]).status(), 41);
 }
 
 #[test]
-fn a_change_that_cannot_be_stored_is_not_in_force() {
-    let broker = Running::start();
+fn a_user_change_that_cannot_be_stored_has_no_effect() {
+    let broker = TestBroker::start();
     let (mut root, blocker) = (broker.log_in(), broker.directory().join("data/users.new"));
     fs::create_dir(&blocker).unwrap();
     assert_eq!(create_user(&mut root, "alice", &[0]).result(), 1);
-    assert_eq!(broker.connect().log_in_with("1.0", &["alice", SECRET]).eviction(), 9);
+    assert_eq!(broker.connect().log_in_with("1.0", &["alice", SECRET]).eviction_reason(), 9);
     fs::remove_dir(&blocker).unwrap();
-    create_user(&mut root, "alice", &[0]).done();
+    create_user(&mut root, "alice", &[0]).expect_ok();
 }
 
 #[test]
@@ -203,8 +206,8 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
         let program = broker(&data).start();
         let mut client = Client::connect(program.listen());
         tokens.iter().for_each(|it| assert_eq!(client.log_in_with("1.0", &[it]).result(), 0));
-        client.log_in(PASSWORD).done();
-        create_user(&mut client, &format!("user\n{round}"), &[0]).done();
+        client.log_in(PASSWORD).expect_ok();
+        create_user(&mut client, &format!("user\n{round}"), &[0]).expect_ok();
         tokens.push(create_token(&mut client, &round.to_string(), 0));
         if round == 5 {
             let (log, file) = (program.terminate(), data.path().join("users"));
@@ -220,13 +223,13 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
             let body = join([&name(&format!("{round}-{number}")), &[0; 8]]);
             client.send_raw(&client.frame(146, 0, &body));
         }
-        tokens.push(String::from_utf8(client.receive().done()[1..].to_vec()).unwrap());
+        tokens.push(String::from_utf8(client.receive().expect_ok()[1..].to_vec()).unwrap());
         program.kill();
     }
 }
 
 #[test]
-fn a_corrupt_or_newer_file_stops_the_start_and_is_left_alone() {
+fn a_corrupt_or_newer_users_file_fails_startup_and_is_not_modified() {
     let data = directory();
     let (file, good) = (data.path().join("users"), include_str!("../fixtures/users-1"));
     for (text, expected) in [
@@ -246,8 +249,8 @@ fn a_corrupt_or_newer_file_stops_the_start_and_is_left_alone() {
 
 /// The fixtures are never rewritten. Their `root-password` is from a release without users.
 #[test]
-fn the_files_of_earlier_releases_open() {
-    let mut broker = Running::start_with(|config| {
+fn credential_files_of_earlier_releases_can_be_read() {
+    let mut broker = TestBroker::start_with(|config| {
         config.password = Some(RootPassword::new("replaced").unwrap());
     });
     broker.restart_with(|config| {
@@ -261,9 +264,13 @@ fn the_files_of_earlier_releases_open() {
         permissions_of(&mut root, "alice"),
         grant(&["poll", "s.send", "t.read_topic"], 7, 9)
     );
-    assert_eq!(broker.connect().log_in_with("1.0", &["bob", SECRET]).eviction(), 9, "inactive");
+    assert_eq!(
+        broker.connect().log_in_with("1.0", &["bob", SECRET]).eviction_reason(),
+        9,
+        "inactive"
+    );
     log_in_as(&broker, &["alice", SECRET]);
     let mut alice = log_in_as(&broker, &[include_str!("../fixtures/users-1.token").trim_end()]);
-    assert_eq!(alice.question(41, &[]).body, join([&name("forever"), &[0; 8]]));
-    assert_eq!(id_of(create_user(&mut root, "dave", &[0]).done()), 4);
+    assert_eq!(alice.query(41, &[]).body, join([&name("forever"), &[0; 8]]));
+    assert_eq!(id_of(create_user(&mut root, "dave", &[0]).expect_ok()), 4);
 }

@@ -1,13 +1,13 @@
 //! Requests about users, permissions and tokens, written by hand.
 
-use crate::client::{Client, Reply, join, name, named};
-use crate::running::Running;
+use crate::client::{Client, Reply, join, name, named_id};
+use crate::running::TestBroker;
 
 /// The password of every user but root.
 pub(crate) const SECRET: &str = "a-users-secret";
 
 /// The flags of each level, in the order of the protocol.
-pub(crate) const GLOBAL: [&str; 10] = [
+pub(crate) const GLOBAL_FLAGS: [&str; 10] = [
     "manage_servers",
     "read_servers",
     "manage_users",
@@ -19,14 +19,15 @@ pub(crate) const GLOBAL: [&str; 10] = [
     "poll",
     "send",
 ];
-pub(crate) const STREAM: [&str; 6] =
+pub(crate) const STREAM_FLAGS: [&str; 6] =
     ["s.manage_stream", "s.read_stream", "s.manage_topics", "s.read_topics", "s.poll", "s.send"];
-pub(crate) const TOPIC: [&str; 4] = ["t.manage_topic", "t.read_topic", "t.poll", "t.send"];
+pub(crate) const TOPIC_FLAGS: [&str; 4] = ["t.manage_topic", "t.read_topic", "t.poll", "t.send"];
 
 /// Permissions with `flags`, those of the lower levels on the given stream and topic.
 pub(crate) fn grant(flags: &[&str], stream: u32, topic: u32) -> Vec<u8> {
     let level = |names: &[&str]| names.iter().map(|it| u8::from(flags.contains(it))).collect();
-    let [global, of_stream, of_topic]: [Vec<u8>; 3] = [&GLOBAL[..], &STREAM, &TOPIC].map(level);
+    let [global, of_stream, of_topic]: [Vec<u8>; 3] =
+        [&GLOBAL_FLAGS[..], &STREAM_FLAGS, &TOPIC_FLAGS].map(level);
     let topics = match of_topic.contains(&1) {
         true => join([&[1], &topic.to_le_bytes(), &of_topic, &[0]]),
         false => vec![0],
@@ -39,36 +40,36 @@ pub(crate) fn grant(flags: &[&str], stream: u32, topic: u32) -> Vec<u8> {
 }
 
 pub(crate) fn create_user(admin: &mut Client, user: &str, permissions: &[u8]) -> Reply {
-    admin.ask(141, &join([&name(user), &name(SECRET), &[1], permissions]))
+    admin.execute(141, &join([&name(user), &name(SECRET), &[1], permissions]))
 }
 
-pub(crate) fn permit(admin: &mut Client, user: &str, permissions: &[u8]) {
-    admin.ask(145, &join([&named(user), permissions])).done();
+pub(crate) fn set_permissions(admin: &mut Client, user: &str, permissions: &[u8]) {
+    admin.execute(145, &join([&named_id(user), permissions])).expect_ok();
 }
 
 pub(crate) fn set_active(admin: &mut Client, user: &str, is_active: bool) -> Reply {
-    admin.ask(142, &join([&named(user), &[0, 1, 2 - u8::from(is_active)]]))
+    admin.execute(142, &join([&named_id(user), &[0, 1, 2 - u8::from(is_active)]]))
 }
 
 /// The permissions that the broker reports for `user`.
 pub(crate) fn permissions_of(admin: &mut Client, user: &str) -> Vec<u8> {
-    admin.question(31, &named(user)).body[18 + user.len()..].to_vec()
+    admin.query(31, &named_id(user)).body[18 + user.len()..].to_vec()
 }
 
-pub(crate) fn log_in_as(broker: &Running, secret: &[&str]) -> Client {
+pub(crate) fn log_in_as(broker: &TestBroker, secret: &[&str]) -> Client {
     let mut client = broker.connect();
-    client.log_in_with("1.0", secret).done();
+    client.log_in_with("1.0", secret).expect_ok();
     client
 }
 
 /// Creates `user` and logs in as it.
-pub(crate) fn new_user(broker: &Running, user: &str, permissions: &[u8]) -> Client {
-    create_user(&mut broker.log_in(), user, permissions).done();
+pub(crate) fn new_user(broker: &TestBroker, user: &str, permissions: &[u8]) -> Client {
+    create_user(&mut broker.log_in(), user, permissions).expect_ok();
     log_in_as(broker, &[user, SECRET])
 }
 
 /// Returns the token's secret.
 pub(crate) fn create_token(client: &mut Client, token: &str, lifetime_us: u64) -> String {
-    let reply = client.ask(146, &join([&name(token), &lifetime_us.to_le_bytes()]));
-    String::from_utf8(reply.done()[1..].to_vec()).unwrap()
+    let reply = client.execute(146, &join([&name(token), &lifetime_us.to_le_bytes()]));
+    String::from_utf8(reply.expect_ok()[1..].to_vec()).unwrap()
 }

@@ -13,7 +13,7 @@ pub(crate) const HEADER: usize = 256;
 /// The root password of every test broker.
 pub(crate) const PASSWORD: &str = "iggy";
 
-static CLIENTS: AtomicU64 = AtomicU64::new(1);
+static NEXT_CLIENT_ID: AtomicU64 = AtomicU64::new(1);
 
 pub(crate) struct Client {
     socket: TcpStream,
@@ -35,14 +35,14 @@ impl Client {
         let socket = TcpStream::connect(address).unwrap();
         socket.set_nodelay(true).unwrap();
         socket.set_read_timeout(Some(LIMIT)).unwrap();
-        let id = u128::from(CLIENTS.fetch_add(1, Ordering::Relaxed)) | 1 << 100;
+        let id = u128::from(NEXT_CLIENT_ID.fetch_add(1, Ordering::Relaxed)) | 1 << 100;
         Client { socket, tls: None, id, session: 0, request: 0 }
     }
 
     /// Connects and logs in as root.
     pub(crate) fn root(address: SocketAddr) -> Client {
         let mut client = Client::connect(address);
-        client.log_in(PASSWORD).done();
+        client.log_in(PASSWORD).expect_ok();
         client
     }
 
@@ -71,19 +71,19 @@ impl Client {
     }
 
     /// As [`Client::send_raw`]; false where the connection has ended.
-    pub(crate) fn send_raw_or_end(&mut self, bytes: &[u8]) -> bool {
+    pub(crate) fn try_send_raw(&mut self, bytes: &[u8]) -> bool {
         self.write_all(bytes).is_ok()
     }
 
     /// As [`Client::question`], of a connection that may have ended.
-    pub(crate) fn try_question(&mut self, code: u32, body: &[u8]) -> std::io::Result<Reply> {
+    pub(crate) fn try_query(&mut self, code: u32, body: &[u8]) -> std::io::Result<Reply> {
         let frame = self.frame(2, code, body);
         self.write_all(&frame)?;
         self.try_receive()
     }
 
     /// As [`Client::ask`], of a connection that may have ended.
-    pub(crate) fn try_ask(&mut self, operation: u8, body: &[u8]) -> std::io::Result<Reply> {
+    pub(crate) fn try_execute(&mut self, operation: u8, body: &[u8]) -> std::io::Result<Reply> {
         let frame = self.frame(operation, 0, body);
         self.write_all(&frame)?;
         self.try_receive()
@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// An operation and its reply. Each change has a number of its own.
-    pub(crate) fn ask(&mut self, operation: u8, body: &[u8]) -> Reply {
+    pub(crate) fn execute(&mut self, operation: u8, body: &[u8]) -> Reply {
         if (128..160).contains(&operation) || operation == 3 {
             self.request += 1;
         }
@@ -133,7 +133,7 @@ impl Client {
     }
 
     /// A question and its reply.
-    pub(crate) fn question(&mut self, code: u32, body: &[u8]) -> Reply {
+    pub(crate) fn query(&mut self, code: u32, body: &[u8]) -> Reply {
         let frame = self.frame(2, code, body);
         self.send_raw(&frame);
         self.receive()
@@ -160,7 +160,7 @@ impl Client {
         }
         body.extend_from_slice(&[0; 4]);
         self.request = 0;
-        let reply = self.try_ask(1, &body)?;
+        let reply = self.try_execute(1, &body)?;
         if reply.body.len() > 16 {
             self.session = u64::from_le_bytes(reply.body[8..16].try_into().unwrap());
         }
@@ -171,8 +171,8 @@ impl Client {
 impl Client {
     /// Ends the login and begins another one with the same client id.
     pub(crate) fn log_out_and_in(&mut self) {
-        assert_eq!(self.ask(3, &[]).status(), 0);
-        self.log_in(PASSWORD).done();
+        assert_eq!(self.execute(3, &[]).status(), 0);
+        self.log_in(PASSWORD).expect_ok();
     }
 }
 
@@ -191,7 +191,7 @@ impl Reply {
     }
 
     /// Why a client was put out.
-    pub(crate) fn eviction(&self) -> u8 {
+    pub(crate) fn eviction_reason(&self) -> u8 {
         assert_eq!(self.command(), 13, "no eviction: {self:?}");
         self.header[255]
     }
@@ -204,14 +204,14 @@ impl Reply {
     }
 
     /// The payload behind a result section that says success.
-    pub(crate) fn done(&self) -> &[u8] {
+    pub(crate) fn expect_ok(&self) -> &[u8] {
         assert_eq!(self.result(), 0, "{self:?}");
         &self.body[4..]
     }
 }
 
 /// An identifier by name, as the wire has it.
-pub(crate) fn named(name: &str) -> Vec<u8> {
+pub(crate) fn named_id(name: &str) -> Vec<u8> {
     let mut bytes = vec![2, name.len() as u8];
     bytes.extend_from_slice(name.as_bytes());
     bytes
@@ -219,7 +219,7 @@ pub(crate) fn named(name: &str) -> Vec<u8> {
 
 /// A name, as the wire has it.
 pub(crate) fn name(name: &str) -> Vec<u8> {
-    named(name)[1..].to_vec()
+    named_id(name)[1..].to_vec()
 }
 
 /// Pieces of a body, put together.

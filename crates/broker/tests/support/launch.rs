@@ -34,13 +34,13 @@ pub(crate) fn directory() -> TempDir {
 
 /// An address that is known before the broker starts. The host belongs to this process, and each test
 /// passes a `port` of its own, below the kernel's ephemeral range.
-pub(crate) fn own_address(port: u16) -> SocketAddr {
+pub(crate) fn unique_address(port: u16) -> SocketAddr {
     let [low, middle, high, _] = std::process::id().to_le_bytes();
     SocketAddr::from(([127, 128 | high, middle, low], port))
 }
 
 /// A size from the process's status file, such as `VmRSS`, in KiB.
-pub(crate) fn kib(broker: &Process, field: &str) -> u64 {
+pub(crate) fn status_kib(broker: &Process, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).unwrap();
     let line = status.lines().find(|line| line.starts_with(field)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()

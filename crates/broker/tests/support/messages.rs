@@ -2,7 +2,7 @@
 
 use corelog_format::UnverifiedBatch;
 
-use crate::client::{Client, Reply, join, name, named};
+use crate::client::{Client, Reply, join, name, named_id};
 use corelog::{BatchBuilder, Message};
 
 /// A topic for a test.
@@ -12,14 +12,14 @@ pub(crate) const STREAM: &str = "shop";
 
 /// Creates the stream and the topic.
 pub(crate) fn create(client: &mut Client, partitions: u32, options: &[u8]) {
-    client.ask(128, &name(STREAM)).done();
-    let body = join([&named(STREAM), &partitions.to_le_bytes(), &name(TOPIC), options]);
-    client.ask(132, &body).done();
+    client.execute(128, &name(STREAM)).expect_ok();
+    let body = join([&named_id(STREAM), &partitions.to_le_bytes(), &name(TOPIC), options]);
+    client.execute(132, &body).expect_ok();
 }
 
 /// The topic's path.
 pub(crate) fn topic() -> Vec<u8> {
-    join([&named(STREAM), &named(TOPIC)])
+    join([&named_id(STREAM), &named_id(TOPIC)])
 }
 
 /// A producer's batch.
@@ -38,18 +38,18 @@ pub(crate) fn send_body(partitioning: &[u8], messages: u32, batch: &[u8]) -> Vec
 }
 
 /// To partition `partition`.
-pub(crate) fn to(partition: u32) -> Vec<u8> {
+pub(crate) fn to_partition(partition: u32) -> Vec<u8> {
     join([&[2, 4], &partition.to_le_bytes()])
 }
 
 /// Sends `payloads` as one batch.
 pub(crate) fn send(client: &mut Client, partitioning: &[u8], payloads: &[&str]) -> Reply {
-    client.ask(160, &send_body(partitioning, payloads.len() as u32, &batch(payloads)))
+    client.execute(160, &send_body(partitioning, payloads.len() as u32, &batch(payloads)))
 }
 
 /// How a poll begins.
 #[derive(Clone, Copy)]
-pub(crate) enum From {
+pub(crate) enum PollFrom {
     Offset(u64),
     Timestamp(u64),
     First,
@@ -61,16 +61,16 @@ pub(crate) enum From {
 pub(crate) fn poll_body(
     consumer: &[u8],
     partition: Option<u32>,
-    from: From,
+    from: PollFrom,
     count: u32,
     auto_commit: bool,
 ) -> Vec<u8> {
     let (kind, value) = match from {
-        From::Offset(offset) => (1, offset),
-        From::Timestamp(time) => (2, time),
-        From::First => (3, 0),
-        From::Last => (4, 0),
-        From::Next => (5, 0),
+        PollFrom::Offset(offset) => (1, offset),
+        PollFrom::Timestamp(time) => (2, time),
+        PollFrom::First => (3, 0),
+        PollFrom::Last => (4, 0),
+        PollFrom::Next => (5, 0),
     };
     let mut flagged = vec![u8::from(partition.is_some())];
     flagged.extend_from_slice(&partition.unwrap_or(0).to_le_bytes());
@@ -80,11 +80,11 @@ pub(crate) fn poll_body(
 }
 
 /// Consumer 1.
-pub(crate) const ME: [u8; 7] = [1, 1, 4, 1, 0, 0, 0];
+pub(crate) const CONSUMER: [u8; 7] = [1, 1, 4, 1, 0, 0, 0];
 
 /// What a poll answered.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Polled {
+pub(crate) struct PollReply {
     pub(crate) partition: u32,
     pub(crate) last_offset: u64,
     /// Offset and payload.
@@ -92,24 +92,24 @@ pub(crate) struct Polled {
 }
 
 /// Takes a poll's reply apart, every checksum looked at.
-pub(crate) fn polled(reply: &Reply) -> Polled {
+pub(crate) fn parse_poll(reply: &Reply) -> PollReply {
     assert_eq!(reply.status(), 0, "{reply:?}");
     let body = &reply.body;
     let count = u32::from_le_bytes(body[12..16].try_into().unwrap());
     let mut messages = Vec::new();
     let mut rest = &body[16..];
     while !rest.is_empty() {
-        let (batch, behind) = UnverifiedBatch::split_first(rest).unwrap();
+        let (batch, remaining) = UnverifiedBatch::split_first(rest).unwrap();
         let base = batch.header().base_offset;
         let batch = batch.verify_stored().unwrap();
         for frame in batch.frames() {
             let payload = String::from_utf8(frame.payload().to_vec()).unwrap();
             messages.push((base + u64::from(frame.offset_delta()), payload));
         }
-        rest = behind;
+        rest = remaining;
     }
     assert_eq!(messages.len(), count as usize);
-    Polled {
+    PollReply {
         partition: u32::from_le_bytes(body[..4].try_into().unwrap()),
         last_offset: u64::from_le_bytes(body[4..12].try_into().unwrap()),
         messages,
@@ -117,7 +117,7 @@ pub(crate) fn polled(reply: &Reply) -> Polled {
 }
 
 /// An options block of text values.
-pub(crate) fn block(options: &[(&str, &str)]) -> Vec<u8> {
+pub(crate) fn options_block(options: &[(&str, &str)]) -> Vec<u8> {
     let mut block = corelog::format::OptionsBuilder::new();
     for (key, value) in options {
         block.push(key, corelog::format::HeaderValue::String(value)).unwrap();

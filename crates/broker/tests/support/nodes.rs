@@ -74,7 +74,7 @@ impl Nodes {
     pub(crate) fn join(&self, count: usize) {
         self.command(0, &["init"]).unwrap();
         for node in 1..count {
-            self.command(node - 1, &["add", &self.member(node)]).unwrap();
+            self.command(node - 1, &["add", &self.member_address(node)]).unwrap();
         }
     }
 
@@ -82,7 +82,7 @@ impl Nodes {
     pub(crate) fn keep_only(&mut self, node: usize) {
         self.settle();
         for other in self.others(node) {
-            self.command(node, &["remove", &self.member(other)]).unwrap();
+            self.command(node, &["remove", &self.member_address(other)]).unwrap();
             self.kill(other);
         }
     }
@@ -110,7 +110,7 @@ impl Nodes {
     }
 
     /// The peer address under which the cluster knows `node`.
-    pub(crate) fn member(&self, node: usize) -> String {
+    pub(crate) fn member_address(&self, node: usize) -> String {
         self.proxies.get(node).cloned().unwrap_or_else(|| self.peer(node))
     }
 
@@ -133,7 +133,7 @@ impl Nodes {
 
     /// Spawns a node of a cluster, and does not wait until it listens.
     pub(crate) fn spawn(&mut self, node: usize) {
-        let (peer, member) = (self.peer(node), self.member(node));
+        let (peer, member) = (self.peer(node), self.member_address(node));
         let mut args = vec!["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
         if member != peer {
             args.extend(["--cluster-advertise", &member]);
@@ -161,13 +161,13 @@ impl Nodes {
         nodes.into_iter().for_each(|node| self.await_serving(node));
     }
 
-    fn up(&self) -> impl Iterator<Item = usize> {
+    fn running_nodes(&self) -> impl Iterator<Item = usize> {
         (0..self.running.len()).filter(|node| self.running[*node].is_some())
     }
 
     /// The running nodes except `node`.
     pub(crate) fn others(&self, node: usize) -> Vec<usize> {
-        self.up().filter(|other| *other != node).collect()
+        self.running_nodes().filter(|other| *other != node).collect()
     }
 
     pub(crate) fn process(&self, node: usize) -> &Process {
@@ -213,8 +213,10 @@ impl Nodes {
     /// Waits until one of the running nodes serves.
     pub(crate) fn leader(&self) -> usize {
         let observe = || {
-            let leader = self.up().find(|node| self.http(*node).get("/leader").0 == 200);
-            leader.ok_or_else(|| self.up().map(|node| (node, self.ready(node))).collect::<Vec<_>>())
+            let leader = self.running_nodes().find(|node| self.http(*node).get("/leader").0 == 200);
+            leader.ok_or_else(|| {
+                self.running_nodes().map(|node| (node, self.ready(node))).collect::<Vec<_>>()
+            })
         };
         until("a leader", observe, Result::is_ok).unwrap()
     }
@@ -222,16 +224,16 @@ impl Nodes {
     /// Waits until all running nodes are ready and have applied every acknowledged entry.
     pub(crate) fn settle(&self) {
         let observe = || {
-            let applied = self.applied(self.leader());
-            let state = |node| (node, self.applied(node), self.ready(node));
-            (applied, self.up().map(state).collect::<Vec<_>>())
+            let applied = self.applied_index(self.leader());
+            let state = |node| (node, self.applied_index(node), self.ready(node));
+            (applied, self.running_nodes().map(state).collect::<Vec<_>>())
         };
         until("ready nodes with the leader's entries", observe, |(last, nodes)| {
             nodes.iter().all(|(_, applied, ready)| applied == last && ready.0 == 200)
         });
     }
 
-    pub(crate) fn applied(&self, node: usize) -> u64 {
+    pub(crate) fn applied_index(&self, node: usize) -> u64 {
         self.http(node).metric("corelog_broker_cluster_applied_index") as u64
     }
 

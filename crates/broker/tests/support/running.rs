@@ -7,30 +7,30 @@ use tempfile::TempDir;
 use crate::client::{Client, PASSWORD};
 
 /// A broker that runs on a directory which goes with it.
-pub(crate) struct Running {
+pub(crate) struct TestBroker {
     broker: Option<Broker>,
     directory: TempDir,
-    change: Box<dyn Fn(&mut Config)>,
+    configure: Box<dyn Fn(&mut Config)>,
 }
 
-impl Running {
-    pub(crate) fn start() -> Running {
-        Running::start_with(|_| ())
+impl TestBroker {
+    pub(crate) fn start() -> TestBroker {
+        TestBroker::start_with(|_| ())
     }
 
     /// With another configuration.
-    pub(crate) fn start_with(change: impl Fn(&mut Config) + 'static) -> Running {
+    pub(crate) fn start_with(change: impl Fn(&mut Config) + 'static) -> TestBroker {
         // Files past the page cache want a real file system.
-        Running::start_in(env!("CARGO_TARGET_TMPDIR").as_ref(), change)
+        TestBroker::start_in(env!("CARGO_TARGET_TMPDIR").as_ref(), change)
     }
 
     pub(crate) fn start_in(
-        place: &std::path::Path,
+        parent: &std::path::Path,
         change: impl Fn(&mut Config) + 'static,
-    ) -> Running {
-        let directory = tempfile::tempdir_in(place).unwrap();
+    ) -> TestBroker {
+        let directory = tempfile::tempdir_in(parent).unwrap();
         let broker = Some(start(&directory, &change));
-        Running { broker, directory, change: Box::new(change) }
+        TestBroker { broker, directory, configure: Box::new(change) }
     }
 
     pub(crate) fn broker(&self) -> &Broker {
@@ -71,7 +71,7 @@ impl Running {
     pub(crate) fn restart_with(&mut self, between: impl Fn(&mut Config)) {
         self.broker.take().unwrap().stop().unwrap();
         self.broker = Some(start(&self.directory, &|config| {
-            (self.change)(config);
+            (self.configure)(config);
             between(config);
         }));
     }

@@ -12,10 +12,10 @@ use crate::messages::{create, send, to};
 use crate::running::Running;
 
 const OWNER: u32 = 54_321;
-const STRANGER: u32 = 54_322;
+const OTHER_USER: u32 = 54_322;
 
 #[test]
-fn root_leaves_no_files_of_its_own_and_other_users_are_refused() {
+fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
     // Other users may have no access to the build directory.
     let broker = Running::start_in(&std::env::temp_dir(), |config| {
         config.direct_io = corelog::machine::DirectIo::Preferred;

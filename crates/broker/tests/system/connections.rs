@@ -16,7 +16,7 @@ fn raise_file_limit() {
 }
 
 #[test]
-fn a_thousand_that_do_nothing_are_in_nobodys_way() {
+fn a_thousand_idle_connections_do_not_block_other_clients() {
     raise_file_limit();
     let broker = Running::start();
     let idle: Vec<Client> = (0..1000).map(|_| broker.connect()).collect();

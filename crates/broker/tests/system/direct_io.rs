@@ -3,7 +3,7 @@
 use crate::launch::{broker, directory};
 
 #[test]
-fn the_refusal_names_the_flag() {
+fn the_error_for_missing_o_direct_names_the_direct_io_flag() {
     let dir = directory();
     let launcher = broker("ram/data").dir(&dir).after("mkdir ram && mount -t ramfs none ram");
     let text = launcher.under(&["unshare", "-m"]).run().log;

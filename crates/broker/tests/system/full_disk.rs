@@ -16,7 +16,7 @@ use crate::running::Running;
 
 /// What the disk has, bytes; and what of it somebody else takes.
 const DISK_BYTES: u64 = 96 << 20;
-const TAKEN_BYTES: u64 = 48 << 20;
+const FILLER_BYTES: u64 = 48 << 20;
 
 /// Messages of a batch, and their payload.
 const MESSAGES: u32 = 64;
@@ -54,8 +54,8 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
     // Longer than the broker, which is dropped first.
     let dir = directory();
     let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
-    let taken = disk.join("taken");
-    run(Command::new("fallocate").arg("-l").arg(TAKEN_BYTES.to_string()).arg(&taken));
+    let filler = disk.join("taken");
+    run(Command::new("fallocate").arg("-l").arg(TAKEN_BYTES.to_string()).arg(&filler));
     let broker =
         Running::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
@@ -75,7 +75,7 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
     assert_eq!(check(&mut client), sent, "polls go on");
     assert_eq!(send(&mut client, sent), 58, "it is full still");
     broker.http().await_get("/ready", 503, "is full");
-    fs::remove_file(&taken).unwrap();
+    fs::remove_file(&filler).unwrap();
     broker.http().await_get("/ready", 200, "");
     until("accepted", || send(&mut client, sent), |status| *status == 0);
     sent += u64::from(MESSAGES);
@@ -88,7 +88,7 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
 
 /// Rewriting the tail block needs new space on btrfs, so a full disk fails a write.
 #[test]
-fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
+fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
     let dir = directory();
     let (disk, _mounted) = small_disk::on_sectors(dir.path(), "btrfs", &[], 160, 512);
     let broker =
@@ -96,8 +96,8 @@ fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
     let mut client = broker.log_in();
     create(&mut client, 1, &crate::messages::block(&[("durability", "persisted")]));
     assert_eq!(send(&mut client, 0), 0);
-    let taken = disk.join("taken");
-    fs::write(&taken, vec![1; 160 << 20]).expect_err("it fills the disk");
+    let filler = disk.join("taken");
+    fs::write(&filler, vec![1; 160 << 20]).expect_err("it fills the disk");
     let mut sent = u64::from(MESSAGES);
     let send_one = || {
         let status = crate::messages::send(&mut client, &to(0), &[&payload(sent)]).status();
@@ -105,7 +105,7 @@ fn a_partition_that_a_full_btrfs_poisoned_comes_back() {
         status
     };
     until("poisoned", send_one, |status| *status == 1);
-    fs::remove_file(&taken).unwrap();
+    fs::remove_file(&filler).unwrap();
     run(Command::new("sync").arg("-f").arg(&disk));
     broker.http().await_get("/ready", 200, "");
     let stored = check(&mut client);
@@ -123,22 +123,23 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     });
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
-    let taken = disk.join("taken");
-    fs::create_dir(&taken).unwrap();
-    fs::write(taken.join("file"), vec![1; DISK_BYTES as usize]).expect_err("it fills the disk");
+    let filler = disk.join("taken");
+    fs::create_dir(&filler).unwrap();
+    fs::write(filler.join("file"), vec![1; DISK_BYTES as usize]).expect_err("it fills the disk");
     // A write leaves some blocks, which directories can take.
     run(Command::new("sync").arg("-f").arg(&disk));
-    let _ = (0_u32..100_000).find(|number| fs::create_dir(taken.join(number.to_string())).is_err());
+    let _ =
+        (0_u32..100_000).find(|number| fs::create_dir(filler.join(number.to_string())).is_err());
     assert_eq!(send(&mut client, 0), 58);
     assert_eq!(send(&mut client, 0), 58);
-    fs::remove_dir_all(&taken).unwrap();
+    fs::remove_dir_all(&filler).unwrap();
     until("accepted", || send(&mut client, 0), |status| *status == 0);
     assert_eq!(check(&mut client), u64::from(MESSAGES));
 }
 
 /// With the journal, the second partition has no directory and cannot get one.
 #[test]
-fn a_full_disk_is_backed_up_elsewhere_running_and_stopped() {
+fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
     for (kind, mib, journal) in [("ext4", 32, false), ("ext4", 32, true), ("btrfs", 160, true)] {
         let dir = directory();
         let (disk, _mounted) = small_disk::on_sectors(dir.path(), kind, &[], mib, 512);

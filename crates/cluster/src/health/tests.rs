@@ -7,25 +7,26 @@ fn log_id(term: u64, index: u64) -> Option<LogId> {
 }
 
 /// Node 0 in a sound cluster with node 1, which leads unless node 0 does.
-fn sound(role: Role) -> View {
+fn healthy_view(role: Role) -> NodeView {
     let other = if role == Role::Leader { Role::Follower } else { Role::Leader };
     let members =
         [(0, role), (1, other)].map(|(id, role)| Member { id, role, ..Member::default() });
-    View {
+    NodeView {
         status: Status { role, members: members.into(), ..Status::default() },
-        reports: [(1, Report { is_fit: true, last: log_id(1, 0), ..Report::default() })].into(),
+        reports: [(1, NodeReport { is_fit: true, last: log_id(1, 0), ..NodeReport::default() })]
+            .into(),
         is_joined: true,
-        serves: role == Role::Leader,
-        voted: log_id(1, 0).map(|it| it.leader_id),
+        is_serving: role == Role::Leader,
+        voted_for: log_id(1, 0).map(|it| it.leader_id),
         applied: log_id(1, 0),
         is_commit_known: true,
         round_trip: Duration::from_millis(100),
-        ..View::default()
+        ..NodeView::default()
     }
 }
 
 #[test]
-fn every_combination_of_facts_is_decided_and_each_obstacle_is_named() {
+fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
     let (roles, began) =
         ([Role::None, Role::Learner, Role::Follower, Role::Leader], Instant::now());
     for (role, bits) in (0..1 << 14).flat_map(|bits| roles.map(|role| (role, bits))) {
@@ -34,13 +35,14 @@ fn every_combination_of_facts_is_decided_and_each_obstacle_is_named() {
             [0, 1, 2, 3, 4, 5, 6].map(has);
         let [clock, backup, unchecked, blocked, unfit, silent, uncommitted] =
             [7, 8, 9, 10, 11, 12, 13].map(has);
-        let (mut view, leads, is_member) = (sound(role), role == Role::Leader, role != Role::None);
-        (view.is_suspect, view.is_receiving, view.is_majority_full) =
+        let (mut view, leads, is_member) =
+            (healthy_view(role), role == Role::Leader, role != Role::None);
+        (view.is_suspect, view.is_receiving_snapshot, view.is_majority_full) =
             (suspect, receiving, all_full);
-        (view.is_clock_wrong, view.awaits_backup, view.are_starts_unchecked) =
+        (view.is_clock_wrong, view.awaits_backup, view.are_start_offsets_unchecked) =
             (clock, backup, unchecked);
         (view.missing_messages, view.full_disk) = (missing.into(), full.then(|| "/disk".into()));
-        (view.serves, view.status.members[1].is_silent) = (leads && !cut_off, cut_off);
+        (view.is_serving, view.status.members[1].is_silent) = (leads && !cut_off, cut_off);
         view.status.lag = lags.into();
         (view.has_uncommitted, view.has_blocked_send) = (uncommitted, blocked);
         let report = view.reports.get_mut(&1).unwrap();
@@ -59,18 +61,19 @@ fn every_combination_of_facts_is_decided_and_each_obstacle_is_named() {
             (silent && (missing || cut_off), "does not respond"),
         ];
         let mut health = Health::default();
-        for (is_late, now) in [(false, began), (true, began + 2 * STALL)] {
+        for (is_late, now) in [(false, began), (true, began + 2 * STALL_TIMEOUT)] {
             let it = health.decide(&view, now);
             let names = |text| it.problem.as_ref().is_some_and(|all| all.contains(text));
-            let yields = view.serves && (full || clock || backup) && !unfit && !silent;
+            let yields = view.is_serving && (full || clock || backup) && !unfit && !silent;
             let rules = [
                 reasons.iter().all(|(holds, text)| *holds == names(text)),
                 it.problem.is_some() == reasons.iter().any(|(holds, _)| *holds),
-                it.hands_over.is_some() == (yields || (is_late && leads && lags)),
-                it.is_needed == (is_late && is_member && !leads && (silent || uncommitted)),
+                it.handover_reason.is_some() == (yields || (is_late && leads && lags)),
+                it.is_needed_for_commit
+                    == (is_late && is_member && !leads && (silent || uncommitted)),
                 it.is_stuck == (is_late && leads && uncommitted),
-                it.ends_term == (it.is_stuck && blocked),
-                it.regains_trust == (suspect && !receiving && !silent && !uncommitted),
+                it.should_step_down == (it.is_stuck && blocked),
+                it.should_clear_suspect == (suspect && !receiving && !silent && !uncommitted),
             ];
             assert_eq!(rules, [true; 7], "{view:#?} {it:#?}");
         }
@@ -78,15 +81,16 @@ fn every_combination_of_facts_is_decided_and_each_obstacle_is_named() {
 }
 
 #[test]
-fn a_node_is_current_only_while_it_applies_entries_promptly() {
-    let (mut health, mut view, began) = (Health::default(), sound(Role::Follower), Instant::now());
+fn a_node_is_ready_only_while_it_applies_entries_promptly() {
+    let (mut health, mut view, began) =
+        (Health::default(), healthy_view(Role::Follower), Instant::now());
     for (second, applied, lag, bytes, expected) in [
         (0, 0, Some(600), 0, false),
         (9, 600, Some(100), 0, false),
         (9, 650, Some(50), 0, false),
         (10, 700, Some(10), 0, true),
         (10, 705, Some(5), 0, true),
-        (11, 706, Some(14), LAG_BYTES + 1, false),
+        (11, 706, Some(14), LAG_BYTES_MAX + 1, false),
         (13, 709, Some(11), 0, false),
         (13, 720, None, 0, false),
         (14, 720, Some(0), 0, true),
@@ -99,24 +103,32 @@ fn a_node_is_current_only_while_it_applies_entries_promptly() {
 }
 
 #[test]
-fn trust_needs_the_first_entry_that_the_current_leader_has_reported() {
+fn a_suspect_node_is_cleared_once_it_applies_its_leaders_first_reported_entry() {
     let (mut health, mut view) =
-        (Health::default(), View { is_suspect: true, ..sound(Role::Follower) });
+        (Health::default(), NodeView { is_suspect: true, ..healthy_view(Role::Follower) });
     for (term, last, applied, expected) in [
         (1, log_id(1, 5), log_id(1, 4), false),
         (2, log_id(1, 5), log_id(1, 5), false),
         (2, log_id(2, 8), log_id(2, 7), false),
         (2, log_id(2, 20), log_id(2, 8), true),
     ] {
-        (view.voted, view.applied) = (Some(LeaderId { term, node_id: 1 }), applied);
+        (view.voted_for, view.applied) = (Some(LeaderId { term, node_id: 1 }), applied);
         view.reports.get_mut(&1).unwrap().last = last;
-        assert_eq!(health.decide(&view, Instant::now()).regains_trust, expected, "{applied:?}");
+        assert_eq!(
+            health.decide(&view, Instant::now()).should_clear_suspect,
+            expected,
+            "{applied:?}"
+        );
     }
 }
 
 #[test]
-fn a_slow_vote_is_explained_until_the_advised_timeout_is_set() {
-    let mut view = View { serves: false, vote_time: Duration::from_secs(1), ..sound(Role::Leader) };
+fn a_slow_vote_save_yields_timeout_advice_until_the_timeout_is_raised() {
+    let mut view = NodeView {
+        is_serving: false,
+        vote_save_time: Duration::from_secs(1),
+        ..healthy_view(Role::Leader)
+    };
     for (seconds, is_advised) in [(2, true), (4, false)] {
         view.election_timeout = Duration::from_secs(seconds);
         assert_eq!(view.problem(true).unwrap().contains("timeout to 4s"), is_advised);
@@ -124,8 +136,9 @@ fn a_slow_vote_is_explained_until_the_advised_timeout_is_set() {
 }
 
 #[test]
-fn a_long_entry_is_a_stall_only_without_progress() {
-    let (mut health, mut view, began) = (Health::default(), sound(Role::Leader), Instant::now());
+fn a_long_running_entry_counts_as_stalled_only_without_apply_progress() {
+    let (mut health, mut view, began) =
+        (Health::default(), healthy_view(Role::Leader), Instant::now());
     (view.status.lag, view.has_uncommitted) = (1, true);
     for (second, own, steps, expected) in [
         (0, 0, 0, (false, false)),
@@ -135,20 +148,20 @@ fn a_long_entry_is_a_stall_only_without_progress() {
         (32, 1, 1, (false, true)),
     ] {
         view.apply_steps = own;
-        view.applied_by_peers.insert(1, Applied { steps, ..Applied::default() });
+        view.applied_by_peers.insert(1, ApplyReport { steps, ..ApplyReport::default() });
         let it = health.decide(&view, began + Duration::from_secs(second));
-        assert_eq!((it.hands_over.is_some(), it.is_stuck), expected, "{second} s");
+        assert_eq!((it.handover_reason.is_some(), it.is_stuck), expected, "{second} s");
     }
 }
 
 #[test]
 fn only_the_latest_membership_shows_that_a_node_was_removed() {
-    let mut view = View { membership_index: 5, ..sound(Role::Follower) };
+    let mut view = NodeView { membership_index: 5, ..healthy_view(Role::Follower) };
     view.status.members[1].is_silent = true;
     for (peer, membership_index, members, expected) in
         [(1, 4, vec![1], false), (1, 6, vec![1], true), (2, 7, vec![0, 1], false)]
     {
-        view.applied_by_peers.insert(peer, Applied { steps: 0, membership_index, members });
-        assert_eq!(view.problem(true).unwrap() == REMOVED, expected, "{membership_index}");
+        view.applied_by_peers.insert(peer, ApplyReport { steps: 0, membership_index, members });
+        assert_eq!(view.problem(true).unwrap() == REMOVED_MESSAGE, expected, "{membership_index}");
     }
 }

@@ -22,18 +22,18 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::frame::{Connection, Duplex, within};
+use super::frame::{Connection, Duplex, with_timeout};
 use crate::sync::{lock, random};
 
 /// The same at every level, because nodes of level 1 accept no other.
 const MAGIC: &[u8; 8] = b"CLGPEER1";
 /// For up to four round trips.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const SECRET_BYTES_MIN: usize = 16;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The certificate that a node shows now.
-pub(crate) type Certificate = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
+pub(crate) type CertificateProvider = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
 /// A file of [`Credentials`] cannot be used. The message contains nothing of the secret.
 #[derive(Debug, thiserror::Error)]
@@ -48,8 +48,8 @@ pub struct CredentialsError {
 pub struct Credentials {
     /// The first is for dialling. All are accepted.
     keys: Vec<hmac::Key>,
-    tls: Option<Arc<Authorities>>,
-    certificate: Option<Certificate>,
+    tls: Option<Arc<CaFile>>,
+    certificate: Option<CertificateProvider>,
 }
 
 impl fmt::Debug for Credentials {
@@ -67,9 +67,9 @@ impl Credentials {
     /// A file cannot be read or is invalid.
     pub fn load(secret: &Path, ca: Option<&Path>) -> Result<Credentials, CredentialsError> {
         let failed = |path: &Path, why| CredentialsError { path: path.to_owned(), why };
-        let keys = vec![key(secret)?];
+        let keys = vec![load_key(secret)?];
         let tls = ca
-            .map(|ca| Authorities::load(ca).map(Arc::new).map_err(|why| failed(ca, why)))
+            .map(|ca| CaFile::load(ca).map(Arc::new).map_err(|why| failed(ca, why)))
             .transpose()?;
         Ok(Credentials { keys, tls, certificate: None })
     }
@@ -80,7 +80,7 @@ impl Credentials {
     /// # Errors
     /// The file cannot be read or is invalid.
     pub fn accepting(mut self, second: &Path) -> Result<Credentials, CredentialsError> {
-        self.keys.push(key(second)?);
+        self.keys.push(load_key(second)?);
         Ok(self)
     }
 
@@ -99,7 +99,7 @@ impl Credentials {
     }
 
     pub(crate) async fn dial(&self, from: u64, address: &str) -> io::Result<Connection> {
-        within(HANDSHAKE_TIME, async {
+        with_timeout(HANDSHAKE_TIMEOUT, async {
             let socket = TcpStream::connect(&super::lookup::resolve(address).await?[..]).await?;
             socket.set_nodelay(true)?;
             let (mut stream, binding): (Box<dyn Duplex>, _) = match &self.tls {
@@ -107,31 +107,31 @@ impl Credentials {
                 Some(tls) => {
                     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
                     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-                        .map_err(refused)?;
+                        .map_err(permission_denied)?;
                     let stream =
                         tls.connector().connect(name, socket).await.map_err(|error| match error
                             .kind()
                         {
                             io::ErrorKind::InvalidData => {
-                                refused(format!("TLS handshake failed: {error}"))
+                                permission_denied(format!("TLS handshake failed: {error}"))
                             }
                             _ => error,
                         })?;
-                    let binding = binding(stream.get_ref().1)?;
+                    let binding = channel_binding(stream.get_ref().1)?;
                     (Box::new(stream), binding)
                 }
             };
             let hello = [&MAGIC[..], &from.to_le_bytes(), &random::<32>()?].concat();
             send(&mut stream, &hello).await?;
-            let answer: [u8; 40] = greeting(&mut stream).await?;
-            let transcript = [&hello[..], &answer, &binding].concat();
+            let response: [u8; 40] = read_greeting(&mut stream).await?;
+            let transcript = [&hello[..], &response, &binding].concat();
             send(
                 &mut stream,
                 hmac::sign(&self.keys[0], &[b"dial", &transcript[..]].concat()).as_ref(),
             )
             .await?;
             if stream.read_u8().await? != 1 {
-                return Err(refused("the peer has another cluster secret"));
+                return Err(permission_denied("the peer has another cluster secret"));
             }
             verify(&self.keys[..1], &mut stream, &[b"accept", &transcript[..]].concat()).await?;
             Ok(Connection::new(stream))
@@ -140,7 +140,7 @@ impl Credentials {
     }
 
     pub(crate) async fn accept(&self, mut socket: TcpStream) -> io::Result<Connection> {
-        within(HANDSHAKE_TIME, async {
+        with_timeout(HANDSHAKE_TIMEOUT, async {
             socket.set_nodelay(true)?;
             let (mut stream, binding): (Box<dyn Duplex>, _) =
                 match self.tls.as_ref().and(self.certificate.as_ref()) {
@@ -152,13 +152,13 @@ impl Credentials {
                     Some(certificate) => {
                         let mut stream = TlsAcceptor::from(certificate()).accept(socket).await?;
                         stream.write_all(MAGIC).await?;
-                        let binding = binding(stream.get_ref().1)?;
+                        let binding = channel_binding(stream.get_ref().1)?;
                         (Box::new(stream), binding)
                     }
                 };
             let nonce = random::<32>()?;
             send(&mut stream, &nonce).await?;
-            let hello: [u8; 48] = greeting(&mut stream).await?;
+            let hello: [u8; 48] = read_greeting(&mut stream).await?;
             let transcript = [&hello[..], MAGIC, &nonce, &binding].concat();
             let key = verify(&self.keys, &mut stream, &[b"dial", &transcript[..]].concat()).await;
             if key.is_err() {
@@ -181,10 +181,10 @@ async fn verify<'k>(
     let mut proof = [0; 32];
     stream.read_exact(&mut proof).await?;
     let key = keys.iter().find(|key| hmac::verify(key, signed, &proof).is_ok());
-    key.ok_or_else(|| refused("the peer has another cluster secret"))
+    key.ok_or_else(|| permission_denied("the peer has another cluster secret"))
 }
 
-fn key(secret: &Path) -> Result<hmac::Key, CredentialsError> {
+fn load_key(secret: &Path) -> Result<hmac::Key, CredentialsError> {
     let key = read(secret).and_then(|bytes| match bytes.trim_ascii() {
         secret if secret.len() >= SECRET_BYTES_MIN => Ok(hmac::Key::new(hmac::HMAC_SHA256, secret)),
         _ => Err(format!(
@@ -199,7 +199,7 @@ async fn send(stream: &mut Box<dyn Duplex>, bytes: &[u8]) -> io::Result<()> {
     stream.flush().await
 }
 
-async fn greeting<const N: usize>(stream: &mut Box<dyn Duplex>) -> io::Result<[u8; N]> {
+async fn read_greeting<const N: usize>(stream: &mut Box<dyn Duplex>) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     // The first byte alone, because a TLS alert is shorter than the magic.
     stream.read_exact(&mut bytes[..1]).await?;
@@ -208,27 +208,27 @@ async fn greeting<const N: usize>(stream: &mut Box<dyn Duplex>) -> io::Result<[u
     }
     match bytes.starts_with(MAGIC) {
         true => Ok(bytes),
-        false => {
-            Err(refused("the peer does not speak this cluster protocol, or only one side uses TLS"))
-        }
+        false => Err(permission_denied(
+            "the peer does not speak this cluster protocol, or only one side uses TLS",
+        )),
     }
 }
 
-fn binding<T>(session: &ConnectionCommon<T>) -> io::Result<[u8; 32]> {
+fn channel_binding<T>(session: &ConnectionCommon<T>) -> io::Result<[u8; 32]> {
     session
         .export_keying_material([0; 32], b"EXPORTER-corelog-cluster", None)
         .map_err(io::Error::other)
 }
 
-fn refused(why: impl ToString) -> io::Error {
+fn permission_denied(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why.to_string())
 }
 
 /// The file without a byte order mark.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let read = || {
-        let (about, mut bytes) = (path.metadata()?, Vec::new());
-        if !about.is_file() || about.len() > FILE_BYTES_MAX {
+        let (metadata, mut bytes) = (path.metadata()?, Vec::new());
+        if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
             return Err(io::Error::other("expected a file of at most 1 MiB"));
         }
         File::open(path)?.read_to_end(&mut bytes)?;
@@ -238,22 +238,22 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// The file of trusted authorities, with its last usable content.
-struct Authorities {
+struct CaFile {
     path: PathBuf,
-    last: Mutex<(Vec<u8>, TlsConnector)>,
+    last_valid: Mutex<(Vec<u8>, TlsConnector)>,
 }
 
-impl Authorities {
-    fn load(path: &Path) -> Result<Authorities, String> {
+impl CaFile {
+    fn load(path: &Path) -> Result<CaFile, String> {
         let pem = read(path)?;
         let connector = connector(&pem)?;
         // Seeding takes 0.1 s of CPU time, which on a busy machine would make the first handshake time out.
         aws_lc_rs::rand::fill(&mut [0]).map_err(|_| "cannot seed the random generator for TLS")?;
-        Ok(Authorities { path: path.to_owned(), last: Mutex::new((pem, connector)) })
+        Ok(CaFile { path: path.to_owned(), last_valid: Mutex::new((pem, connector)) })
     }
 
     fn connector(&self) -> TlsConnector {
-        let mut last = lock(&self.last);
+        let mut last = lock(&self.last_valid);
         if let Ok(pem) = read(&self.path)
             && pem != last.0
             && let Ok(connector) = connector(&pem)

@@ -12,7 +12,7 @@ use tokio::io::{
     AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadHalf, WriteHalf,
 };
 
-use super::{PATIENCE, unexpected};
+use super::{IO_TIMEOUT, unexpected_message};
 
 const HEADER_LEN: usize = 12;
 /// The largest message is a checkpoint.
@@ -40,7 +40,7 @@ impl Connection {
     }
 }
 
-pub(crate) async fn within<T>(
+pub(crate) async fn with_timeout<T>(
     time: Duration,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
@@ -53,7 +53,7 @@ impl Writer {
         &mut self,
         message: &(impl Serialize + Sync),
         batches: &[&[u8]],
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<()> {
         let mut head =
             postcard::to_extend(message, vec![0; HEADER_LEN]).map_err(io::Error::other)?;
@@ -64,12 +64,12 @@ impl Writer {
             [&head[..]].iter().chain(batches).map(|it| IoSlice::new(it)).collect();
         let mut rest = &mut slices[..];
         while !rest.is_empty() {
-            match within(patience, self.0.write_vectored(rest)).await? {
+            match with_timeout(timeout, self.0.write_vectored(rest)).await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 sent => IoSlice::advance_slices(&mut rest, sent),
             }
         }
-        within(patience, self.0.flush()).await
+        with_timeout(timeout, self.0.flush()).await
     }
 }
 
@@ -77,29 +77,30 @@ impl Reader {
     /// Waits `patience` for a message to begin.
     pub(crate) async fn receive<T: DeserializeOwned>(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<T> {
         let (mut len, mut checksum) = ([0; 4], [0; 8]);
-        within(patience, self.0.read_exact(&mut len)).await?;
-        within(PATIENCE, self.0.read_exact(&mut checksum)).await?;
-        let body = self.bytes(u32::from_le_bytes(len) as usize, MESSAGE_BYTES_MAX).await?;
+        with_timeout(timeout, self.0.read_exact(&mut len)).await?;
+        with_timeout(IO_TIMEOUT, self.0.read_exact(&mut checksum)).await?;
+        let body = self.read_bytes(u32::from_le_bytes(len) as usize, MESSAGE_BYTES_MAX).await?;
         if xxh3(&body) != u64::from_le_bytes(checksum) {
-            return Err(unexpected());
+            return Err(unexpected_message());
         }
         crate::codec::decode("the message", &body)
     }
 
-    pub(crate) async fn batch(&mut self, len: u32) -> io::Result<Bytes> {
-        self.bytes(len as usize, BATCH_BYTES_MAX as usize).await.map(Bytes::from)
+    pub(crate) async fn read_batch(&mut self, len: u32) -> io::Result<Bytes> {
+        self.read_bytes(len as usize, BATCH_BYTES_MAX as usize).await.map(Bytes::from)
     }
 
-    async fn bytes(&mut self, len: usize, max: usize) -> io::Result<Vec<u8>> {
+    async fn read_bytes(&mut self, len: usize, max: usize) -> io::Result<Vec<u8>> {
         if len > max {
-            return Err(unexpected());
+            return Err(unexpected_message());
         }
         let mut bytes = Vec::with_capacity(len);
         while let left @ 1.. = len - bytes.len() {
-            if within(PATIENCE, self.0.read_buf(&mut (&mut bytes).limit(left))).await? == 0 {
+            if with_timeout(IO_TIMEOUT, self.0.read_buf(&mut (&mut bytes).limit(left))).await? == 0
+            {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }

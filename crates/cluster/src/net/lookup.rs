@@ -12,10 +12,11 @@ use crate::sync::lock;
 
 const THREADS_MAX: usize = 32;
 
-type Found = Option<Result<Vec<SocketAddr>, String>>;
+type LookupResult = Option<Result<Vec<SocketAddr>, String>>;
 
 /// The lookups in flight. Callers with the same address share one.
-static RUNNING: Mutex<BTreeMap<String, watch::Receiver<Found>>> = Mutex::new(BTreeMap::new());
+static LOOKUPS_IN_FLIGHT: Mutex<BTreeMap<String, watch::Receiver<LookupResult>>> =
+    Mutex::new(BTreeMap::new());
 
 pub(super) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     match address.parse() {
@@ -29,7 +30,7 @@ async fn resolve_with(
     resolver: fn(&str) -> io::Result<Vec<SocketAddr>>,
 ) -> io::Result<Vec<SocketAddr>> {
     let mut found = {
-        let mut running = lock(&RUNNING);
+        let mut running = lock(&LOOKUPS_IN_FLIGHT);
         if !running.contains_key(address) {
             if running.len() >= THREADS_MAX {
                 return Err(io::Error::other("too many name lookups have not returned"));
@@ -37,7 +38,7 @@ async fn resolve_with(
             let ((sender, found), name) = (watch::channel(None), address.to_owned());
             std::thread::Builder::new().name("corelog-lookup".to_owned()).spawn(move || {
                 let result = resolver(&name).map_err(|error| error.to_string());
-                lock(&RUNNING).remove(&name);
+                lock(&LOOKUPS_IN_FLIGHT).remove(&name);
                 sender.send_replace(Some(result));
             })?;
             running.insert(address.to_owned(), found);
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hung_lookup_takes_one_thread_and_none_of_the_runtime() {
+    fn a_hung_lookup_uses_one_dedicated_thread_and_does_not_block_the_runtime() {
         static CALLS: AtomicUsize = AtomicUsize::new(0);
         let hang = |_: &str| {
             CALLS.fetch_add(1, Ordering::Relaxed);
@@ -70,7 +71,7 @@ mod tests {
                 let lookup = resolve_with("hung:1", hang);
                 assert!(tokio::time::timeout(Duration::from_millis(1), lookup).await.is_err());
             }
-            crate::sync::blocking(|| Ok(())).await.unwrap();
+            crate::sync::run_blocking(|| Ok(())).await.unwrap();
             assert_eq!(resolve_with("other:1", |_| Ok(Vec::new())).await.unwrap(), []);
         });
         assert!(CALLS.load(Ordering::Relaxed) <= 1);

@@ -26,19 +26,19 @@ use serde::{Deserialize, Serialize};
 
 use self::auth::Credentials;
 use self::frame::Connection;
-use crate::action::{Action, Step};
+use crate::action::{Action, AttemptOutcome};
 use crate::entry::Types;
 
 /// A connection that makes no progress for this long is given up.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node closes a connection without requests after this long. It must be equal on all nodes, so only
 /// tests change it.
-pub(crate) static IDLE_TIME: LazyLock<Duration> = LazyLock::new(|| {
+pub(crate) static IDLE_TIMEOUT: LazyLock<Duration> = LazyLock::new(|| {
     let millis = std::env::var("CORELOG_TEST_PEER_IDLE_MS").ok().and_then(|it| it.parse().ok());
     Duration::from_millis(millis.unwrap_or(30_000))
 });
 /// So the dialler replaces it after this long.
-pub(crate) static REDIAL_AFTER: LazyLock<Duration> = LazyLock::new(|| *IDLE_TIME * 2 / 3);
+pub(crate) static REDIAL_AFTER: LazyLock<Duration> = LazyLock::new(|| *IDLE_TIMEOUT * 2 / 3);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -46,7 +46,7 @@ pub(crate) enum Request {
     Raft {
         cluster: u128,
         target: u64,
-        call: Call,
+        call: RaftCall,
     },
     /// Makes an empty node one of this cluster.
     Join {
@@ -67,7 +67,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Call {
+pub(crate) enum RaftCall {
     Vote(#[serde(with = "crate::codec")] VoteRequest<Types>),
     PreVote(#[serde(with = "crate::codec")] VoteRequest<Types>),
     Transfer(#[serde(with = "crate::codec")] TransferLeaderRequest<Types>),
@@ -85,13 +85,13 @@ pub(crate) enum Reply {
     Vote(#[serde(with = "crate::codec")] VoteResponse<Types>),
     Transfer(#[serde(with = "crate::codec")] TransferLeaderResponse<Types>),
     Joined { id: u64, client: String },
-    Admin(Step),
-    Levels(Levels),
+    Admin(AttemptOutcome),
+    Levels(LevelInfo),
     Catalog(Vec<u8>),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Levels {
+pub(crate) struct LevelInfo {
     /// The cluster's, or 0 if the node does not know it.
     pub(crate) current: u32,
     /// The highest that the node's release supports.
@@ -108,30 +108,33 @@ pub(crate) async fn request(
     from: u64,
     address: &str,
     request: &Request,
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<(Reply, Connection)> {
     let mut connection = credentials.dial(from, address).await?;
-    connection.writer.send(request, &[], PATIENCE).await?;
-    match connection.reader.receive(patience).await? {
+    connection.writer.send(request, &[], IO_TIMEOUT).await?;
+    match connection.reader.receive(timeout).await? {
         Reply::Refused(why) => Err(io::Error::new(io::ErrorKind::PermissionDenied, why)),
         reply => Ok((reply, connection)),
     }
 }
 
 /// The levels of the node at `address`.
-pub(crate) async fn levels(credentials: &Credentials, address: &str) -> io::Result<Levels> {
+pub(crate) async fn query_levels(
+    credentials: &Credentials,
+    address: &str,
+) -> io::Result<LevelInfo> {
     let mut connection = credentials.dial(0, address).await?;
-    connection.writer.send(&Request::Levels, &[], PATIENCE).await?;
-    match connection.reader.receive(PATIENCE).await {
+    connection.writer.send(&Request::Levels, &[], IO_TIMEOUT).await?;
+    match connection.reader.receive(IO_TIMEOUT).await {
         Ok(Reply::Levels(levels)) => Ok(levels),
-        Ok(_) => Err(unexpected()),
+        Ok(_) => Err(unexpected_message()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Ok(Levels { current: 1, supported: 1, missing_messages: None })
+            Ok(LevelInfo { current: 1, supported: 1, missing_messages: None })
         }
         Err(error) => Err(error),
     }
 }
 
-pub(crate) fn unexpected() -> io::Error {
+pub(crate) fn unexpected_message() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "unexpected message from the peer")
 }

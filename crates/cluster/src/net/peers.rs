@@ -13,55 +13,55 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::auth::Credentials;
-use super::frame::{Connection, within};
-use super::{Call, PATIENCE, REDIAL_AFTER, Request, request, unexpected};
-use crate::entry::{Addresses, Batch, Life, LogId};
+use super::frame::{Connection, with_timeout};
+use super::{IO_TIMEOUT, REDIAL_AFTER, RaftCall, Request, request, unexpected_message};
+use crate::entry::{Addresses, Batch, LogId, PartitionIncarnation};
 use crate::sync::lock;
 use crate::timing::Timing;
 
-const READS_AT_ONCE: usize = 2;
+const CONCURRENT_READS_MAX: usize = 2;
 /// The shortest of this many round trips counts, so that a busy node does not pass for a distant one.
-const ROUND_TRIPS: usize = 8;
+const ROUND_TRIP_SAMPLES: usize = 8;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Query {
     /// The sender has applied the entries below this index.
     Report(u64),
     /// Committed batches, from the one that holds this offset.
-    Committed(Life, u64),
+    Committed(PartitionIncarnation, u64),
     /// The batch of the entry at this index, committed or not.
     Batch(u64, Batch),
-    Holdings,
+    StoredRanges,
     /// The accepted loss that covers this offset. Older releases close the connection.
-    AcceptedLoss(Life, u64),
+    AcceptedLoss(PartitionIncarnation, u64),
     /// Records that this loss was accepted. Older releases close the connection.
-    AdoptLoss(Life, Range<u64>),
+    AdoptLoss(PartitionIncarnation, Range<u64>),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Response {
-    Report(Report, #[serde(with = "crate::codec::trailing")] Option<Details>),
+    Report(NodeReport, #[serde(with = "crate::codec::trailing")] Option<ReportDetails>),
     Batches(Bytes),
     Deleted,
     Damaged,
     Behind,
     Failed(String),
-    Holdings(Vec<Holding>),
+    StoredRanges(Vec<StoredRange>),
     AcceptedLoss(Option<Range<u64>>),
 }
 
 /// What a node has of one partition.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Holding {
-    pub(crate) life: Life,
+pub(crate) struct StoredRange {
+    pub(crate) partition: PartitionIncarnation,
     /// The committed start, as far as the node remembers it.
-    pub(crate) trimmed: u64,
+    pub(crate) committed_start: u64,
     pub(crate) stored: Range<u64>,
 }
 
 /// What a node reports about itself.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub(crate) struct NodeReport {
     /// The highest level of its release.
     pub(crate) supported: u32,
     pub(crate) clock_us: u64,
@@ -78,7 +78,7 @@ pub(crate) struct Report {
 
 /// The part of a report that version 0.1.2 lacks.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Details {
+pub(crate) struct ReportDetails {
     /// The disk space that it offers for new sends.
     pub(crate) spare_bytes: u64,
     /// It stores no committed batches, for lack of space.
@@ -86,23 +86,23 @@ pub(crate) struct Details {
     /// The address that it advertises to clients.
     pub(crate) client: String,
     #[serde(with = "crate::codec::trailing")]
-    pub(crate) progress: Option<Progress>,
+    pub(crate) progress: Option<ProgressReport>,
 }
 
 /// The part of a report that version 0.1.3 lacks too.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub(crate) struct ProgressReport {
     /// Its next entry to apply, and during a snapshot the sum of its committed offsets.
     pub(crate) position: (u64, u64),
     pub(crate) missing_messages: u64,
     pub(crate) problem: Option<String>,
     #[serde(with = "crate::codec::trailing")]
-    pub(crate) applied: Option<Applied>,
+    pub(crate) applied: Option<ApplyReport>,
 }
 
 /// The part of a report that version 0.1.4 lacks too.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Applied {
+pub(crate) struct ApplyReport {
     /// See [`Store::apply_steps`](crate::store::Store::apply_steps).
     pub(crate) steps: u64,
     /// The index of the last membership that it has applied, and the ids in it.
@@ -115,41 +115,48 @@ pub(crate) struct Peers {
     credentials: Credentials,
     timing: Timing,
     /// This node's cluster and id.
-    own: Mutex<(u128, u64)>,
-    nodes: Mutex<BTreeMap<u64, Known>>,
-    reads: Semaphore,
+    local_identity: Mutex<(u128, u64)>,
+    nodes: Mutex<BTreeMap<u64, PeerState>>,
+    read_permits: Semaphore,
 }
 
 #[derive(Default)]
-struct Known {
+struct PeerState {
     /// The peer address in the membership.
-    recorded: String,
+    recorded_address: String,
     /// Where it was found since that was recorded.
-    found: Option<String>,
+    discovered_address: Option<String>,
     /// With the cost of the sends that were complete before them.
-    details: Option<(Details, u64)>,
-    idle: Vec<(Connection, Instant)>,
-    report: Option<(Report, Instant)>,
-    round_trips: [Duration; ROUND_TRIPS],
+    details: Option<(ReportDetails, u64)>,
+    idle_connections: Vec<(Connection, Instant)>,
+    report: Option<(NodeReport, Instant)>,
+    round_trips: [Duration; ROUND_TRIP_SAMPLES],
     /// The highest position that it has reported, and since when.
-    advanced: Option<((u64, u64), Instant)>,
+    last_advance: Option<((u64, u64), Instant)>,
 }
 
 impl Peers {
     pub(crate) fn new(credentials: Credentials, timing: Timing) -> Peers {
-        let (own, nodes) = Default::default();
-        Peers { credentials, timing, own, nodes, reads: Semaphore::new(READS_AT_ONCE) }
+        let (local_identity, nodes) = Default::default();
+        Peers {
+            credentials,
+            timing,
+            local_identity,
+            nodes,
+            read_permits: Semaphore::new(CONCURRENT_READS_MAX),
+        }
     }
 
     /// Sets this node's cluster and id, and the addresses of all `members`.
     pub(crate) fn update(&self, own: (u128, u64), members: &BTreeMap<u64, &String>) {
-        *lock(&self.own) = own;
+        *lock(&self.local_identity) = own;
         let mut nodes = lock(&self.nodes);
         nodes.retain(|id, _| members.contains_key(id));
         for (id, address) in members.iter().filter(|(id, _)| **id != own.1) {
-            let known = nodes.entry(*id).or_default();
-            if known.recorded != **address {
-                (known.recorded, known.found) = ((*address).clone(), None);
+            let peer_state = nodes.entry(*id).or_default();
+            if peer_state.recorded_address != **address {
+                (peer_state.recorded_address, peer_state.discovered_address) =
+                    ((*address).clone(), None);
             }
         }
     }
@@ -158,31 +165,37 @@ impl Peers {
         lock(&self.nodes).keys().copied().collect()
     }
 
-    fn with<T>(&self, id: u64, access: impl FnOnce(&mut Known) -> T) -> Option<T> {
+    fn with_peer<T>(&self, id: u64, access: impl FnOnce(&mut PeerState) -> T) -> Option<T> {
         lock(&self.nodes).get_mut(&id).map(access)
     }
 
     /// The report of a node that is reachable. Nodes of level 1 give none.
-    pub(crate) fn report(&self, id: u64) -> Option<Report> {
-        let (report, at) = self.with(id, |known| known.report)??;
-        (at.elapsed() < self.timing.silence()).then_some(report)
+    pub(crate) fn report(&self, id: u64) -> Option<NodeReport> {
+        let (report, at) = self.with_peer(id, |peer_state| peer_state.report)??;
+        (at.elapsed() < self.timing.unreachable_timeout()).then_some(report)
     }
 
-    pub(crate) fn reports(&self) -> BTreeMap<u64, Report> {
+    pub(crate) fn reports(&self) -> BTreeMap<u64, NodeReport> {
         self.ids().into_iter().filter_map(|id| Some((id, self.report(id)?))).collect()
     }
 
     /// The address at which a node is dialled.
     pub(crate) fn address(&self, id: u64) -> Option<String> {
-        self.with(id, |known| known.found.as_ref().unwrap_or(&known.recorded).clone())
+        self.with_peer(id, |peer_state| {
+            peer_state.discovered_address.as_ref().unwrap_or(&peer_state.recorded_address).clone()
+        })
     }
 
     /// The addresses of a reachable node. They are the `recorded` ones unless it is known to have others.
-    pub(crate) fn seen(&self, id: u64, recorded: &Addresses) -> Option<Addresses> {
+    pub(crate) fn observed_addresses(&self, id: u64, recorded: &Addresses) -> Option<Addresses> {
         self.report(id)?;
-        self.with(id, |known| Addresses {
-            peer: known.found.as_ref().unwrap_or(&recorded.peer).clone(),
-            client: known.details.as_ref().map_or(&recorded.client, |(it, _)| &it.client).clone(),
+        self.with_peer(id, |peer_state| Addresses {
+            peer: peer_state.discovered_address.as_ref().unwrap_or(&recorded.peer).clone(),
+            client: peer_state
+                .details
+                .as_ref()
+                .map_or(&recorded.client, |(it, _)| &it.client)
+                .clone(),
         })
     }
 
@@ -191,7 +204,7 @@ impl Peers {
         let probe = async |(id, address): (u64, &String)| {
             self.address(id).filter(|dialled| dialled != address && self.report(id).is_none())?;
             self.connect(id, address).await.ok()?;
-            self.with(id, |known| known.found = Some(address.clone()))
+            self.with_peer(id, |peer_state| peer_state.discovered_address = Some(address.clone()))
         };
         let mut probes = Vec::new();
         for id in self.ids() {
@@ -201,8 +214,8 @@ impl Peers {
     }
 
     /// A node's last details, with the `completed` of that [refresh](Peers::refresh).
-    pub(crate) fn details(&self, id: u64) -> Option<(Details, u64)> {
-        self.with(id, |known| known.details.clone())?
+    pub(crate) fn details(&self, id: u64) -> Option<(ReportDetails, u64)> {
+        self.with_peer(id, |peer_state| peer_state.details.clone())?
     }
 
     pub(crate) fn is_full(&self, id: u64) -> bool {
@@ -214,29 +227,31 @@ impl Peers {
     }
 
     /// The progress of a reachable node, and when it last advanced.
-    pub(crate) fn progress(&self, id: u64) -> Option<(Progress, Instant)> {
+    pub(crate) fn progress(&self, id: u64) -> Option<(ProgressReport, Instant)> {
         let progress = self.report(id).and(self.details(id))?.0.progress?;
-        Some((progress, self.with(id, |known| known.advanced)??.1))
+        Some((progress, self.with_peer(id, |peer_state| peer_state.last_advance)??.1))
     }
 
     /// Bounds a node's current time, unless its clock has jumped since its last report. The node may have
     /// read its clock at any moment of that round trip.
     pub(crate) fn clock_us(&self, id: u64) -> Option<Range<u64>> {
-        let ((report, at), round_trip) =
-            self.with(id, |known| Some((known.report?, known.round_trips[0])))??;
+        let ((report, at), round_trip) = self
+            .with_peer(id, |peer_state| Some((peer_state.report?, peer_state.round_trips[0])))??;
         let after = |time: Duration| report.clock_us.saturating_add(time.as_micros() as u64);
         Some(after(at.elapsed())..after(at.elapsed() + round_trip))
     }
 
     /// The round-trip time to the most distant node.
     pub(crate) fn round_trip(&self) -> Duration {
-        let shortest = |known: &Known| known.round_trips.into_iter().min();
+        let shortest = |peer_state: &PeerState| peer_state.round_trips.into_iter().min();
         lock(&self.nodes).values().filter_map(shortest).max().unwrap_or_default()
     }
 
     /// For how long after a request that it has acknowledged the node votes for no rival.
     pub(crate) fn lease(&self, id: u64) -> Duration {
-        let Some(report) = self.with(id, |known| known.report) else { return self.timing.lease() };
+        let Some(report) = self.with_peer(id, |peer_state| peer_state.report) else {
+            return self.timing.lease();
+        };
         let theirs = report.map(|(it, _)| Timing(Duration::from_millis(it.election_timeout_ms)));
         theirs.unwrap_or(Timing::DEFAULT).min(self.timing).lease()
     }
@@ -247,32 +262,33 @@ impl Peers {
         if let Ok((Response::Report(report, details), time)) =
             self.query(id, &Query::Report(applied)).await
         {
-            self.with(id, |known| {
-                known.report = Some((report, Instant::now()));
+            self.with_peer(id, |peer_state| {
+                peer_state.report = Some((report, Instant::now()));
                 let position = details.as_ref().and_then(|it| Some(it.progress.as_ref()?.position));
-                if position > known.advanced.map(|it| it.0) {
-                    known.advanced = position.zip(Some(Instant::now()));
+                if position > peer_state.last_advance.map(|it| it.0) {
+                    peer_state.last_advance = position.zip(Some(Instant::now()));
                 }
-                known.details = details.zip(Some(completed));
-                known.round_trips.rotate_right(1);
-                known.round_trips[0] = time;
+                peer_state.details = details.zip(Some(completed));
+                peer_state.round_trips.rotate_right(1);
+                peer_state.round_trips[0] = time;
             });
         }
     }
 
-    pub(crate) async fn holdings(&self, id: u64) -> io::Result<Vec<Holding>> {
-        match self.query(id, &Query::Holdings).await?.0 {
-            Response::Holdings(holdings) => Ok(holdings),
-            _ => Err(unexpected()),
+    pub(crate) async fn stored_ranges(&self, id: u64) -> io::Result<Vec<StoredRange>> {
+        match self.query(id, &Query::StoredRanges).await?.0 {
+            Response::StoredRanges(holdings) => Ok(holdings),
+            _ => Err(unexpected_message()),
         }
     }
 
     /// The batches of the first node that has them. They are not verified.
     pub(crate) async fn read(&self, query: &Query) -> Result<Bytes, SourceError> {
-        if crate::canary::is("no-repair") {
+        if crate::canary::is_enabled("no-repair") {
             return Err(SourceError::Damaged);
         }
-        let (_turn, mut ids, mut refusals) = (self.reads.acquire().await, self.ids(), Vec::new());
+        let (_permit, mut ids, mut refusals) =
+            (self.read_permits.acquire().await, self.ids(), Vec::new());
         ids.sort_by_cached_key(|id| self.report(*id).is_none());
         for id in ids {
             let unavailable = |why: String| SourceError::Unavailable(format!("node {id}: {why}"));
@@ -284,7 +300,7 @@ impl Peers {
                     Ok(Response::Damaged) => SourceError::Damaged,
                     Ok(Response::Behind) => SourceError::Behind,
                     Ok(Response::Failed(why)) => unavailable(why),
-                    Ok(_) => unavailable(unexpected().to_string()),
+                    Ok(_) => unavailable(unexpected_message().to_string()),
                     Err(error) => unavailable(error.to_string()),
                 },
             ));
@@ -305,13 +321,14 @@ impl Peers {
     /// The loss at `offset` that any node has accepted. It is `None` only if all of them could tell.
     pub(crate) async fn accepted_loss(
         &self,
-        life: Life,
+        partition: PartitionIncarnation,
         offset: u64,
     ) -> Result<Option<Range<u64>>, SourceError> {
-        let (_turn, mut ids, mut result) = (self.reads.acquire().await, self.ids(), Ok(None));
+        let (_permit, mut ids, mut result) =
+            (self.read_permits.acquire().await, self.ids(), Ok(None));
         ids.sort_by_cached_key(|id| self.report(*id).is_none());
         for id in ids {
-            match self.query_loss(id, &Query::AcceptedLoss(life, offset)).await {
+            match self.query_loss(id, &Query::AcceptedLoss(partition, offset)).await {
                 Ok(None) => {}
                 Ok(found) => return Ok(found),
                 Err(why) => result = Err(SourceError::Unavailable(why)),
@@ -327,8 +344,8 @@ impl Peers {
         query: &Query,
     ) -> Result<Option<Range<u64>>, String> {
         // A silent node is named before the engine gives up on all of them.
-        let timeout = self.report(id).map_or(Duration::from_secs(1), |_| PATIENCE);
-        match within(timeout, self.query(id, query)).await {
+        let timeout = self.report(id).map_or(Duration::from_secs(1), |_| IO_TIMEOUT);
+        match with_timeout(timeout, self.query(id, query)).await {
             Ok((Response::AcceptedLoss(found), _)) => Ok(found),
             Ok((Response::Failed(why), _)) => Err(format!("node {id}: {why}")),
             Ok(_) => Err(format!("node {id} has not caught up; see its /ready")),
@@ -341,18 +358,20 @@ impl Peers {
 
     /// Opens a connection for queries. Only the node `id` of this cluster accepts it.
     async fn connect(&self, id: u64, address: &str) -> io::Result<Connection> {
-        let (cluster, from) = *lock(&self.own);
-        let call = Request::Raft { cluster, target: id, call: Call::Queries };
-        Ok(request(&self.credentials, from, address, &call, 2 * self.timing.silence()).await?.1)
+        let (cluster, from) = *lock(&self.local_identity);
+        let call = Request::Raft { cluster, target: id, call: RaftCall::Queries };
+        Ok(request(&self.credentials, from, address, &call, 2 * self.timing.unreachable_timeout())
+            .await?
+            .1)
     }
 
     /// Returns the response and its round-trip time.
     pub(crate) async fn query(&self, id: u64, query: &Query) -> io::Result<(Response, Duration)> {
-        let timeout = 2 * self.timing.silence();
+        let timeout = 2 * self.timing.unreachable_timeout();
         loop {
-            let idle = self.with(id, |known| {
-                known.idle.retain(|(_, since)| since.elapsed() < *REDIAL_AFTER);
-                known.idle.pop()
+            let idle = self.with_peer(id, |peer_state| {
+                peer_state.idle_connections.retain(|(_, since)| since.elapsed() < *REDIAL_AFTER);
+                peer_state.idle_connections.pop()
             });
             let (address, idle) = self
                 .address(id)
@@ -370,7 +389,9 @@ impl Peers {
             };
             match exchange.await {
                 Ok(response) => {
-                    self.with(id, |known| known.idle.push((connection, Instant::now())));
+                    self.with_peer(id, |peer_state| {
+                        peer_state.idle_connections.push((connection, Instant::now()))
+                    });
                     return Ok((response, sent.elapsed()));
                 }
                 // The node may have restarted.
@@ -384,23 +405,24 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::Plausible;
+    use crate::clock::ClockBounds;
 
     #[test]
-    fn reports_that_a_stalled_node_reads_late_do_not_contradict_its_clock() {
+    fn clock_reports_that_are_read_late_do_not_mark_the_local_clock_as_wrong() {
         const HOUR_US: u64 = 3_600_000_000;
         let secret = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&secret, [b'x'; 16]).unwrap();
         let peers = Peers::new(Credentials::load(secret.path(), None).unwrap(), Timing::DEFAULT);
         for id in [1, 2] {
-            let report = Report { clock_us: 5 * HOUR_US, ..Report::default() };
-            let mut known = Known { report: Some((report, Instant::now())), ..Known::default() };
-            known.round_trips[0] = Duration::from_micros(HOUR_US);
-            lock(&peers.nodes).insert(id, known);
+            let report = NodeReport { clock_us: 5 * HOUR_US, ..NodeReport::default() };
+            let mut peer_state =
+                PeerState { report: Some((report, Instant::now())), ..PeerState::default() };
+            peer_state.round_trips[0] = Duration::from_micros(HOUR_US);
+            lock(&peers.nodes).insert(id, peer_state);
         }
         let clocks = [1, 2].map(|id| peers.clock_us(id).unwrap());
-        let plausible = Plausible::new(clocks.into(), 3).unwrap();
-        let agrees = |hours| plausible.correct(hours * HOUR_US) == hours * HOUR_US;
+        let bounds = ClockBounds::new(clocks.into(), 3).unwrap();
+        let agrees = |hours| bounds.clamp_time(hours * HOUR_US) == hours * HOUR_US;
         assert_eq!([4, 6, 7].map(agrees), [false, true, false]);
     }
 }

@@ -11,24 +11,30 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::entry::{LogId, Types};
 
-const ANNOUNCE_EVERY: Duration = Duration::from_millis(20);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(20);
 
 type Request = AppendEntriesRequest<Types>;
 
 struct Pacer<S> {
     requests: stream::Fuse<S>,
-    announced: Option<LogId>,
+    announced_commit: Option<LogId>,
     /// When the next commit index may be announced.
-    due: Instant,
+    next_announcement_at: Instant,
     /// A request without entries that announces the latest one.
     withheld: Option<Request>,
 }
 
 /// The `requests` with entries, undelayed, and as few others as announce the last commit index in time.
 /// A response also acknowledges all earlier requests, so openraft misses none.
-pub(super) fn paced(requests: impl Stream<Item = Request> + Unpin) -> impl Stream<Item = Request> {
-    let pacer =
-        Pacer { requests: requests.fuse(), announced: None, due: Instant::now(), withheld: None };
+pub(super) fn pace_commits(
+    requests: impl Stream<Item = Request> + Unpin,
+) -> impl Stream<Item = Request> {
+    let pacer = Pacer {
+        requests: requests.fuse(),
+        announced_commit: None,
+        next_announcement_at: Instant::now(),
+        withheld: None,
+    };
     stream::unfold(pacer, |mut pacer| async { Some((pacer.next().await?, pacer)) })
 }
 
@@ -36,14 +42,17 @@ impl<S: Stream<Item = Request> + Unpin> Pacer<S> {
     async fn next(&mut self) -> Option<Request> {
         loop {
             let next = match self.withheld {
-                Some(_) => timeout_at(self.due, self.requests.next()).await.ok().flatten(),
+                Some(_) => {
+                    timeout_at(self.next_announcement_at, self.requests.next()).await.ok().flatten()
+                }
                 None => self.requests.next().await,
             };
             let (withheld, now) = (self.withheld.take(), Instant::now());
-            let is_due = next.is_none() || now >= self.due;
+            let is_due = next.is_none() || now >= self.next_announcement_at;
             let mut request = next.or(withheld)?;
             if is_due {
-                (self.announced, self.due) = (request.leader_commit, now + ANNOUNCE_EVERY);
+                (self.announced_commit, self.next_announcement_at) =
+                    (request.leader_commit, now + ANNOUNCE_INTERVAL);
                 return Some(request);
             }
             let last = request.entries.last().map(|entry| entry.log_id);
@@ -53,7 +62,7 @@ impl<S: Stream<Item = Request> + Unpin> Pacer<S> {
                 ..request
             });
             if last.is_some() {
-                request.leader_commit = self.announced;
+                request.leader_commit = self.announced_commit;
                 return Some(request);
             }
         }
@@ -68,7 +77,7 @@ mod tests {
     use crate::entry::{Entry, LeaderId, Vote};
 
     #[tokio::test]
-    async fn every_entry_and_the_last_commit_arrive_in_fewer_requests() {
+    async fn pacing_delivers_every_entry_and_the_last_commit_in_fewer_requests() {
         let id = |index| LogId::new(LeaderId { term: 1, node_id: 1 }, index);
         let request = |previous, entries| Request {
             vote: Vote::new(1, 1),
@@ -80,7 +89,7 @@ mod tests {
             let entry = Entry { log_id: id(index), payload: EntryPayload::Blank };
             [request(index - 1, vec![entry]), request(index, Vec::new())]
         });
-        let mut paced = Box::pin(paced(stream::iter(requests).chain(stream::pending())));
+        let mut paced = Box::pin(pace_commits(stream::iter(requests).chain(stream::pending())));
         let (mut last, mut count) = (0, 0);
         while let Some(request) = paced.next().await.filter(|it| it.leader_commit != Some(id(1000)))
         {

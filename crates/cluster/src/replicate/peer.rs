@@ -20,9 +20,9 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::{commits, snapshot};
 use crate::codec::Coded;
-use crate::entry::{Addresses, Level, Types, Vote, batch_of, weight};
+use crate::entry::{Addresses, ClusterLevel, Types, Vote, batch_of, estimated_bytes};
 use crate::net::frame::Connection;
-use crate::net::{Call, PATIENCE, REDIAL_AFTER, Reply, Request, request, unexpected};
+use crate::net::{IO_TIMEOUT, REDIAL_AFTER, RaftCall, Reply, Request, request, unexpected_message};
 use crate::shared::Shared;
 use crate::store::{Checkpoint, Snapshot, Store};
 
@@ -31,8 +31,8 @@ const WINDOW_BYTES: usize = 16 << 20;
 /// Likewise, requests.
 const WINDOW_REQUESTS: usize = 32;
 
-type Voted = Result<VoteResponse<Types>, RPCError<Types>>;
-type Appended = Result<AppendResult<Types>, RPCError<Types>>;
+type VoteResult = Result<VoteResponse<Types>, RPCError<Types>>;
+type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
 
 pub(crate) struct Network {
     pub(crate) shared: Arc<Shared>,
@@ -40,30 +40,30 @@ pub(crate) struct Network {
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Peer;
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, id: u64, node: &Addresses) -> Peer {
+    async fn new_client(&mut self, id: u64, node: &Addresses) -> PeerClient {
         let (shared, store, address) =
             (Arc::clone(&self.shared), self.store.clone(), node.peer.clone());
-        Peer { shared, store, id, address, idle: None }
+        PeerClient { shared, store, id, address, idle_connection: None }
     }
 }
 
 /// openraft has one for heartbeats, one for entries and one for snapshots, so neither waits for another.
-pub(crate) struct Peer {
+pub(crate) struct PeerClient {
     shared: Arc<Shared>,
     store: Store,
     id: u64,
     address: String,
     /// A connection for appends that has nothing in flight.
-    idle: Option<(Connection, Instant)>,
+    idle_connection: Option<(Connection, Instant)>,
 }
 
-impl Peer {
-    async fn call(&self, call: Call) -> io::Result<(Reply, Connection)> {
+impl PeerClient {
+    async fn call(&self, call: RaftCall) -> io::Result<(Reply, Connection)> {
         let (cluster, from) = self.store.identity();
         let call = Request::Raft { cluster: cluster.unwrap_or_default(), target: self.id, call };
-        request(&self.shared.options.credentials, from, &self.address(), &call, PATIENCE).await
+        request(&self.shared.options.credentials, from, &self.address(), &call, IO_TIMEOUT).await
     }
 
     /// A member may have been found at another address than the recorded one.
@@ -71,15 +71,15 @@ impl Peer {
         self.store.peers.address(self.id).unwrap_or_else(|| self.address.clone())
     }
 
-    fn failed(&self, error: &io::Error) -> RPCError<Types> {
+    fn report_unreachable(&self, error: &io::Error) -> RPCError<Types> {
         self.shared.events.peer_unreachable(self.id, &self.address(), error);
         Unreachable::new(error).into()
     }
 
-    async fn request_vote(&self, call: Call) -> Voted {
+    async fn request_vote(&self, call: RaftCall) -> VoteResult {
         match self.call(call).await {
             Ok((Reply::Vote(response), _)) => Ok(response),
-            other => Err(self.failed(&other.err().unwrap_or_else(unexpected))),
+            other => Err(self.report_unreachable(&other.err().unwrap_or_else(unexpected_message))),
         }
     }
 
@@ -89,48 +89,49 @@ impl Peer {
     async fn pipeline(
         &mut self,
         mut requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
-        responses: &mpsc::Sender<Appended>,
-    ) -> Result<bool, Appended> {
-        let idle = self.idle.take().filter(|(_, at)| at.elapsed() < *REDIAL_AFTER);
-        let failed = |error: io::Error| Err(self.failed(&error));
+        responses: &mpsc::Sender<AppendRpcResult>,
+    ) -> Result<bool, AppendRpcResult> {
+        let idle = self.idle_connection.take().filter(|(_, at)| at.elapsed() < *REDIAL_AFTER);
+        let failed = |error: io::Error| Err(self.report_unreachable(&error));
         // A reused connection may be dead, and openraft sends no heartbeat until the last one has ended.
         let heartbeat_time = idle.as_ref().map(|_| self.shared.timing().lease() / 2);
         let mut connection = match idle {
             Some((connection, _)) => connection,
-            None => self.call(Call::Appends).await.map_err(failed)?.1,
+            None => self.call(RaftCall::Appends).await.map_err(failed)?.1,
         };
         let Connection { reader, writer } = &mut connection;
         let window = Semaphore::new(WINDOW_BYTES);
         let (sent, mut awaited) = mpsc::channel(WINDOW_REQUESTS);
         let send = async {
             let sent = sent;
-            while let Ok(turn) = sent.reserve().await {
+            while let Ok(slot) = sent.reserve().await {
                 let request = match tokio::time::timeout(*REDIAL_AFTER, requests.next()).await {
                     Ok(Some(request)) => Coded(request),
                     Ok(None) => break,
                     Err(_) => return Ok(true),
                 };
                 // openraft purges no entry that a stream has yet to send.
-                let (entries, overdue) = (&request.0.entries, self.store.state().overdue_below);
+                let (entries, overdue) =
+                    (&request.0.entries, self.store.state().purge_overdue_below);
                 if entries.first().is_some_and(|first| first.log_id.index < overdue) {
                     let why = "it lags too far for the log, and gets a snapshot";
                     return Err(failed(io::Error::other(why)));
                 }
-                let bytes: usize = entries.iter().map(|entry| weight(entry, true)).sum();
+                let bytes: usize = entries.iter().map(|entry| estimated_bytes(entry, true)).sum();
                 let permit = window.acquire_many(bytes.min(WINDOW_BYTES) as u32).await;
                 let bodies = entries.iter().filter_map(|entry| batch_of(entry)?.body.as_deref());
                 let bodies: Vec<&[u8]> = bodies.collect();
-                writer.send(&request, &bodies, PATIENCE).await.map_err(failed)?;
-                turn.send((permit, heartbeat_time.filter(|_| entries.is_empty())));
+                writer.send(&request, &bodies, IO_TIMEOUT).await.map_err(failed)?;
+                slot.send((permit, heartbeat_time.filter(|_| entries.is_empty())));
             }
             Ok(false)
         };
         let receive = async {
-            while let Some((_permit, short)) = awaited.recv().await {
-                match reader.receive(short.unwrap_or(PATIENCE)).await {
+            while let Some((_permit, short_timeout)) = awaited.recv().await {
+                match reader.receive(short_timeout.unwrap_or(IO_TIMEOUT)).await {
                     Ok(Coded(matched @ Ok(_))) => drop(responses.send(Ok(matched)).await),
                     Ok(Coded(rejected)) => return Err(Ok(rejected)),
-                    Err(error) if short.is_some() => {
+                    Err(error) if short_timeout.is_some() => {
                         return Err(Err(Unreachable::new(&error).into()));
                     }
                     Err(error) => return Err(failed(error)),
@@ -139,23 +140,23 @@ impl Peer {
             Ok(())
         };
         let (has_paused, ()) = tokio::try_join!(send, receive)?;
-        self.idle = (!has_paused).then(|| (connection, Instant::now()));
+        self.idle_connection = (!has_paused).then(|| (connection, Instant::now()));
         Ok(has_paused)
     }
 }
 
-impl NetStreamAppend<Types> for Peer {
+impl NetStreamAppend<Types> for PeerClient {
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Appended>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendRpcResult>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         let (responses, mut received) = mpsc::channel(WINDOW_REQUESTS);
         let drive = stream::once(async move {
-            let (mut requests, mut ended) = (commits::paced(requests).boxed(), Ok(true));
+            let (mut requests, mut ended) = (commits::pace_commits(requests).boxed(), Ok(true));
             while matches!(ended, Ok(true)) {
                 ended = self.pipeline(&mut requests, &responses).await;
             }
@@ -169,30 +170,30 @@ impl NetStreamAppend<Types> for Peer {
     }
 }
 
-impl NetVote<Types> for Peer {
-    async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Voted {
-        self.request_vote(Call::Vote(request)).await
+impl NetVote<Types> for PeerClient {
+    async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> VoteResult {
+        self.request_vote(RaftCall::Vote(request)).await
     }
 
-    async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Voted {
-        self.request_vote(Call::PreVote(request)).await
+    async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> VoteResult {
+        self.request_vote(RaftCall::PreVote(request)).await
     }
 }
 
-impl NetTransferLeader<Types> for Peer {
+impl NetTransferLeader<Types> for PeerClient {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        match self.call(Call::Transfer(request)).await {
+        match self.call(RaftCall::Transfer(request)).await {
             Ok((Reply::Transfer(response), _)) => Ok(response),
-            other => Err(self.failed(&other.err().unwrap_or_else(unexpected))),
+            other => Err(self.report_unreachable(&other.err().unwrap_or_else(unexpected_message))),
         }
     }
 }
 
-impl NetSnapshot<Types> for Peer {
+impl NetSnapshot<Types> for PeerClient {
     type SnapshotData = Arc<Checkpoint>;
 
     async fn full_snapshot(
@@ -204,18 +205,22 @@ impl NetSnapshot<Types> for Peer {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let send = async {
             let level = self.store.state().level;
-            let call = if level == Level::One { Call::Snapshot } else { Call::SnapshotWithStarts };
+            let call = if level == ClusterLevel::One {
+                RaftCall::Snapshot
+            } else {
+                RaftCall::SnapshotWithStarts
+            };
             let (_, connection) = self.call(call).await?;
             snapshot::send(connection, &self.store, vote, &snapshot.snapshot, level).await
         };
         tokio::select! {
-            sent = send => sent.map_err(|error| self.failed(&error).into()),
+            sent = send => sent.map_err(|error| self.report_unreachable(&error).into()),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
 }
 
-impl NetBackoff<Types> for Peer {
+impl NetBackoff<Types> for PeerClient {
     fn backoff(&self) -> Option<Backoff> {
         None
     }

@@ -14,29 +14,31 @@ use openraft::type_config::alias::SnapshotOf;
 use serde::{Deserialize, Serialize};
 
 use super::Store;
-use super::calls::Pending;
+use super::engine_calls::PendingCalls;
 use super::state::State;
-use crate::entry::{Consumer, End, Level, Life, Meta, Starts, Types};
-use crate::sync::blocking;
+use crate::entry::{
+    ClusterLevel, Consumer, LogEnd, PartitionIncarnation, SnapshotMeta, StartOffsets, Types,
+};
+use crate::sync::run_blocking;
 use crate::{codec, events};
 
 /// The two copies of the checkpoint.
-pub(crate) const NAMES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
+pub(crate) const FILE_NAMES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
 
 pub(crate) type Snapshot = SnapshotOf<Types, Arc<Checkpoint>>;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
     #[serde(with = "codec")]
-    pub(crate) meta: Meta,
+    pub(crate) meta: SnapshotMeta,
     /// The catalog's export, and its applied index. That is beyond `meta` while entries are applied again.
     pub(super) catalog: (Option<u64>, Bytes),
     pub(super) record: (u64, Bytes),
     /// Those that have had messages.
-    pub(crate) lives: Vec<(Life, End, BTreeMap<Consumer, u64>)>,
+    pub(crate) partitions: Vec<(PartitionIncarnation, LogEnd, BTreeMap<Consumer, u64>)>,
     /// From level 2 on. They are stored and sent after the rest.
     #[serde(skip)]
-    pub(crate) starts: Option<Starts>,
+    pub(crate) starts: Option<StartOffsets>,
 }
 
 impl Checkpoint {
@@ -48,8 +50,8 @@ impl Checkpoint {
         self.meta.last_log_id.map(|last| last.index)
     }
 
-    pub(crate) fn level(&self) -> Level {
-        if self.starts.is_some() { Level::Two } else { Level::One }
+    pub(crate) fn level(&self) -> ClusterLevel {
+        if self.starts.is_some() { ClusterLevel::Two } else { ClusterLevel::One }
     }
 
     /// The later of the two copies, which then replaces the other if they differ. Blocks.
@@ -57,14 +59,14 @@ impl Checkpoint {
     /// # Errors
     /// `InvalidData` if both are damaged.
     pub(super) fn load(dir: &Path) -> io::Result<Option<Checkpoint>> {
-        let [first, second] = NAMES.map(|name| Checkpoint::read(&dir.join(name)));
+        let [first, second] = FILE_NAMES.map(|name| Checkpoint::read(&dir.join(name)));
         let is_damaged = !matches!(first, Ok(Some(_))) || second.is_err();
         let later = match (first, second) {
             (Ok(Some(first)), Ok(Some(second))) if first.meta == second.meta => {
                 return Ok(Some(first));
             }
             (Ok(Some(first)), Ok(Some(second))) if first.index() < second.index() => second,
-            (Ok(Some(sound)), _) | (_, Ok(Some(sound))) => sound,
+            (Ok(Some(intact)), _) | (_, Ok(Some(intact))) => intact,
             (first, second) => return first.and(second),
         };
         // On a full disk, the next checkpoint restores the other copy.
@@ -83,8 +85,8 @@ impl Checkpoint {
             EnvelopeError::Corrupt(_) => io::ErrorKind::InvalidData.into(),
             newer => io::Error::other(format!("the checkpoint {newer}")),
         })?;
-        let (checkpoint, rest) =
-            postcard::take_from_bytes(body).map_err(|_| codec::newer("the checkpoint"))?;
+        let (checkpoint, rest) = postcard::take_from_bytes(body)
+            .map_err(|_| codec::newer_release_error("the checkpoint"))?;
         let starts =
             (!rest.is_empty()).then(|| codec::decode("the checkpoint", rest)).transpose()?;
         Ok(Some(Checkpoint { starts, ..checkpoint }))
@@ -99,58 +101,66 @@ impl Checkpoint {
         let bytes = [&checkpoint_header(self.level() as u32, &body)[..], &body].concat();
         let replace =
             |name| corelog::replace_file(&dir.join(name), &format!("{name}.new"), &bytes, 0o600);
-        NAMES.into_iter().try_for_each(replace)
+        FILE_NAMES.into_iter().try_for_each(replace)
     }
 
     /// Makes it the applied state.
     pub(super) fn restore(&self, state: &mut State) {
-        state.tracks.values_mut().for_each(|track| track.offsets.clear());
-        for (life, end, offsets) in &self.lives {
-            let track = state.track(*life);
-            (track.applied, track.offsets) = (*end, offsets.clone());
-            track.committed = track.committed.max(end.offset);
+        state.partitions.values_mut().for_each(|progress| progress.consumer_offsets.clear());
+        for (partition, end, offsets) in &self.partitions {
+            let progress = state.progress_mut(*partition);
+            (progress.applied, progress.consumer_offsets) = (*end, offsets.clone());
+            progress.committed = progress.committed.max(end.offset);
         }
-        for (life, start) in self.starts.iter().flatten() {
-            let track = state.track(*life);
-            track.start = track.start.max(*start);
+        for (partition, start) in self.starts.iter().flatten() {
+            let progress = state.progress_mut(*partition);
+            progress.start_offset = progress.start_offset.max(*start);
         }
-        (state.level, state.are_starts_unchecked) = (self.level(), true);
+        (state.level, state.are_start_offsets_unchecked) = (self.level(), true);
         (state.applied, state.record) = (self.meta.clone(), self.record.clone());
-        state.retrace();
+        state.recompute_tails();
     }
 }
 
 /// A checkpoint that is not durable yet, and the lives to flush before it.
-pub(crate) struct Capture(Store, Arc<Checkpoint>, Vec<Life>);
+pub(crate) struct PendingCheckpoint(Store, Arc<Checkpoint>, Vec<PartitionIncarnation>);
 
-impl RaftSnapshotBuilder<Types> for Capture {
+impl RaftSnapshotBuilder<Types> for PendingCheckpoint {
     type SnapshotData = Arc<Checkpoint>;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let Capture(store, checkpoint, dirty) = self;
-        store.check(store.flush(dirty).await)?;
-        store.check(store.save(Arc::clone(checkpoint)).await)?;
+        let PendingCheckpoint(store, checkpoint, dirty) = self;
+        store.fail_on_error(store.flush_partitions(dirty).await)?;
+        store.fail_on_error(store.save_checkpoint(Arc::clone(checkpoint)).await)?;
         Ok(Arc::clone(checkpoint).into_snapshot())
     }
 }
 
 impl Store {
-    pub(super) async fn capture(&self) -> Capture {
-        let _disk = self.disk.lock().await;
-        let (mut state, mut lives, mut dirty) = (self.state(), Vec::new(), Vec::new());
-        let mut starts = Starts::new();
-        state.tracks.retain(|life, track| {
-            if !self.is_current(*life) {
-                return track.tail != track.applied;
+    pub(super) async fn capture_checkpoint(&self) -> PendingCheckpoint {
+        let _disk = self.write_lock.lock().await;
+        let (mut state, mut partitions, mut dirty) = (self.state(), Vec::new(), Vec::new());
+        let mut starts = StartOffsets::new();
+        state.partitions.retain(|partition, progress| {
+            if !self.is_current(*partition) {
+                return progress.tail != progress.applied;
             }
-            let ends = [track.applied.offset, track.committed, track.stored];
-            assert!(ends.is_sorted(), "{}: applied, committed and stored are {ends:?}", life.id());
-            track.offsets.retain(|who, _| self.exists(*life, *who));
-            starts.extend((track.start > 0).then_some((*life, track.start)));
-            lives.extend(
-                (track.applied.offset > 0).then(|| (*life, track.applied, track.offsets.clone())),
+            let ends = [progress.applied.offset, progress.committed, progress.stored];
+            assert!(
+                ends.is_sorted(),
+                "{}: applied, committed and stored are {ends:?}",
+                partition.id()
             );
-            dirty.extend(std::mem::take(&mut track.is_dirty).then_some(*life));
+            progress
+                .consumer_offsets
+                .retain(|consumer, _| self.consumer_exists(*partition, *consumer));
+            starts
+                .extend((progress.start_offset > 0).then_some((*partition, progress.start_offset)));
+            partitions.extend(
+                (progress.applied.offset > 0)
+                    .then(|| (*partition, progress.applied, progress.consumer_offsets.clone())),
+            );
+            dirty.extend(std::mem::take(&mut progress.is_dirty).then_some(*partition));
             true
         });
         state.logged_bytes = 0;
@@ -159,31 +169,36 @@ impl Store {
             meta: state.applied.clone(),
             catalog,
             record: state.record.clone(),
-            lives,
-            starts: (state.level >= Level::Two).then_some(starts),
+            partitions,
+            starts: (state.level >= ClusterLevel::Two).then_some(starts),
         };
-        Capture(self.clone(), Arc::new(checkpoint), dirty)
+        PendingCheckpoint(self.clone(), Arc::new(checkpoint), dirty)
     }
 
-    pub(super) async fn flush(&self, lives: &[Life]) -> io::Result<()> {
-        let mut pending = Pending::default();
-        for life in lives {
-            pending.submit(Some(*life), || self.client.flush(life.id(), Ack::Durable)).await;
-            pending.limit(self).await?;
+    pub(super) async fn flush_partitions(
+        &self,
+        partitions: &[PartitionIncarnation],
+    ) -> io::Result<()> {
+        let mut pending = PendingCalls::default();
+        for partition in partitions {
+            pending
+                .submit(Some(*partition), || self.client.flush(partition.id(), Ack::Durable))
+                .await;
+            pending.finish_if_full(self).await?;
         }
         pending.finish(self).await
     }
 
     /// Stores `checkpoint`, unless a later one is stored.
-    pub(super) async fn save(&self, checkpoint: Arc<Checkpoint>) -> io::Result<()> {
-        let _saving = self.saving.lock().await;
+    pub(super) async fn save_checkpoint(&self, checkpoint: Arc<Checkpoint>) -> io::Result<()> {
+        let _saving = self.checkpoint_lock.lock().await;
         let last = checkpoint.meta.last_log_id;
         if self.state().checkpoint.as_ref().is_some_and(|stored| stored.meta.last_log_id > last) {
             return Ok(());
         }
         let (dir, stored) = (self.dir.clone(), Arc::clone(&checkpoint));
         let failed = |error| io::Error::other(format!("cannot store the checkpoint: {error}"));
-        blocking(move || stored.store(&dir)).await.map_err(failed)?;
+        run_blocking(move || stored.store(&dir)).await.map_err(failed)?;
         self.save_identity(|identity| identity.checkpointed = checkpoint.index()).await?;
         self.state().checkpoint = Some(checkpoint);
         Ok(())

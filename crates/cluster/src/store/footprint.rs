@@ -9,9 +9,9 @@ use bytes::Bytes;
 use corelog::format::BatchHeader;
 
 use super::Store;
-use super::calls::failed;
-use super::place::Comparison;
-use crate::entry::{Batch, Life, LogId};
+use super::engine_calls::partition_error;
+use super::partition_writes::Comparison;
+use crate::entry::{Batch, LogId, PartitionIncarnation};
 
 impl Store {
     /// The bytes that `batch` takes when it arrives with the entry `id`.
@@ -24,25 +24,34 @@ impl Store {
         if is_repeated {
             return Ok(0);
         }
-        let in_entry_log = if self.can_reference(batch) { 0 } else { u64::from(batch.len) };
+        let in_entry_log =
+            if self.can_write_by_reference(batch) { 0 } else { u64::from(batch.len) };
         Ok(in_entry_log + self.bytes_in_partition(batch).await?)
     }
 
     /// The bytes that `batches` take when they arrive with a snapshot.
-    pub(crate) async fn bytes_to_stage(&self, life: Life, batches: &[Bytes]) -> io::Result<u64> {
+    pub(crate) async fn bytes_to_stage(
+        &self,
+        partition: PartitionIncarnation,
+        batches: &[Bytes],
+    ) -> io::Result<u64> {
         let mut bytes = 0;
         for body in batches {
-            let batch = Batch::new(life, &BatchHeader::parse(body).map_err(failed(life))?);
+            let batch = Batch::new(
+                partition,
+                &BatchHeader::parse(body).map_err(partition_error(partition))?,
+            );
             bytes += self.bytes_in_partition(&batch).await?;
         }
         Ok(bytes)
     }
 
     async fn bytes_in_partition(&self, batch: &Batch) -> io::Result<u64> {
-        let _disk = self.disk.lock().await;
-        let is_stored = self.is_current(batch.life)
-            && (batch.end.offset <= self.with_track(batch.life, |track| track.committed)
-                || self.compare(batch).await? == Comparison::Same);
+        let _disk = self.write_lock.lock().await;
+        let is_stored = self.is_current(batch.partition)
+            && (batch.end.offset
+                <= self.with_progress(batch.partition, |progress| progress.committed)
+                || self.compare_with_stored(batch).await? == Comparison::Same);
         Ok(if is_stored { 0 } else { u64::from(batch.len) })
     }
 }

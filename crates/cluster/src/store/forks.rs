@@ -14,13 +14,13 @@ use corelog::streams::Catalog;
 use corelog::{PartitionId, Quarantine, durable};
 
 use super::Store;
-use super::calls::failed;
-use super::state::Track;
-use crate::entry::Life;
-use crate::sync::blocking;
+use super::engine_calls::partition_error;
+use super::state::PartitionProgress;
+use crate::entry::PartitionIncarnation;
+use crate::sync::run_blocking;
 use crate::{DIRECTORY, clock};
 
-const NAME: &str = "forks";
+const FORKS_DIR: &str = "forks";
 /// The oldest forks of a partition are merged beyond this number.
 const FORKS_MAX: usize = 8;
 
@@ -59,7 +59,7 @@ fn stale_from(forks: &[Fork], generation: u64) -> Option<u64> {
 }
 
 /// What `parse` finds in the names in `dir`, sorted. Blocks.
-fn list<T: Ord>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Vec<T>> {
+fn parse_file_names<T: Ord>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Vec<T>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -73,7 +73,7 @@ fn list<T: Ord>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Vec
 }
 
 fn generation_of(dir: &Path) -> io::Result<u64> {
-    Ok(list(dir, parse_generation_file_name)?.pop().unwrap_or(0))
+    Ok(parse_file_names(dir, parse_generation_file_name)?.pop().unwrap_or(0))
 }
 
 fn partition_dir(data: &Path, id: PartitionId) -> PathBuf {
@@ -82,7 +82,9 @@ fn partition_dir(data: &Path, id: PartitionId) -> PathBuf {
 
 /// True unless every partition in the data directory is known to have its latest generation. Blocks.
 pub(super) fn may_be_stale(data: &Path, catalog: &Catalog) -> bool {
-    let Ok(forks) = list(&data.join(DIRECTORY).join(NAME), Fork::parse) else { return true };
+    let Ok(forks) = parse_file_names(&data.join(DIRECTORY).join(FORKS_DIR), Fork::parse) else {
+        return true;
+    };
     let latest: HashMap<u64, Fork> = forks.into_iter().collect();
     catalog.incarnations().into_iter().any(|(id, incarnation)| {
         latest.get(&incarnation).is_some_and(|fork| {
@@ -94,72 +96,89 @@ pub(super) fn may_be_stale(data: &Path, catalog: &Catalog) -> bool {
 impl Store {
     /// Reads the forks, and deletes those of partitions that no longer exist. Blocks.
     pub(super) fn load_forks(&self) -> io::Result<()> {
-        let lives: HashMap<_, _> =
-            self.lives().into_iter().map(|life| (life.incarnation(), life)).collect();
-        let (dir, mut has_obsolete) = (self.dir.join(NAME), false);
-        for (incarnation, fork) in list(&dir, Fork::parse)? {
-            match lives.get(&incarnation) {
-                Some(life) => self.with_track(*life, |track| track.forks.push(fork)),
+        let partitions: HashMap<_, _> = self
+            .partitions()
+            .into_iter()
+            .map(|partition| (partition.incarnation(), partition))
+            .collect();
+        let (dir, mut has_obsolete) = (self.dir.join(FORKS_DIR), false);
+        for (incarnation, fork) in parse_file_names(&dir, Fork::parse)? {
+            match partitions.get(&incarnation) {
+                Some(partition) => {
+                    self.with_progress(*partition, |progress| progress.forks.push(fork))
+                }
                 None => has_obsolete = true,
             }
         }
         if has_obsolete {
             durable::remove_matching(&dir, |name| {
-                Fork::parse(name).is_some_and(|(incarnation, _)| !lives.contains_key(&incarnation))
+                Fork::parse(name)
+                    .is_some_and(|(incarnation, _)| !partitions.contains_key(&incarnation))
             })?;
         }
         Ok(())
     }
 
     /// The offset from which the partition's directory may hold abandoned batches, if it has missed a fork.
-    pub(super) async fn stale_from(&self, life: Life) -> io::Result<Option<u64>> {
-        let forks = self.with_track(life, |track| track.forks.clone());
+    pub(super) async fn stale_from(
+        &self,
+        partition: PartitionIncarnation,
+    ) -> io::Result<Option<u64>> {
+        let forks = self.with_progress(partition, |progress| progress.forks.clone());
         if forks.is_empty() {
             return Ok(None);
         }
-        Ok(stale_from(&forks, self.generation(life).await?))
+        Ok(stale_from(&forks, self.generation(partition).await?))
     }
 
     /// Declares every copy of the partition's directory stale from `offset` on, including the current one.
-    pub(super) async fn begin_fork(&self, life: Life, offset: u64) -> io::Result<()> {
-        let generation = self.generation(life).await?.max(self.latest_generation(life));
+    pub(super) async fn begin_fork(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+    ) -> io::Result<()> {
+        let generation = self.generation(partition).await?.max(self.latest_generation(partition));
         // An absent directory may have a generation whose record was lost with the cluster's folder.
         let generation = generation.saturating_add(1).max(clock::now_us());
-        self.record_fork(life, Fork { generation, offset }).await
+        self.record_fork(partition, Fork { generation, offset }).await
     }
 
     /// Marks the partition's directory as the current one.
-    pub(super) async fn finish_fork(&self, life: Life) -> io::Result<()> {
-        let (dir, latest) = (self.partition_dir(life), self.latest_generation(life));
+    pub(super) async fn finish_fork(&self, partition: PartitionIncarnation) -> io::Result<()> {
+        let (dir, latest) = (self.partition_dir(partition), self.latest_generation(partition));
         let mark = move || {
             let path = |generation| dir.join(generation_file_name(generation));
-            Ok(match list(&dir, parse_generation_file_name)?.pop() {
+            Ok(match parse_file_names(&dir, parse_generation_file_name)?.pop() {
                 Some(earlier) => durable::rename(&path(earlier), &path(latest)),
                 None => durable::create_marker(&path(latest), ""),
             }?)
         };
-        blocking(mark).await.map_err(failed(life))
+        run_blocking(mark).await.map_err(partition_error(partition))
     }
 
     /// Moves each partition's latest fork down to its `end`, because the entries above that may be
     /// abandoned. A stale directory can hold their batches even if the current one has nothing to truncate.
-    pub(super) async fn lower_forks(&self, end: impl Fn(&Track) -> u64) -> io::Result<()> {
-        let lower = |(life, track): (&Life, &Track)| {
-            let (latest, offset) = (*track.forks.last()?, end(track));
-            (offset < latest.offset).then_some((*life, Fork { offset, ..latest }))
+    pub(super) async fn lower_forks(
+        &self,
+        end: impl Fn(&PartitionProgress) -> u64,
+    ) -> io::Result<()> {
+        let lower = |(partition, progress): (&PartitionIncarnation, &PartitionProgress)| {
+            let (latest, offset) = (*progress.forks.last()?, end(progress));
+            (offset < latest.offset).then_some((*partition, Fork { offset, ..latest }))
         };
-        let lowered: Vec<_> = self.state().tracks.iter().filter_map(lower).collect();
-        for (life, fork) in lowered {
-            self.record_fork(life, fork).await?;
+        let lowered: Vec<_> = self.state().partitions.iter().filter_map(lower).collect();
+        for (partition, fork) in lowered {
+            self.record_fork(partition, fork).await?;
         }
         Ok(())
     }
 
-    async fn record_fork(&self, life: Life, fork: Fork) -> io::Result<()> {
-        let (dir, old) = (self.dir.join(NAME), self.with_track(life, |it| it.forks.clone()));
+    async fn record_fork(&self, partition: PartitionIncarnation, fork: Fork) -> io::Result<()> {
+        let (dir, old) =
+            (self.dir.join(FORKS_DIR), self.with_progress(partition, |it| it.forks.clone()));
         let store = move || {
             let new = with_fork(&old, fork);
-            let path = |fork: &Fork| dir.join(fork.file_name(life.incarnation()));
+            let path = |fork: &Fork| dir.join(fork.file_name(partition.incarnation()));
             durable::create_dirs(&dir)?;
             for added in new.iter().filter(|it| !old.contains(it)) {
                 durable::create_marker(&path(added), "")?;
@@ -169,23 +188,25 @@ impl Store {
             }
             Ok(new)
         };
-        let forks = blocking(store).await.map_err(failed(life))?;
-        self.with_track(life, |track| track.forks = forks);
+        let forks = run_blocking(store).await.map_err(partition_error(partition))?;
+        self.with_progress(partition, |progress| progress.forks = forks);
         Ok(())
     }
 
-    fn latest_generation(&self, life: Life) -> u64 {
-        self.with_track(life, |track| track.forks.last().map_or(0, |it| it.generation))
+    fn latest_generation(&self, partition: PartitionIncarnation) -> u64 {
+        self.with_progress(partition, |progress| {
+            progress.forks.last().map_or(0, |it| it.generation)
+        })
     }
 
     /// The generation of the partition's directory.
-    async fn generation(&self, life: Life) -> io::Result<u64> {
-        let dir = self.partition_dir(life);
-        blocking(move || generation_of(&dir)).await.map_err(failed(life))
+    async fn generation(&self, partition: PartitionIncarnation) -> io::Result<u64> {
+        let dir = self.partition_dir(partition);
+        run_blocking(move || generation_of(&dir)).await.map_err(partition_error(partition))
     }
 
-    fn partition_dir(&self, life: Life) -> PathBuf {
-        partition_dir(self.dir.parent().unwrap_or(&self.dir), life.id())
+    fn partition_dir(&self, partition: PartitionIncarnation) -> PathBuf {
+        partition_dir(self.dir.parent().unwrap_or(&self.dir), partition.id())
     }
 }
 
@@ -194,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_names_stay_readable() {
+    fn fork_and_generation_file_names_keep_their_format() {
         let fork = Fork { generation: 2, offset: 100 };
         assert_eq!((&*fork.file_name(7), Fork::parse("7-2-100")), ("7-2-100", Some((7, fork))));
         assert_eq!([Fork::parse("7-2"), Fork::parse("7-2-100-1")], [None, None]);
@@ -203,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_forks_never_raises_a_stale_offset() {
+    fn merging_forks_never_raises_the_offset_from_which_a_directory_is_stale() {
         let (mut all, mut kept) = (Vec::new(), Vec::new());
         for (generation, offset) in (1..).zip((10..30).chain([25, 40, 5, 6])) {
             all.push(Fork { generation, offset });

@@ -8,43 +8,43 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 
 use super::identity::Identity;
-use super::wal::{Found, Record, Wal};
+use super::wal::{Record, ReplayItem, Wal};
 use super::{Checkpoint, open_wal};
 use crate::entry::Command;
 use crate::{Addresses, Options};
 
-pub(crate) struct History {
+pub(crate) struct StoredHistory {
     pub(crate) id: u64,
     pub(crate) cluster: u128,
     pub(crate) members: BTreeMap<u64, Addresses>,
     /// A sound catalog has applied at least this index.
     pub(crate) catalog_applied: Option<u64>,
     /// The checkpoint's catalog, and the changes in the entry log, committed or not.
-    pub(crate) rows: Vec<Bytes>,
+    pub(crate) catalog_rows: Vec<Bytes>,
     checkpointed: Option<u64>,
 }
 
-impl History {
+impl StoredHistory {
     /// `None` unless the cluster's folder `dir` has a member's identity and checkpoint. Blocks.
-    pub(crate) fn checkpointed(dir: &Path) -> Option<History> {
+    pub(crate) fn checkpointed(dir: &Path) -> Option<StoredHistory> {
         let (identity, checkpoint) = (Identity::load(dir)?, Checkpoint::load(dir).ok()??);
         let members = checkpoint.meta.last_membership.nodes();
-        Some(History {
+        Some(StoredHistory {
             id: identity.id,
             cluster: identity.cluster?,
             members: members.map(|(id, it)| (*id, it.clone())).collect(),
             checkpointed: checkpoint.index(),
             catalog_applied: checkpoint.catalog.0,
-            rows: vec![checkpoint.catalog.1],
+            catalog_rows: vec![checkpoint.catalog.1],
         })
     }
 
     pub(crate) async fn add_entries(&mut self, dir: &Path, options: &Options) -> io::Result<()> {
         let wal = open_wal(dir, options)?;
         let add = |found| {
-            let Found::Record(_, Record::Entry { entry, .. }) = found else { return };
+            let ReplayItem::Record(_, Record::Entry { entry, .. }) = found else { return };
             match entry.payload {
-                EntryPayload::Normal(Command::Catalog(rows)) => self.rows.push(rows),
+                EntryPayload::Normal(Command::Catalog(rows)) => self.catalog_rows.push(rows),
                 EntryPayload::Membership(members)
                     if Some(entry.log_id.index) > self.checkpointed =>
                 {

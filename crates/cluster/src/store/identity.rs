@@ -11,15 +11,15 @@ use corelog::format::checksum::xxh3;
 use serde::{Deserialize, Serialize};
 
 use super::Store;
-use super::state::Own;
+use super::state::HardState;
 use crate::codec;
 use crate::entry::Vote;
-use crate::sync::blocking;
+use crate::sync::run_blocking;
 
 const MAGIC: &[u8; 8] = b"CLGNODE1";
 /// Within one sector, so that it is overwritten atomically, and on a full disk too.
 const FILE_BYTES: usize = 256;
-const BODY_AT: usize = 16;
+const BODY_POSITION: usize = 16;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Identity {
@@ -46,7 +46,7 @@ impl Identity {
         let read = |path: &PathBuf| {
             let mut bytes = [0; FILE_BYTES];
             File::open(path).ok()?.read_exact_at(&mut bytes, 0).ok()?;
-            let (head, body) = bytes.split_at(BODY_AT);
+            let (head, body) = bytes.split_at(BODY_POSITION);
             (head.strip_prefix(MAGIC)? == xxh3(body).to_le_bytes()).then_some(())?;
             postcard::from_bytes::<Identity>(body).ok()
         };
@@ -54,7 +54,7 @@ impl Identity {
     }
 
     fn store(&self, dir: &Path) -> io::Result<()> {
-        let mut body = [0; FILE_BYTES - BODY_AT];
+        let mut body = [0; FILE_BYTES - BODY_POSITION];
         postcard::to_slice(self, &mut body).map_err(io::Error::other)?;
         let bytes = [&MAGIC[..], &xxh3(&body).to_le_bytes(), &body].concat();
         for path in paths(dir) {
@@ -63,14 +63,14 @@ impl Identity {
         Ok(())
     }
 
-    pub(super) fn copy_from(&mut self, own: &Own) {
-        (self.id, self.cluster, self.vote) = (own.id, own.cluster, own.vote);
-        (self.staging_until, self.is_suspect) = (own.staging_until, own.is_suspect);
+    pub(super) fn copy_from(&mut self, hard_state: &HardState) {
+        (self.id, self.cluster, self.vote) = (hard_state.id, hard_state.cluster, hard_state.vote);
+        (self.staging_until, self.is_suspect) = (hard_state.staging_until, hard_state.is_suspect);
     }
 
-    pub(super) fn copy_to(&self, own: &mut Own) {
-        (own.id, own.cluster, own.vote) = (self.id, self.cluster, self.vote);
-        own.staging_until = self.staging_until;
+    pub(super) fn copy_to(&self, hard_state: &mut HardState) {
+        (hard_state.id, hard_state.cluster, hard_state.vote) = (self.id, self.cluster, self.vote);
+        hard_state.staging_until = self.staging_until;
     }
 }
 
@@ -82,7 +82,7 @@ impl Store {
         change(&mut next);
         if next != *stored {
             next.sequence += 1;
-            blocking(move || next.store(&dir)).await?;
+            run_blocking(move || next.store(&dir)).await?;
             *stored = next;
         }
         Ok(())

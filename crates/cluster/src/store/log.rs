@@ -11,12 +11,12 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState};
 
 use super::Store;
-use super::calls::Pending;
-use super::state::{Own, Slot, State};
+use super::engine_calls::PendingCalls;
+use super::state::{EntrySlot, HardState, State};
 use super::wal::{self, Record};
-use super::writer::Job;
+use super::writer::WriteJob;
 use crate::clock;
-use crate::entry::{Batch, Command, Entry, LogId, Types, Unstamped, Vote};
+use crate::entry::{Batch, Command, Entry, LogId, Types, UnstampedBatch, Vote};
 
 impl RaftLogStorage<Types> for Store {
     type LogReader = Store;
@@ -31,10 +31,10 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.all_flushed().await;
+        self.wait_until_all_flushed().await;
         let began = Instant::now();
-        self.save_own(|own| own.vote = Some(*vote)).await?;
-        self.state().vote_time = began.elapsed();
+        self.save_hard_state(|hard_state| hard_state.vote = Some(*vote)).await?;
+        self.state().vote_save_time = began.elapsed();
         Ok(())
     }
 
@@ -46,7 +46,7 @@ impl RaftLogStorage<Types> for Store {
         for mut entry in entries {
             entry.payload = match entry.payload {
                 EntryPayload::Normal(Command::Send(send)) => {
-                    EntryPayload::Normal(self.stamp(&mut state, *send))
+                    EntryPayload::Normal(self.stamp_batch(&mut state, *send))
                 }
                 EntryPayload::Normal(Command::Delete(planned_at, plans)) => {
                     EntryPayload::Normal(self.check_deletion(&mut state, planned_at, plans))
@@ -55,98 +55,106 @@ impl RaftLogStorage<Types> for Store {
             };
             assert!(!state.slots.contains_key(&entry.log_id.index), "{} overwrites", entry.log_id);
             indexes.push(entry.log_id.index);
-            state.push(Slot { entry, at: None, is_inline: false });
+            state.push(EntrySlot { entry, wal_offset: None, is_inline: false });
         }
-        self.jobs
-            .send(Job { indexes, callback })
+        self.write_jobs
+            .send(WriteJob { indexes, callback })
             .map_err(|_| io::Error::other("the writer has ended"))
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.check(self.truncate(last.map_or(0, |last| last.index + 1)).await)
+        self.fail_on_error(self.truncate_log(last.map_or(0, |last| last.index + 1)).await)
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
         // Later entries may wait for a long change of the catalog, and must not hold up the heartbeats.
         let end = self.state().last().map_or(0, |it| it.index);
-        self.flushed_to(last.index.min(end)).await;
+        self.wait_until_flushed(last.index.min(end)).await;
         self.state().purge(last);
         // Deleting files must not hold up openraft's core.
         let store = self.clone();
-        tokio::spawn(async move { store.check(store.trim_wal().await) });
+        tokio::spawn(async move { store.fail_on_error(store.trim_wal().await) });
         Ok(())
     }
 }
 
 impl Store {
-    fn stamp(&self, state: &mut State, send: Unstamped) -> Command {
-        let Unstamped { life, mut admitted, mut bytes } = send;
-        if !self.is_current(life) {
+    fn stamp_batch(&self, state: &mut State, send: UnstampedBatch) -> Command {
+        let UnstampedBatch { partition, mut admitted, mut bytes } = send;
+        if !self.is_current(partition) {
             return Command::Dropped;
         }
-        let tail = state.track(life).tail;
+        let tail = state.progress_mut(partition).tail;
         let now_us = clock::now_us();
-        let timestamp =
-            state.clock.map_or(now_us, |clock| clock.correct(now_us)).max(tail.timestamp + 1);
-        let header = admitted.stamp(life.id().partition.into(), tail.offset, timestamp);
+        let timestamp = state
+            .clock_bounds
+            .map_or(now_us, |clock| clock.clamp_time(now_us))
+            .max(tail.timestamp + 1);
+        let header = admitted.stamp(partition.id().partition.into(), tail.offset, timestamp);
         bytes[..BATCH_HEADER_LEN].copy_from_slice(&header);
-        Command::Batch(Batch { body: Some(bytes.into()), ..Batch::new(life, admitted.header()) })
+        Command::Batch(Batch {
+            body: Some(bytes.into()),
+            ..Batch::new(partition, admitted.header())
+        })
     }
 
     /// Waits until the entry at `index` is flushed, if the log has it.
-    pub(super) async fn flushed_to(&self, index: u64) {
+    pub(super) async fn wait_until_flushed(&self, index: u64) {
         if self.state().slots.contains_key(&index) {
             let _ = self.flushed.subscribe().wait_for(|flushed| *flushed > index).await;
         }
     }
 
-    pub(super) async fn all_flushed(&self) {
+    pub(super) async fn wait_until_all_flushed(&self) {
         let last = self.state().last();
         if let Some(last) = last {
-            self.flushed_to(last.index).await;
+            self.wait_until_flushed(last.index).await;
         }
     }
 
     /// Changes what the node knows about itself, durably. Returns the offset of the record.
-    pub(crate) async fn save_own(&self, change: impl FnOnce(&mut Own)) -> io::Result<u64> {
+    pub(crate) async fn save_hard_state(
+        &self,
+        change: impl FnOnce(&mut HardState),
+    ) -> io::Result<u64> {
         let save = async {
-            let (mut wal, mut pending) = (self.disk.lock().await, Pending::default());
-            let mut own = self.state().own.clone();
-            let (id, term) = (own.id, own.vote.map(|it| it.leader_id));
-            change(&mut own);
-            assert!([0, own.id].contains(&id), "the node's id changes");
-            assert!(own.vote.map(|it| it.leader_id) >= term, "the node's vote goes back");
-            let at = wal.own(&own, &mut pending).await?;
+            let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+            let mut hard_state = self.state().hard_state.clone();
+            let (id, term) = (hard_state.id, hard_state.vote.map(|it| it.leader_id));
+            change(&mut hard_state);
+            assert!([0, hard_state.id].contains(&id), "the node's id changes");
+            assert!(hard_state.vote.map(|it| it.leader_id) >= term, "the node's vote goes back");
+            let at = wal.add_hard_state(&hard_state, &mut pending).await?;
             wal.write(&mut pending).await?;
             pending.finish(self).await?;
-            self.save_identity(|identity| identity.copy_from(&own)).await?;
-            self.state().own = own;
+            self.save_identity(|identity| identity.copy_from(&hard_state)).await?;
+            self.state().hard_state = hard_state;
             Ok(at)
         };
-        self.check(save.await)
+        self.fail_on_error(save.await)
     }
 
-    pub(super) async fn truncate(&self, from: u64) -> io::Result<()> {
-        self.all_flushed().await;
-        let (mut wal, mut pending) = (self.disk.lock().await, Pending::default());
-        wal.record(&Record::Truncate(from), &mut pending).await?;
+    pub(super) async fn truncate_log(&self, from: u64) -> io::Result<()> {
+        self.wait_until_all_flushed().await;
+        let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+        wal.add_record(&Record::Truncate(from), &mut pending).await?;
         wal.write(&mut pending).await?;
         pending.finish(self).await?;
         self.state().truncate(from);
         self.flushed.send_modify(|flushed| *flushed = from.min(*flushed));
-        self.cut_all(|track| track.tail.offset).await
+        self.truncate_partitions(|progress| progress.tail.offset).await
     }
 
     /// Deletes the records of purged entries, if a checkpoint covers them.
     pub(super) async fn trim_wal(&self) -> io::Result<()> {
-        let own_at = self.save_own(|_| {}).await?;
+        let hard_state_at = self.save_hard_state(|_| {}).await?;
         let first = {
             let state = self.state();
             if state.purged > state.checkpoint.as_ref().and_then(|it| it.meta.last_log_id) {
                 return Ok(());
             }
-            state.slots.values().next().and_then(|slot| slot.at)
+            state.slots.values().next().and_then(|slot| slot.wal_offset)
         };
-        wal::trim(&self.wal, first.unwrap_or(own_at).min(own_at)).await
+        wal::trim(&self.wal_client, first.unwrap_or(hard_state_at).min(hard_state_at)).await
     }
 }

@@ -45,34 +45,34 @@
 //! 8. An offset alone proves nothing. A start makes a partition visible only after it has proven its history.
 
 pub(crate) mod backup;
-mod calls;
+mod batch_reads;
+mod bootstrap;
 mod checkpoint;
-mod copies;
 mod discard;
+mod engine_calls;
 mod footprint;
 mod forks;
-mod found;
 mod gaps;
 mod history;
+mod history_check;
 mod identity;
 mod log;
-mod machine;
-mod place;
-mod proof;
+mod partition_writes;
+mod peer_evidence;
 mod reader;
 mod recover;
 mod replay;
 mod salvage;
 mod shortened;
 mod staging;
-mod starts;
+mod start_offsets;
 mod state;
+mod state_machine;
 mod suspect;
 #[cfg(test)]
 mod tests;
 mod wal;
 mod wal_files;
-mod witnesses;
 mod writer;
 
 use std::io;
@@ -84,19 +84,19 @@ use corelog::replication::Log;
 use corelog::streams::Catalog;
 use tokio::sync::{mpsc, watch};
 
-pub(crate) use calls::retry;
-pub(crate) use checkpoint::{Checkpoint, NAMES as CHECKPOINT_FILES, Snapshot};
-pub(crate) use copies::{Fetched, whole_batches};
-pub(crate) use history::History;
+pub(crate) use batch_reads::{ReadOutcome, verified_batches};
+pub(crate) use checkpoint::{Checkpoint, FILE_NAMES as CHECKPOINT_FILES, Snapshot};
+pub(crate) use engine_calls::retry;
+pub(crate) use history::StoredHistory;
+pub(crate) use peer_evidence::WAITING_FOR_PEER;
 pub(crate) use shortened::mark_lost;
-pub(crate) use wal_files::{NAME as WAL_DIRECTORY, open as open_wal};
-pub(crate) use witnesses::WAITING;
-pub(crate) use writer::REFERENCE_BYTES;
+pub(crate) use wal_files::{DIR_NAME as WAL_DIRECTORY, open as open_wal};
+pub(crate) use writer::BY_REFERENCE_BYTES_MIN;
 
-use self::state::{State, Track};
+use self::state::{PartitionProgress, State};
 use self::wal::Wal;
 use crate::Record;
-use crate::entry::Life;
+use crate::entry::PartitionIncarnation;
 use crate::net::peers::Peers;
 use crate::sync::lock;
 
@@ -112,14 +112,14 @@ pub(crate) struct Inner {
     dir: PathBuf,
     state: Mutex<State>,
     /// Held while calls that change the entry log, a partition or the catalog are made, to order them.
-    disk: tokio::sync::Mutex<Wal>,
-    wal: Client,
+    write_lock: tokio::sync::Mutex<Wal>,
+    wal_client: Client,
     quarantine: Arc<tokio::sync::Mutex<corelog::Quarantine>>,
     /// Held while the checkpoint file is replaced.
-    saving: tokio::sync::Mutex<()>,
+    checkpoint_lock: tokio::sync::Mutex<()>,
     /// As it is stored.
     identity: tokio::sync::Mutex<identity::Identity>,
-    jobs: mpsc::UnboundedSender<writer::Job>,
+    write_jobs: mpsc::UnboundedSender<writer::WriteJob>,
     /// The entries below this index are flushed.
     pub(crate) flushed: watch::Sender<u64>,
     failure: watch::Sender<Option<String>>,
@@ -141,35 +141,39 @@ impl Store {
     /// This node's cluster and id.
     pub(crate) fn identity(&self) -> (Option<u128>, u64) {
         let state = self.state();
-        (state.own.cluster, state.own.id)
+        (state.hard_state.cluster, state.hard_state.id)
     }
 
-    pub(crate) fn with_track<T>(&self, life: Life, access: impl FnOnce(&mut Track) -> T) -> T {
-        access(self.state().track(life))
+    pub(crate) fn with_progress<T>(
+        &self,
+        partition: PartitionIncarnation,
+        access: impl FnOnce(&mut PartitionProgress) -> T,
+    ) -> T {
+        access(self.state().progress_mut(partition))
     }
 
     /// False for a life that has ended, or whose creation is not applied yet.
-    pub(crate) fn is_current(&self, life: Life) -> bool {
-        self.catalog.incarnation(life.id()) == Some(life.incarnation())
+    pub(crate) fn is_current(&self, partition: PartitionIncarnation) -> bool {
+        self.catalog.incarnation(partition.id()) == Some(partition.incarnation())
     }
 
     /// The partitions in the catalog.
-    pub(crate) fn lives(&self) -> Vec<Life> {
+    pub(crate) fn partitions(&self) -> Vec<PartitionIncarnation> {
         self.catalog
             .incarnations()
             .into_iter()
-            .map(|(id, incarnation)| Life::new(id, incarnation))
+            .map(|(id, incarnation)| PartitionIncarnation::new(id, incarnation))
             .collect()
     }
 
     /// The log of `life`, if that is current. It never reaches the next life.
-    pub(crate) fn log(&self, life: Life) -> Option<Log> {
+    pub(crate) fn partition_log(&self, partition: PartitionIncarnation) -> Option<Log> {
         // Pinned before the check.
-        Some(self.client.log(life.id())).filter(|_| self.is_current(life))
+        Some(self.client.log(partition.id())).filter(|_| self.is_current(partition))
     }
 
     /// Passes `result` on. An error ends this run of the node: memory and disk may disagree after it.
-    pub(crate) fn check<T>(&self, result: io::Result<T>) -> io::Result<T> {
+    pub(crate) fn fail_on_error<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &result {
             self.failure
                 .send_modify(|failure| *failure = failure.take().or(Some(error.to_string())));
@@ -178,7 +182,7 @@ impl Store {
     }
 
     /// Ends with the first error that [`Store::check`] has seen.
-    pub(crate) async fn failed(&self) -> String {
+    pub(crate) async fn wait_for_failure(&self) -> String {
         let mut failure = self.failure.subscribe();
         let failure = failure.wait_for(Option::is_some).await;
         failure.ok().and_then(|failure| failure.clone()).unwrap_or_default()

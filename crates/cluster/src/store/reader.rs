@@ -10,17 +10,17 @@ use corelog::repair::SourceError;
 use openraft::RaftLogReader;
 
 use super::Store;
-use super::calls::failed;
-use super::copies::{Fetched, whole_batches};
-use super::wal::Inlined;
-use crate::entry::{Batch, Entry, Level, LogId, Types, Vote, batch_of_mut, weight};
+use super::batch_reads::{ReadOutcome, verified_batches};
+use super::engine_calls::partition_error;
+use super::wal::InlineBatchReader;
+use crate::entry::{Batch, ClusterLevel, Entry, LogId, Types, Vote, batch_of_mut, estimated_bytes};
 use crate::net::peers::Query;
 
 /// A request to a follower ends with the entry that reaches this many bytes.
 const REQUEST_BYTES: usize = 1 << 20;
 /// How long a leader waits for the commit of an entry whose batch it cannot find.
-const COMMIT_TIME: Duration = Duration::from_secs(2);
-const NO_COPY: &str = "no other node has it; if the others cannot elect a leader, run \
+const COMMIT_WAIT: Duration = Duration::from_secs(2);
+const NO_COPY_ADVICE: &str = "no other node has it; if the others cannot elect a leader, run \
     `corelog-broker cluster force-init` on the most current node";
 
 impl RaftLogReader<Types> for Store {
@@ -39,29 +39,33 @@ impl RaftLogReader<Types> for Store {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.state().own.vote)
+        Ok(self.state().hard_state.vote)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         for (_, slot) in self.state().slots.range(start..).take_while(|(index, _)| **index < end) {
-            found.push((slot.entry.clone(), slot.at.filter(|_| slot.is_inline)));
-            bytes += weight(&slot.entry, true);
+            found.push((slot.entry.clone(), slot.wal_offset.filter(|_| slot.is_inline)));
+            bytes += estimated_bytes(&slot.entry, true);
             if bytes >= REQUEST_BYTES {
                 break;
             }
         }
-        let (mut entries, mut inlined) = (Vec::with_capacity(found.len()), Inlined::default());
+        let (mut entries, mut inline_reader) =
+            (Vec::with_capacity(found.len()), InlineBatchReader::default());
         for (mut entry, inline_at) in found {
             let id = entry.log_id;
             if let Some(batch) =
-                batch_of_mut(&mut entry).filter(|it| it.body.is_none() && !it.is_hollow)
+                batch_of_mut(&mut entry).filter(|it| it.body.is_none() && !it.lacks_payload)
             {
                 let body = match inline_at {
-                    Some(at) => inlined.get(&self.wal, at, batch.len as usize).await.map(Some),
-                    None => self.referenced(id, batch).await,
+                    Some(at) => inline_reader
+                        .read_batch(&self.wal_client, at, batch.len as usize)
+                        .await
+                        .map(Some),
+                    None => self.read_referenced_batch(id, batch).await,
                 };
-                batch.is_hollow = matches!(body, Ok(None));
+                batch.lacks_payload = matches!(body, Ok(None));
                 batch.body = body.as_ref().ok().cloned().flatten();
                 let slot =
                     self.state().slots.get(&entry.log_id.index).map(|slot| slot.entry.log_id);
@@ -69,7 +73,7 @@ impl RaftLogReader<Types> for Store {
                 if slot != Some(entry.log_id) {
                     break;
                 }
-                self.check(body)?;
+                self.fail_on_error(body)?;
             }
             entries.push(entry);
         }
@@ -79,29 +83,29 @@ impl RaftLogReader<Types> for Store {
 
 impl Store {
     /// The bytes of the batch of the entry `id`, from this node or a peer; `None` to send it hollow.
-    async fn referenced(&self, id: LogId, batch: &Batch) -> io::Result<Option<Bytes>> {
+    async fn read_referenced_batch(&self, id: LogId, batch: &Batch) -> io::Result<Option<Bytes>> {
         let began = Instant::now();
         loop {
-            match self.read_local(batch.life, batch.base, 1).await {
-                Ok(Fetched::Batches(mut found)) if batch.is(&found[0].0) => {
+            match self.read_local(batch.partition, batch.base, 1).await {
+                Ok(ReadOutcome::Batches(mut found)) if batch.matches_header(&found[0].0) => {
                     return Ok(Some(found.swap_remove(0).1));
                 }
-                Ok(Fetched::Deleted(start)) if start >= batch.end.offset => return Ok(None),
+                Ok(ReadOutcome::Deleted(start)) if start >= batch.end.offset => return Ok(None),
                 _ if let Some(body) = self.quarantined_batch(batch).await => return Ok(Some(body)),
                 _ => {}
             }
             let found = self.peers.read(&Query::Batch(id.index, batch.clone())).await;
             // After a restart nothing is known to be committed, and even a probe may need this entry.
             let is_shared = matches!(found, Err(SourceError::Damaged | SourceError::Deleted));
-            if let Some((_, body)) =
-                whole_batches(found.clone().unwrap_or_default()).find(|(it, _)| batch.is(it))
+            if let Some((_, body)) = verified_batches(found.clone().unwrap_or_default())
+                .find(|(it, _)| batch.matches_header(it))
             {
                 return Ok(Some(body));
             }
             {
                 let state = self.state();
                 // The follower then has a hole, like every other node.
-                if state.level >= Level::Two
+                if state.level >= ClusterLevel::Two
                     && id.index >= state.upgraded_at
                     && (is_shared || id.index < state.next_to_apply())
                 {
@@ -109,15 +113,15 @@ impl Store {
                 }
             }
             // It may never have been acknowledged. While this node pauses, the others can elect a leader without it.
-            if began.elapsed() > COMMIT_TIME {
+            if began.elapsed() > COMMIT_WAIT {
                 let advice = match found {
                     Err(SourceError::Unavailable(why)) => {
                         format!("a node that may have it is unavailable ({why})")
                     }
-                    _ => NO_COPY.to_owned(),
+                    _ => NO_COPY_ADVICE.to_owned(),
                 };
                 let why = format!("the batch at offset {} is damaged, and {advice}", batch.base);
-                return Err(failed(batch.life)(why));
+                return Err(partition_error(batch.partition)(why));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

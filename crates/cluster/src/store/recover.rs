@@ -13,27 +13,27 @@ use futures_util::future::try_join_all;
 use openraft::EntryPayload;
 use tokio::sync::{mpsc, watch};
 
-use super::calls::{failed, retry};
+use super::engine_calls::{partition_error, retry};
+use super::history_check::HistoryCheck;
 use super::identity::Identity;
-use super::proof::Proof;
 use super::replay::Replay;
-use super::state::{Slot, State};
-use super::wal::{Found, Wal};
+use super::state::{EntrySlot, State};
+use super::wal::{ReplayItem, Wal};
 use super::{Checkpoint, Inner, Store, shortened, wal_files};
-use crate::entry::{Command, Life, batch_of};
+use crate::entry::{Command, PartitionIncarnation, batch_of};
 use crate::net::peers::Peers;
 use crate::sync::random;
 use crate::{Record, canary, events};
 
 /// The node cannot repair itself.
-fn damaged(why: impl Display) -> io::Error {
+fn unrepairable_error(why: impl Display) -> io::Error {
     io::Error::other(format!(
         "this node's data is damaged ({why}); start it on an empty directory and replace it in the cluster"
     ))
 }
 
 /// The engine's advice for a missing directory is that for a single node.
-fn not_opened(life: Life, error: ControlError) -> io::Error {
+fn open_error(partition: PartitionIncarnation, error: ControlError) -> io::Error {
     if let ControlError::Unavailable(Unavailable::PartitionFailed(failure)) = &error
         && let FailureReason::Open(cause) = &failure.reason
         && matches!(**cause, OpenError::Missing { .. })
@@ -41,9 +41,9 @@ fn not_opened(life: Life, error: ControlError) -> io::Error {
         let why = "its directory is missing; mount it and restart. If its volume is lost, remove the \
                    link to it and restart, which copies the messages from the peers; a node without peers \
                    accepts the loss with `corelog-broker losses`";
-        return failed(life)(why);
+        return partition_error(partition)(why);
     }
-    failed(life)(error)
+    partition_error(partition)(error)
 }
 
 impl Store {
@@ -51,7 +51,7 @@ impl Store {
     /// leave its cluster waits for no peer.
     pub(crate) async fn open(
         client: Client,
-        wal: Client,
+        wal_client: Client,
         dir: &Path,
         record: Arc<dyn Record>,
         peers: Peers,
@@ -65,14 +65,14 @@ impl Store {
         };
         let mut replay =
             Replay::new(checkpoint.as_ref().and_then(Checkpoint::index).map_or(0, |last| last + 1));
-        let writer = Wal::replay(wal.clone(), |found| replay.take(found)).await?;
-        if wal_files::has_lost_tail(dir, writer.next, replay.next_index())? {
-            replay.take(Found::Hole(writer.next));
+        let writer = Wal::replay(wal_client.clone(), |found| replay.process(found)).await?;
+        if wal_files::has_lost_tail(dir, writer.next_offset, replay.next_index())? {
+            replay.process(ReplayItem::Damage(writer.next_offset));
         }
         let identity = Identity::load(dir);
-        loss = loss.or(replay.finish(identity).map_err(damaged)?);
-        let Replay { mut state, was_flushed, has_hole, .. } = replay;
-        let is_member = state.own.cluster.is_some();
+        loss = loss.or(replay.finish(identity).map_err(unrepairable_error)?);
+        let Replay { mut state, flushed_below, has_damage, .. } = replay;
+        let is_member = state.hard_state.cluster.is_some();
         // Without its other fields it is stored again, which repairs a damaged copy.
         let identity = Identity {
             sequence: identity.map_or(0, |it| it.sequence),
@@ -85,37 +85,37 @@ impl Store {
             state.purged = checkpoint.meta.last_log_id;
             state.checkpoint = Some(Arc::new(checkpoint));
         }
-        let (jobs, to_write) = mpsc::unbounded_channel();
+        let (write_jobs, to_write) = mpsc::unbounded_channel();
         let store = Store(Arc::new(Inner {
             catalog: client.catalog(),
             client,
             record,
             dir: dir.to_owned(),
             state: Mutex::new(state),
-            disk: writer.into(),
-            wal,
+            write_lock: writer.into(),
+            wal_client,
             quarantine: Arc::new(Quarantine::new(dir.parent().unwrap_or(dir)).into()),
-            saving: tokio::sync::Mutex::new(()),
+            checkpoint_lock: tokio::sync::Mutex::new(()),
             identity: identity.into(),
             peers,
-            jobs,
+            write_jobs,
             flushed: watch::Sender::new(0),
             failure: watch::Sender::new(None),
         }));
-        let loss =
-            loss.or(store.is_behind_catalog().then_some("the entry log is older than the catalog"));
-        let loss = loss.filter(|_| is_member && !canary::is("trusted-damage"));
+        let loss = loss
+            .or(store.is_older_than_catalog().then_some("the entry log is older than the catalog"));
+        let loss = loss.filter(|_| is_member && !canary::is_enabled("trusted-damage"));
         // Short enough to read and to type.
         let new_id = 100_000_000_000 + u64::from_le_bytes(random()?) % 900_000_000_000;
-        let is_rewritten = has_hole || loss.is_some();
+        let is_rewritten = has_damage || loss.is_some();
         if is_rewritten && !store.is_suspect() {
-            wal_files::keep_damaged(dir)?;
+            wal_files::preserve_damaged_files(dir)?;
         }
         // The mark is durable before anything is truncated.
         store
-            .save_own(|own| {
-                own.id = if own.id == 0 { new_id } else { own.id };
-                own.is_suspect |= loss.is_some();
+            .save_hard_state(|hard_state| {
+                hard_state.id = if hard_state.id == 0 { new_id } else { hard_state.id };
+                hard_state.is_suspect |= loss.is_some();
             })
             .await?;
         wal_files::clear_quarantine(dir)?;
@@ -123,14 +123,14 @@ impl Store {
             events::node_suspect(loss.unwrap_or("it was marked before this start"));
         }
         if is_member {
-            store.recover(was_flushed, is_forced).await?;
+            store.recover(flushed_below, is_forced).await?;
         }
         if is_rewritten {
             store.rewrite_wal().await?;
             events::state_repaired("the entry log");
         }
         let writing = store.clone();
-        tokio::spawn(async move { writing.check(writing.write_all(to_write).await) });
+        tokio::spawn(async move { writing.fail_on_error(writing.run_writer(to_write).await) });
         Ok(store)
     }
 
@@ -139,23 +139,32 @@ impl Store {
         self.check_catalog().await?;
         self.check_record().await?;
         self.load_forks()?;
-        let shortened = self.measure(is_forced).await?;
-        let contradicted = if self.is_suspect() { self.first_contradicted().await? } else { None };
+        let shortened = self.recover_partitions(is_forced).await?;
+        let contradicted =
+            if self.is_suspect() { self.first_contradicted_entry().await? } else { None };
         let next = contradicted.unwrap_or(self.state().next_index());
         let next = self.keep_damaged_entries(next, was_flushed, shortened).await?;
         shortened::clear(&self.dir)?;
         self.flushed.send_replace(u64::MAX);
-        self.truncate(next).await?;
+        self.truncate_log(next).await?;
         let mut state = self.state();
-        let State { slots, tracks, all_stale_until, .. } = &mut *state;
-        *all_stale_until = Some(next);
-        for (life, track) in tracks.iter().filter(|(life, _)| self.is_current(**life)) {
-            let allowed = track.committed..=track.tail.offset.max(track.committed);
-            assert!(allowed.contains(&track.stored), "{} does not match the entry log", life.id());
+        let State { slots, partitions, all_offsets_stale_until, .. } = &mut *state;
+        *all_offsets_stale_until = Some(next);
+        for (partition, progress) in
+            partitions.iter().filter(|(partition, _)| self.is_current(**partition))
+        {
+            let allowed = progress.committed..=progress.tail.offset.max(progress.committed);
+            assert!(
+                allowed.contains(&progress.stored),
+                "{} does not match the entry log",
+                partition.id()
+            );
         }
         for (index, slot) in slots.iter() {
-            if let Some(batch) = batch_of(&slot.entry).filter(|it| slot.is_inline || it.is_hollow) {
-                tracks.entry(batch.life).or_default().unplaced.push_back(*index);
+            if let Some(batch) =
+                batch_of(&slot.entry).filter(|it| slot.is_inline || it.lacks_payload)
+            {
+                partitions.entry(batch.partition).or_default().pending_entries.push_back(*index);
             }
         }
         Ok(())
@@ -168,7 +177,7 @@ impl Store {
         }
         let needed = self.state().checkpoint.as_ref().and_then(|checkpoint| checkpoint.catalog.0);
         match self.catalog.applied() < needed {
-            true => Err(damaged("the catalog is older than the checkpoint")),
+            true => Err(unrepairable_error("the catalog is older than the checkpoint")),
             false => Ok(()),
         }
     }
@@ -177,7 +186,7 @@ impl Store {
     /// the cluster, and is put back.
     async fn check_record(&self) -> io::Result<()> {
         let current = self.record.current();
-        let is_source = |slot: &Slot| match &slot.entry.payload {
+        let is_source = |slot: &EntrySlot| match &slot.entry.payload {
             EntryPayload::Normal(Command::Record(_, bytes)) => *bytes == current,
             _ => false,
         };
@@ -186,7 +195,7 @@ impl Store {
             if state.checkpoint.is_none() || state.record.1 == current {
                 return Ok(());
             } else if let Some((&index, _)) = state.slots.iter().find(|(_, it)| is_source(it)) {
-                state.record_ahead = index;
+                state.startup_record_index = index;
                 return Ok(());
             }
             state.record.clone()
@@ -197,47 +206,58 @@ impl Store {
     }
 
     /// An entry is applied only after it is flushed, so the catalog cannot be ahead after a crash.
-    fn is_behind_catalog(&self) -> bool {
+    fn is_older_than_catalog(&self) -> bool {
         let (applied, is_staging, state) =
-            (self.catalog.applied(), self.is_staging(), self.state());
+            (self.catalog.applied(), self.has_staged_batches(), self.state());
         let imported = state.checkpoint.as_ref().and_then(|checkpoint| checkpoint.catalog.0);
         !is_staging && applied > imported && applied >= Some(state.next_index())
     }
 
     /// Proves each partition's history, learns where it ends, and shows what is known to be committed.
     /// Returns those that have lost committed batches.
-    async fn measure(&self, is_forced: bool) -> io::Result<HashSet<Life>> {
-        let staged = self.state().own.staged.clone();
-        for (life, end) in staged {
+    async fn recover_partitions(
+        &self,
+        is_forced: bool,
+    ) -> io::Result<HashSet<PartitionIncarnation>> {
+        let staged = self.state().hard_state.staged.clone();
+        for (partition, end) in staged {
             let mut state = self.state();
-            let track = state.track(life);
-            track.committed = track.committed.max(end);
+            let progress = state.progress_mut(partition);
+            progress.committed = progress.committed.max(end);
         }
-        let proof = Proof::new(self, is_forced);
-        let measure = async |&life: &Life| {
-            let (start, committed) = self.with_track(life, |track| (track.start, track.committed));
-            let log = self.client.log(life.id());
-            proof.check(life, retry(|| log.bounds()).await.map_err(failed(life))?).await?;
-            let bounds = retry(|| log.set_visible(committed)).await.map_err(failed(life))?;
+        let history_check = HistoryCheck::new(self, is_forced);
+        let measure = async |&partition: &PartitionIncarnation| {
+            let (start, committed) = self
+                .with_progress(partition, |progress| (progress.start_offset, progress.committed));
+            let log = self.client.log(partition.id());
+            history_check
+                .check(partition, retry(|| log.bounds()).await.map_err(partition_error(partition))?)
+                .await?;
+            let bounds =
+                retry(|| log.set_visible(committed)).await.map_err(partition_error(partition))?;
             // The engine may have stayed open since the run before, and then remembers more.
-            self.with_track(life, |it| {
+            self.with_progress(partition, |it| {
                 (it.stored, it.committed) = (bounds.end, committed.max(bounds.visible))
             });
             let is_shortened =
-                shortened::record(&self.dir, life, bounds.end, committed).map_err(failed(life))?;
-            self.salvage(life, committed).await?;
-            retry(|| log.set_start(start)).await.map_err(failed(life))?;
-            io::Result::Ok(is_shortened.then_some(life))
+                shortened::mark_if_shortened(&self.dir, partition, bounds.end, committed)
+                    .map_err(partition_error(partition))?;
+            self.salvage(partition, committed).await?;
+            retry(|| log.set_start(start)).await.map_err(partition_error(partition))?;
+            io::Result::Ok(is_shortened.then_some(partition))
         };
-        let open = async |&life: &Life| {
-            retry(|| self.client.log(life.id()).bounds()).await.map_err(|it| not_opened(life, it))
+        let open = async |&partition: &PartitionIncarnation| {
+            retry(|| self.client.log(partition.id()).bounds())
+                .await
+                .map_err(|it| open_error(partition, it))
         };
         let mut shortened = HashSet::new();
-        for lives in self.lives().chunks(256) {
-            try_join_all(lives.iter().map(&open)).await?;
+        for partitions in self.partitions().chunks(256) {
+            try_join_all(partitions.iter().map(&open)).await?;
             // Appends of the run before may still be queued, and openraft counts every entry as flushed.
-            self.flush(lives).await?;
-            shortened.extend(try_join_all(lives.iter().map(&measure)).await?.into_iter().flatten());
+            self.flush_partitions(partitions).await?;
+            shortened
+                .extend(try_join_all(partitions.iter().map(&measure)).await?.into_iter().flatten());
         }
         Ok(shortened)
     }
@@ -248,34 +268,39 @@ impl Store {
         &self,
         mut next: u64,
         was_flushed: u64,
-        shortened: HashSet<Life>,
+        shortened: HashSet<PartitionIncarnation>,
     ) -> io::Result<u64> {
-        let (is_staging, quarantine) = (self.is_staging(), self.quarantine.lock().await);
-        let mut ends: HashMap<Life, u64> = shortened.into_iter().map(|life| (life, 0)).collect();
+        let (is_staging, quarantine) = (self.has_staged_batches(), self.quarantine.lock().await);
+        let mut ends: HashMap<PartitionIncarnation, u64> =
+            shortened.into_iter().map(|partition| (partition, 0)).collect();
         {
             let state = self.state();
             for (&index, slot) in state.slots.range(..next).filter(|(_, slot)| !slot.is_inline) {
-                let Some(batch) =
-                    batch_of(&slot.entry).filter(|it| !it.is_hollow && self.is_current(it.life))
+                let Some(batch) = batch_of(&slot.entry)
+                    .filter(|it| !it.lacks_payload && self.is_current(it.partition))
                 else {
                     continue;
                 };
-                let (life, stored) = (batch.life, state.tracks[&batch.life].stored);
+                let (partition, stored) =
+                    (batch.partition, state.partitions[&batch.partition].stored);
                 if stored >= batch.end.offset {
                     continue;
                 }
                 // A snapshot removes batches only of entries that it covers or contradicts. But a vote must
                 // not go back to an older membership.
                 let is_membership =
-                    |slot: &Slot| matches!(slot.entry.payload, EntryPayload::Membership(_));
+                    |slot: &EntrySlot| matches!(slot.entry.payload, EntryPayload::Membership(_));
                 let is_needed =
                     || !is_staging || state.slots.range(index..).any(|(_, it)| is_membership(it));
-                let uncommitted = state.tracks[&life].committed..=stored;
-                if ends.contains_key(&life)
+                let uncommitted = state.partitions[&partition].committed..=stored;
+                if ends.contains_key(&partition)
                     || (index < was_flushed && is_needed())
-                    || quarantine.altered(life.id())?.iter().any(|end| uncommitted.contains(end))
+                    || quarantine
+                        .altered(partition.id())?
+                        .iter()
+                        .any(|end| uncommitted.contains(end))
                 {
-                    ends.insert(life, batch.end.offset);
+                    ends.insert(partition, batch.end.offset);
                 } else {
                     next = index;
                     break;
@@ -283,12 +308,12 @@ impl Store {
             }
         }
         drop(quarantine);
-        for (life, end) in ends {
-            self.salvage(life, end).await?;
+        for (partition, end) in ends {
+            self.salvage(partition, end).await?;
             // The lost batches may return with their volume, followed by some that no entry names.
-            let named = self.with_track(life, |it| it.tail.offset.max(it.committed));
-            self.begin_fork(life, named).await?;
-            self.finish_fork(life).await?;
+            let logged_end = self.with_progress(partition, |it| it.tail.offset.max(it.committed));
+            self.begin_fork(partition, logged_end).await?;
+            self.finish_fork(partition).await?;
         }
         Ok(next)
     }

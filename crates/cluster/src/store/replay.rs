@@ -1,16 +1,16 @@
 //! Rebuilds the entries from the records of the entry log, and decides whether damage has cost any. No I/O.
 
 use super::identity::Identity;
-use super::state::{Slot, State};
-use super::wal::{Found, Record};
+use super::state::{EntrySlot, State};
+use super::wal::{Record, ReplayItem};
 use crate::entry::Entry;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Continuity {
     #[default]
-    Whole,
+    Contiguous,
     /// The next entry shows whether the damage before it matters.
-    AfterHole,
+    AfterDamage,
     /// Entries are missing, so the later ones are of no use.
     Broken,
 }
@@ -19,74 +19,74 @@ enum Continuity {
 pub(super) struct Replay {
     pub(super) state: State,
     /// The entries below this index are known to have been durable, with their batches.
-    pub(super) was_flushed: u64,
-    pub(super) has_hole: bool,
+    pub(super) flushed_below: u64,
+    pub(super) has_damage: bool,
     /// The first entry after the checkpoint.
-    first: u64,
+    first_index: u64,
     continuity: Continuity,
     /// The offset after the last hole.
-    sound_from: u64,
+    intact_from: u64,
     /// A hole follows the last `Own`.
-    may_lack_own: bool,
+    may_lack_hard_state: bool,
 }
 
 impl Replay {
-    pub(super) fn new(first: u64) -> Replay {
-        Replay { first, ..Replay::default() }
+    pub(super) fn new(first_index: u64) -> Replay {
+        Replay { first_index, ..Replay::default() }
     }
 
-    pub(super) fn take(&mut self, found: Found) {
-        match found {
-            Found::Start(offset) => self.sound_from = offset,
-            Found::Hole(end) => {
-                (self.sound_from, self.has_hole, self.may_lack_own) = (end, true, true);
-                if self.continuity == Continuity::Whole {
-                    self.continuity = Continuity::AfterHole;
+    pub(super) fn process(&mut self, item: ReplayItem) {
+        match item {
+            ReplayItem::Start(offset) => self.intact_from = offset,
+            ReplayItem::Damage(end) => {
+                (self.intact_from, self.has_damage, self.may_lack_hard_state) = (end, true, true);
+                if self.continuity == Continuity::Contiguous {
+                    self.continuity = Continuity::AfterDamage;
                 }
             }
-            Found::Record(_, Record::Own(own)) => {
-                (self.state.own, self.may_lack_own) = (own, false)
+            ReplayItem::Record(_, Record::HardState(hard_state)) => {
+                (self.state.hard_state, self.may_lack_hard_state) = (hard_state, false)
             }
-            Found::Record(_, Record::Suspect) => self.state.own.is_suspect = true,
-            Found::Record(_, Record::Truncate(from)) => self.truncate(from),
-            Found::Record(at, Record::Entry { entry, inline_at, flushed }) => {
-                self.entry(at, entry, inline_at, flushed)
+            ReplayItem::Record(_, Record::Suspect) => self.state.hard_state.is_suspect = true,
+            ReplayItem::Record(_, Record::Truncate(from)) => self.truncate(from),
+            ReplayItem::Record(at, Record::Entry { entry, inline_at, flushed }) => {
+                self.process_entry(at, entry, inline_at, flushed)
             }
         }
     }
 
     fn truncate(&mut self, from: u64) {
         self.state.slots.split_off(&from);
-        self.was_flushed = from.min(self.was_flushed);
-        if from <= self.first {
+        self.flushed_below = from.min(self.flushed_below);
+        if from <= self.first_index {
             // The checkpoint covers whatever was lost.
-            self.continuity = Continuity::Whole;
+            self.continuity = Continuity::Contiguous;
         }
     }
 
-    fn entry(&mut self, at: u64, entry: Entry, inline_at: Option<u64>, flushed: u64) {
+    fn process_entry(&mut self, at: u64, entry: Entry, inline_at: Option<u64>, flushed: u64) {
         let id = entry.log_id;
-        if self.continuity != Continuity::Whole && id.index <= self.first {
+        if self.continuity != Continuity::Contiguous && id.index <= self.first_index {
             self.truncate(id.index);
         }
-        if id.index < self.first {
+        if id.index < self.first_index {
             return;
         }
         let follows = match self.continuity {
             // A rewrite repeats entries.
-            Continuity::Whole => id.index <= self.next_index(),
+            Continuity::Contiguous => id.index <= self.next_index(),
             // Logs that agree on an entry agree on all earlier ones.
-            Continuity::AfterHole => self
+            Continuity::AfterDamage => self
                 .state
                 .last()
                 .is_some_and(|last| (last.leader_id, last.index + 1) == (id.leader_id, id.index)),
             Continuity::Broken => false,
         };
-        if follows && inline_at.is_none_or(|at| at >= self.sound_from) {
-            (self.continuity, self.was_flushed) = (Continuity::Whole, flushed);
-            self.state.push(Slot {
+        if follows && inline_at.is_none_or(|at| at >= self.intact_from) {
+            (self.continuity, self.flushed_below) = (Continuity::Contiguous, flushed);
+            self.state.push(EntrySlot {
                 entry,
-                at: Some(inline_at.unwrap_or(at)),
+                wal_offset: Some(inline_at.unwrap_or(at)),
                 is_inline: inline_at.is_some(),
             });
         } else {
@@ -95,7 +95,7 @@ impl Replay {
     }
 
     pub(super) fn next_index(&self) -> u64 {
-        self.state.next_index().max(self.first)
+        self.state.next_index().max(self.first_index)
     }
 
     /// Completes the node's own record from `identity`. Returns the evidence that entries were lost, if any.
@@ -106,27 +106,27 @@ impl Replay {
         &mut self,
         identity: Option<Identity>,
     ) -> Result<Option<&'static str>, &'static str> {
-        let mut loss = (self.continuity != Continuity::Whole)
+        let mut loss = (self.continuity != Continuity::Contiguous)
             .then_some("the entry log lacks entries after the checkpoint");
-        let (next, own) = (self.next_index(), &mut self.state.own);
-        let Some(identity) = identity.filter(|it| [0, it.id].contains(&own.id)) else {
-            return if self.may_lack_own { Err("its vote is lost") } else { Ok(loss) };
+        let (next, hard_state) = (self.next_index(), &mut self.state.hard_state);
+        let Some(identity) = identity.filter(|it| [0, it.id].contains(&hard_state.id)) else {
+            return if self.may_lack_hard_state { Err("its vote is lost") } else { Ok(loss) };
         };
-        let is_ahead = own.id == 0
-            || identity.vote > own.vote
-            || identity.staging_until > own.staging_until
-            || (identity.cluster.is_some() && own.cluster.is_none());
-        if is_ahead && !self.may_lack_own {
+        let is_ahead = hard_state.id == 0
+            || identity.vote > hard_state.vote
+            || identity.staging_until > hard_state.staging_until
+            || (identity.cluster.is_some() && hard_state.cluster.is_none());
+        if is_ahead && !self.may_lack_hard_state {
             loss = Some("the entry log is missing or outdated");
         } else if identity.checkpointed >= Some(next) {
             loss = Some("the checkpoint is missing or outdated");
-        } else if self.may_lack_own && identity.staging_until >= Some(self.first) {
+        } else if self.may_lack_hard_state && identity.staging_until >= Some(self.first_index) {
             loss = Some("the progress of a snapshot is lost");
         }
         if is_ahead {
-            identity.copy_to(own);
+            identity.copy_to(hard_state);
         }
-        own.is_suspect |= identity.is_suspect;
+        hard_state.is_suspect |= identity.is_suspect;
         Ok(loss)
     }
 }

@@ -11,44 +11,56 @@ use corelog::format::BatchHeader;
 use corelog::{Ack, Quarantine};
 
 use super::Store;
-use super::calls::{failed, retry};
-use super::copies::{Fetched, whole_batches};
-use crate::entry::{Batch, End, Life, batch_of};
+use super::batch_reads::{ReadOutcome, verified_batches};
+use super::engine_calls::{partition_error, retry};
+use crate::entry::{Batch, LogEnd, PartitionIncarnation, batch_of};
 use crate::events;
-use crate::sync::blocking;
+use crate::sync::run_blocking;
 
 type Batches = Vec<(BatchHeader, Bytes)>;
 
 impl Store {
     /// Extends the partition to `end`: with its quarantined batches, and with holes for the others.
-    pub(super) async fn salvage(&self, life: Life, end: u64) -> io::Result<()> {
-        let (stored, committed) = self.with_track(life, |it| (it.stored, it.committed));
-        if stored < end && self.has_quarantine(life).await {
+    pub(super) async fn salvage(
+        &self,
+        partition: PartitionIncarnation,
+        end: u64,
+    ) -> io::Result<()> {
+        let (stored, committed) = self.with_progress(partition, |it| (it.stored, it.committed));
+        if stored < end && self.has_quarantine(partition).await {
             // The entries of such a node may contradict what is committed.
-            let is_in_doubt = (self.is_staging() || self.is_suspect()) && stored < committed;
-            for proof in self.named(life, if is_in_doubt { 0 } else { u64::MAX }) {
-                if let Err(error) = self.put_back(life, proof, end).await {
+            let is_in_doubt =
+                (self.has_staged_batches() || self.is_suspect()) && stored < committed;
+            for anchor in self.known_batch_ends(partition, if is_in_doubt { 0 } else { u64::MAX }) {
+                if let Err(error) = self.restore_from_quarantine(partition, anchor, end).await {
                     events::salvage_failed(self.dir.parent().unwrap_or(&self.dir), &error);
                     break;
                 }
             }
-            self.flush(&[life]).await?;
+            self.flush_partitions(&[partition]).await?;
         }
-        self.leave_hole(life, end).await
+        self.leave_hole(partition, end).await
     }
 
-    async fn put_back(&self, life: Life, proof: End, end: u64) -> io::Result<()> {
-        let (log, stored) = (self.client.log(life.id()), || self.state().track(life).stored);
+    async fn restore_from_quarantine(
+        &self,
+        partition: PartitionIncarnation,
+        anchor: LogEnd,
+        end: u64,
+    ) -> io::Result<()> {
+        let (log, stored) =
+            (self.client.log(partition.id()), || self.state().progress_mut(partition).stored);
         let mut next = stored();
-        while next < end.min(proof.offset) {
-            let batches = self.proven(life, next, proof).await;
+        while next < end.min(anchor.offset) {
+            let batches = self.read_quarantined(partition, next, anchor).await;
             next = batches.last().and_then(|(last, _)| last.end_offset()).unwrap_or(end);
             for (header, body) in batches {
                 if (stored()..end).contains(&header.base_offset) {
-                    self.leave_hole(life, header.base_offset).await?;
+                    self.leave_hole(partition, header.base_offset).await?;
                     let append = || log.append_stamped(body.clone(), Ack::Appended);
-                    retry(append).await.map_err(failed(life))?;
-                    self.state().track(life).stored = Batch::new(life, &header).end.offset;
+                    retry(append).await.map_err(partition_error(partition))?;
+                    self.state().progress_mut(partition).stored =
+                        Batch::new(partition, &header).end.offset;
                 }
             }
         }
@@ -57,58 +69,72 @@ impl Store {
 
     /// The quarantined copy of the batch that an entry names.
     pub(super) async fn quarantined_batch(&self, batch: &Batch) -> Option<Bytes> {
-        let (header, body) = self.proven(batch.life, batch.base, batch.end).await.pop()?;
-        batch.is(&header).then_some(body)
+        let (header, body) =
+            self.read_quarantined(batch.partition, batch.base, batch.end).await.pop()?;
+        batch.matches_header(&header).then_some(body)
     }
 
     /// Quarantined batches that are committed, from the one that holds `offset`.
-    pub(crate) async fn quarantined_committed(&self, life: Life, offset: u64) -> Option<Batches> {
-        self.has_quarantine(life).await.then_some(())?;
+    pub(crate) async fn quarantined_committed(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+    ) -> Option<Batches> {
+        self.has_quarantine(partition).await.then_some(())?;
         let (committed, applied) = {
             let state = self.state();
             // After a snapshot, the entries that await their purge may be of another history.
             let last = state.applied.last_log_id?;
             let has_last = state.slots.get(&last.index).is_some_and(|it| it.entry.log_id == last);
-            (state.tracks.get(&life)?.committed, if has_last { last.index + 1 } else { 0 })
+            (state.partitions.get(&partition)?.committed, if has_last { last.index + 1 } else { 0 })
         };
         // The nearest proof is enough, because a run that reaches a later one contains it.
-        let mut proof = self.named(life, applied).into_iter().find(|end| end.offset > offset);
+        let mut anchor =
+            self.known_batch_ends(partition, applied).into_iter().find(|end| end.offset > offset);
         let mut next = offset;
-        while next < proof.map_or(committed, |it| it.offset) {
-            match self.read_local(life, next, 1).await {
-                Ok(Fetched::Missing(resume)) if resume > next => next = resume,
-                Ok(Fetched::Batches(found)) => {
-                    next = proof.insert(Batch::new(life, &found[0].0).end).offset
+        while next < anchor.map_or(committed, |it| it.offset) {
+            match self.read_local(partition, next, 1).await {
+                Ok(ReadOutcome::Missing(resume)) if resume > next => next = resume,
+                Ok(ReadOutcome::Batches(found)) => {
+                    next = anchor.insert(Batch::new(partition, &found[0].0).end).offset
                 }
                 _ => break,
             }
         }
-        let batches = self.proven(life, offset, proof?).await;
+        let batches = self.read_quarantined(partition, offset, anchor?).await;
         (batches.first()?.0.base_offset <= offset).then_some(batches)
     }
 
     /// The batches that the checkpoint, the applied state and the entries below `index` name, in order.
-    fn named(&self, life: Life, index: u64) -> Vec<End> {
+    fn known_batch_ends(&self, partition: PartitionIncarnation, index: u64) -> Vec<LogEnd> {
         let state = self.state();
         let batches = state.slots.range(..index).filter_map(|(_, slot)| batch_of(&slot.entry));
-        let mut ends: Vec<_> = batches.filter(|it| it.life == life).map(|it| it.end).collect();
-        let checkpointed = state.checkpoint.iter().flat_map(|it| &it.lives).find(|it| it.0 == life);
+        let mut ends: Vec<_> =
+            batches.filter(|it| it.partition == partition).map(|it| it.end).collect();
+        let checkpointed =
+            state.checkpoint.iter().flat_map(|it| &it.partitions).find(|it| it.0 == partition);
         ends.extend(checkpointed.map(|it| it.1));
-        ends.extend(state.tracks.get(&life).map(|track| track.applied));
+        ends.extend(state.partitions.get(&partition).map(|progress| progress.applied));
         ends.sort_by_key(|end| end.offset);
         ends
     }
 
-    async fn has_quarantine(&self, life: Life) -> bool {
-        self.with_quarantine(move |it| !it.is_empty(life.id())).await
+    async fn has_quarantine(&self, partition: PartitionIncarnation) -> bool {
+        self.with_quarantine(move |it| !it.is_empty(partition.id())).await
     }
 
     /// See [`Quarantine::read`].
-    async fn proven(&self, life: Life, offset: u64, proof: End) -> Batches {
-        let proof = (proof.offset, proof.timestamp);
-        let read = self
-            .with_quarantine(move |it| it.read(life.id(), offset, proof, events::salvage_failed));
-        whole_batches(read.await).collect()
+    async fn read_quarantined(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+        anchor: LogEnd,
+    ) -> Batches {
+        let anchor = (anchor.offset, anchor.timestamp);
+        let read = self.with_quarantine(move |it| {
+            it.read(partition.id(), offset, anchor, events::salvage_failed)
+        });
+        verified_batches(read.await).collect()
     }
 
     /// Occupies one thread at most, even if callers give up.
@@ -117,6 +143,6 @@ impl Store {
         read: impl FnOnce(&mut Quarantine) -> T + Send + 'static,
     ) -> T {
         let mut quarantine = Arc::clone(&self.quarantine).lock_owned().await;
-        blocking(move || Ok(read(&mut quarantine))).await.unwrap_or_default()
+        run_blocking(move || Ok(read(&mut quarantine))).await.unwrap_or_default()
     }
 }

@@ -13,32 +13,34 @@ use bytes::Bytes;
 use corelog::Ack;
 use corelog::format::BatchHeader;
 
-use super::calls::{Pending, failed};
-use super::discard::Discard;
-use super::place::Comparison;
+use super::discard::DiscardReason;
+use super::engine_calls::{PendingCalls, partition_error};
+use super::partition_writes::Comparison;
 use super::{Checkpoint, Store};
-use crate::entry::{Batch, Life};
+use crate::entry::{Batch, PartitionIncarnation};
 
 impl Store {
     /// True if partitions may hold batches of a snapshot that no checkpoint covers.
-    pub(crate) fn is_staging(&self) -> bool {
+    pub(crate) fn has_staged_batches(&self) -> bool {
         let state = self.state();
-        state.own.staging_until > state.checkpoint.as_ref().and_then(|it| it.index())
+        state.hard_state.staging_until > state.checkpoint.as_ref().and_then(|it| it.index())
     }
 
     /// True until the entries of every snapshot that has begun to arrive are applied.
-    pub(crate) fn is_receiving(&self) -> bool {
+    pub(crate) fn is_receiving_snapshot(&self) -> bool {
         let state = self.state();
-        state.own.staging_until >= Some(state.next_to_apply())
+        state.hard_state.staging_until >= Some(state.next_to_apply())
     }
 
     /// Imports the catalog. Returns the offset at which each of the snapshot's lives is to continue.
     pub(crate) async fn begin_staging(&self, snapshot: &Checkpoint) -> io::Result<Vec<u64>> {
-        if self.state().own.staging_until < snapshot.index() {
-            self.save_own(|own| own.staging_until = own.staging_until.max(snapshot.index()))
-                .await?;
+        if self.state().hard_state.staging_until < snapshot.index() {
+            self.save_hard_state(|hard_state| {
+                hard_state.staging_until = hard_state.staging_until.max(snapshot.index())
+            })
+            .await?;
         }
-        let mut disk = self.disk.lock().await;
+        let mut disk = self.write_lock.lock().await;
         let (applied, export) = &snapshot.catalog;
         let import = || async {
             match self.catalog.applied() < *applied {
@@ -48,126 +50,156 @@ impl Store {
         };
         let imported;
         (disk, imported) = self.change_catalog(disk, import).await;
-        self.check(imported.map_err(io::Error::other))?;
-        self.state().learn_proofs(snapshot);
-        self.check(self.lower_forks(|track| track.committed).await)?;
+        self.fail_on_error(imported.map_err(io::Error::other))?;
+        self.state().mark_proven_by_snapshot(snapshot);
+        self.fail_on_error(self.lower_forks(|progress| progress.committed).await)?;
         drop(disk);
         let mut state = self.state();
-        Ok(snapshot.lives.iter().map(|(life, ..)| state.track(*life).committed).collect())
+        Ok(snapshot
+            .partitions
+            .iter()
+            .map(|(partition, ..)| state.progress_mut(*partition).committed)
+            .collect())
     }
 
     /// The sender has deleted the batches below `start`, which is not beyond the snapshot.
-    pub(crate) fn stage_start(&self, life: Life, start: u64) {
-        self.with_track(life, |track| track.start = track.start.max(start));
+    pub(crate) fn stage_start_offset(&self, partition: PartitionIncarnation, start: u64) {
+        self.with_progress(partition, |progress| {
+            progress.start_offset = progress.start_offset.max(start)
+        });
     }
 
     /// Frees space before the rest of `snapshot` arrives: deletes below its starts, and lets tiering evict.
     pub(crate) async fn stage_deletions(&self, snapshot: &Checkpoint) -> io::Result<()> {
-        self.settle_staged().await?;
-        let (_disk, mut pending) = (self.disk.lock().await, Pending::default());
+        self.sync_staged().await?;
+        let (_disk, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         let delete = async {
-            for &(life, start) in snapshot.starts.iter().flatten() {
-                let (committed, held) = self.with_track(life, |it| (it.committed, it.held()));
+            for &(partition, start) in snapshot.starts.iter().flatten() {
+                let (committed, held) =
+                    self.with_progress(partition, |it| (it.committed, it.physical_end()));
                 // Hidden batches that reach beyond the start may belong to the log.
                 let start = if held > start { start.min(committed) } else { start };
-                if self.is_current(life) {
-                    self.stage_start(life, start);
-                    self.continue_at(life, start, None).await?;
-                    self.raise_starts(&[(life, start)], &mut pending).await?;
+                if self.is_current(partition) {
+                    self.stage_start_offset(partition, start);
+                    self.advance_over_gap(partition, start, None).await?;
+                    self.raise_start_offsets(&[(partition, start)], &mut pending).await?;
                 }
             }
             pending.finish(self).await
         };
-        self.check(delete.await)
+        self.fail_on_error(delete.await)
     }
 
     /// Stores consecutive committed batches. Offsets between the start and them become a hole.
-    pub(crate) async fn stage(&self, life: Life, batches: Vec<Bytes>) -> io::Result<()> {
-        let _disk = self.disk.lock().await;
-        let mut pending = Pending::default();
+    pub(crate) async fn stage_batches(
+        &self,
+        partition: PartitionIncarnation,
+        batches: Vec<Bytes>,
+    ) -> io::Result<()> {
+        let _disk = self.write_lock.lock().await;
+        let mut pending = PendingCalls::default();
         let stage = async {
-            for body in batches.into_iter().filter(|_| self.is_current(life)) {
-                self.stage_one(life, body, &mut pending).await?;
+            for body in batches.into_iter().filter(|_| self.is_current(partition)) {
+                self.stage_one(partition, body, &mut pending).await?;
             }
             pending.finish(self).await
         };
-        self.check(stage.await)
+        self.fail_on_error(stage.await)
     }
 
-    async fn stage_one(&self, life: Life, body: Bytes, pending: &mut Pending) -> io::Result<()> {
-        let batch = Batch::new(life, &BatchHeader::parse(&body).map_err(failed(life))?);
+    async fn stage_one(
+        &self,
+        partition: PartitionIncarnation,
+        body: Bytes,
+        pending: &mut PendingCalls,
+    ) -> io::Result<()> {
+        let batch =
+            Batch::new(partition, &BatchHeader::parse(&body).map_err(partition_error(partition))?);
         let (base, end, committed) =
-            (batch.base, batch.end.offset, self.state().track(life).committed);
+            (batch.base, batch.end.offset, self.state().progress_mut(partition).committed);
         if end <= committed {
             return Ok(());
         }
         // If this one is here, so are those before it.
-        if base > committed && self.compare(&batch).await? != Comparison::Same {
+        if base > committed && self.compare_with_stored(&batch).await? != Comparison::Same {
             pending.finish(self).await?;
-            self.continue_at(life, base, Some(&batch)).await?;
+            self.advance_over_gap(partition, base, Some(&batch)).await?;
         }
-        if base < self.with_track(life, |track| track.held()) {
-            self.confirm(&batch).await?;
+        if base < self.with_progress(partition, |progress| progress.physical_end()) {
+            self.confirm_or_truncate(&batch).await?;
         }
-        if self.state().track(life).stored < end {
-            self.store_batch(life, body, end, Ack::Appended, pending).await;
+        if self.state().progress_mut(partition).stored < end {
+            self.store_batch(partition, body, end, Ack::Appended, pending).await;
         }
         let mut state = self.state();
-        let track = state.track(life);
-        (track.committed, track.is_dirty) = (end, true);
+        let progress = state.progress_mut(partition);
+        (progress.committed, progress.is_dirty) = (end, true);
         Ok(())
     }
 
     /// Continues at `offset`, below which the sender has no more batches. `next` is its batch there.
     ///
     /// Offsets above the start become a hole, unless this node has batches for them and can prove those.
-    async fn continue_at(&self, life: Life, offset: u64, next: Option<&Batch>) -> io::Result<()> {
-        let start = self.with_track(life, |track| track.start);
-        let committed = || self.with_track(life, |track| track.committed);
+    async fn advance_over_gap(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+        next: Option<&Batch>,
+    ) -> io::Result<()> {
+        let start = self.with_progress(partition, |progress| progress.start_offset);
+        let committed = || self.with_progress(partition, |progress| progress.committed);
         if offset > committed().max(start) {
-            self.keep_proven(life, offset, next).await?;
+            self.keep_proven_batches(partition, offset, next).await?;
         }
         if offset > committed() {
-            self.cut(life, committed(), Discard::Unproven(offset)).await?;
+            self.truncate_partition(partition, committed(), DiscardReason::Unproven(offset))
+                .await?;
         }
         if offset <= committed() {
             return Ok(());
         }
         if start > committed() {
-            self.reset(life, start.min(offset)).await?;
+            self.reset_partition(partition, start.min(offset)).await?;
         }
-        self.leave_hole(life, offset).await?;
-        self.state().track(life).committed = offset;
+        self.leave_hole(partition, offset).await?;
+        self.state().progress_mut(partition).committed = offset;
         Ok(())
     }
 
     /// Makes what was staged durable, and then visible, so that tiering can free the disk.
-    pub(crate) async fn settle_staged(&self) -> io::Result<()> {
-        let ahead = |(life, track): (&Life, &super::state::Track)| {
-            (track.committed > track.applied.offset).then_some((*life, track.committed))
-        };
-        let staged: Vec<_> = self.state().tracks.iter().filter_map(ahead).collect();
-        let lives: Vec<_> = staged.iter().map(|(life, _)| *life).collect();
-        self.check(self.flush(&lives).await)?;
-        if self.state().own.staged != staged {
-            self.save_own(|own| own.staged.clone_from(&staged)).await?;
+    pub(crate) async fn sync_staged(&self) -> io::Result<()> {
+        let ahead =
+            |(partition, progress): (&PartitionIncarnation, &super::state::PartitionProgress)| {
+                (progress.committed > progress.applied.offset)
+                    .then_some((*partition, progress.committed))
+            };
+        let staged: Vec<_> = self.state().partitions.iter().filter_map(ahead).collect();
+        let partitions: Vec<_> = staged.iter().map(|(partition, _)| *partition).collect();
+        self.fail_on_error(self.flush_partitions(&partitions).await)?;
+        if self.state().hard_state.staged != staged {
+            self.save_hard_state(|hard_state| hard_state.staged.clone_from(&staged)).await?;
         }
-        let (_disk, mut pending) = (self.disk.lock().await, Pending::default());
-        for (life, end) in staged.into_iter().filter(|(life, _)| self.is_current(*life)) {
-            pending.submit(Some(life), || self.client.log(life.id()).set_visible(end)).await;
-            self.check(pending.limit(self).await)?;
+        let (_disk, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+        for (partition, end) in
+            staged.into_iter().filter(|(partition, _)| self.is_current(*partition))
+        {
+            pending
+                .submit(Some(partition), || self.client.log(partition.id()).set_visible(end))
+                .await;
+            self.fail_on_error(pending.finish_if_full(self).await)?;
         }
-        self.check(pending.finish(self).await)
+        self.fail_on_error(pending.finish(self).await)
     }
 
     /// All batches that the sender has of `snapshot` are staged.
     pub(crate) async fn finish_staging(&self, snapshot: &Checkpoint) -> io::Result<()> {
-        self.all_flushed().await;
+        self.wait_until_all_flushed().await;
         let finish = async {
-            let _disk = self.disk.lock().await;
-            for (life, end, _) in snapshot.lives.iter().filter(|(life, ..)| self.is_current(*life))
+            let _disk = self.write_lock.lock().await;
+            for (partition, end, _) in
+                snapshot.partitions.iter().filter(|(partition, ..)| self.is_current(*partition))
             {
-                self.continue_at(*life, end.offset, None).await?;
+                self.advance_over_gap(*partition, end.offset, None).await?;
             }
             let has_last = {
                 let state = self.state();
@@ -176,35 +208,39 @@ impl Store {
                     || state.applied.last_log_id >= snapshot.meta.last_log_id
             };
             // Otherwise, what is hidden beyond the snapshot is of entries that conflict with it.
-            if has_last { Ok(()) } else { self.cut_all(|_| 0).await }
+            if has_last { Ok(()) } else { self.truncate_partitions(|_| 0).await }
         };
-        self.check(finish.await)?;
-        self.settle_staged().await
+        self.fail_on_error(finish.await)?;
+        self.sync_staged().await
     }
 
     /// Makes a staged snapshot the applied state.
-    pub(super) async fn install(&self, snapshot: Arc<Checkpoint>) -> io::Result<()> {
-        let disk = self.disk.lock().await;
+    pub(super) async fn install_staged(&self, snapshot: Arc<Checkpoint>) -> io::Result<()> {
+        let disk = self.write_lock.lock().await;
         let (version, record) = snapshot.record.clone();
         self.set_record(version, record).await?;
         // Batches that were applied earlier belong to this checkpoint too.
-        let lives: Vec<_> = snapshot.lives.iter().map(|(life, ..)| *life).collect();
-        self.flush(&lives).await?;
-        self.save(Arc::clone(&snapshot)).await?;
+        let partitions: Vec<_> =
+            snapshot.partitions.iter().map(|(partition, ..)| *partition).collect();
+        self.flush_partitions(&partitions).await?;
+        self.save_checkpoint(Arc::clone(&snapshot)).await?;
         {
             let mut state = self.state();
             assert!(state.applied.last_log_id <= snapshot.meta.last_log_id, "a snapshot goes back");
             snapshot.restore(&mut state);
-            (state.all_stale_until, state.installed) = (Some(0), state.installed + 1);
+            (state.all_offsets_stale_until, state.snapshots_installed) =
+                (Some(0), state.snapshots_installed + 1);
         }
-        let (starts, mut pending) =
-            (lives.iter().map(|life| (*life, 0)).collect::<Vec<_>>(), Pending::default());
-        self.raise_starts(&starts, &mut pending).await?;
+        let (starts, mut pending) = (
+            partitions.iter().map(|partition| (*partition, 0)).collect::<Vec<_>>(),
+            PendingCalls::default(),
+        );
+        self.raise_start_offsets(&starts, &mut pending).await?;
         pending.finish(self).await?;
         drop(disk);
-        match self.is_staging() {
+        match self.has_staged_batches() {
             true => Ok(()),
-            false => self.save_own(|own| own.staged.clear()).await.map(drop),
+            false => self.save_hard_state(|hard_state| hard_state.staged.clear()).await.map(drop),
         }
     }
 }

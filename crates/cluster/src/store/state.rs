@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Checkpoint;
 use super::forks::Fork;
-use crate::clock::Plausible;
+use crate::clock::ClockBounds;
 use crate::entry::{
-    Batch, Command, Consumer, End, Entry, Level, Life, LogId, Meta, Vote, batch_of, batch_of_mut,
-    weight,
+    Batch, ClusterLevel, Command, Consumer, Entry, LogEnd, LogId, PartitionIncarnation,
+    SnapshotMeta, Vote, batch_of, batch_of_mut, estimated_bytes,
 };
 
 /// Bytes of flushed batches that stay in memory for followers that have yet to get them.
@@ -22,7 +22,7 @@ const CACHE_BYTES: usize = 64 << 20;
 
 /// What a node knows about itself. The entry log holds it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Own {
+pub(crate) struct HardState {
     /// Chosen with the entry log, so a node that has lost its vote is another node.
     pub(crate) id: u64,
     pub(crate) cluster: Option<u128>,
@@ -31,50 +31,50 @@ pub(crate) struct Own {
     /// Until a checkpoint reaches this index, partitions may hold batches of a snapshot.
     pub(super) staging_until: Option<u64>,
     /// How far those batches are durable, and may be visible.
-    pub(super) staged: Vec<(Life, u64)>,
+    pub(super) staged: Vec<(PartitionIncarnation, u64)>,
     /// It may have lost entries that it had acknowledged. This has a record of its own.
     #[serde(skip)]
     pub(crate) is_suspect: bool,
 }
 
 /// An entry. Its batch, if it has one, keeps its body until it is evicted.
-pub(crate) struct Slot {
+pub(crate) struct EntrySlot {
     pub(crate) entry: Entry,
     /// Where its records begin in the entry log; `None` until they are written.
-    pub(super) at: Option<u64>,
+    pub(super) wal_offset: Option<u64>,
     /// Its batch is at that offset too.
     pub(super) is_inline: bool,
 }
 
 /// One life of a partition.
 #[derive(Default)]
-pub(crate) struct Track {
+pub(crate) struct PartitionProgress {
     /// The end after all entries of the log.
-    pub(super) tail: End,
-    pub(super) applied: End,
+    pub(super) tail: LogEnd,
+    pub(super) applied: LogEnd,
     /// The partition's end once the calls in flight are done.
     pub(super) stored: u64,
     /// What the partition holds below this offset is committed, whatever the log says.
     pub(crate) committed: u64,
     /// The committed start. At level 1 it is not stored.
-    pub(crate) start: u64,
+    pub(crate) start_offset: u64,
     /// On a suspect node, the batches from `stored` up to here have lost their entries.
     pub(super) unconfirmed_end: u64,
     /// The end in the last snapshot that has begun to arrive.
-    pub(super) snapshot_end: End,
+    pub(super) snapshot_end: LogEnd,
     /// A snapshot has proved that the entries for the offsets below this one are committed.
-    pub(super) proven_entries: u64,
+    pub(super) proven_end: u64,
     /// The indexes of entries whose batches may not be in the partition yet.
-    pub(super) unplaced: VecDeque<u64>,
+    pub(super) pending_entries: VecDeque<u64>,
     /// It has applied batches that no checkpoint has flushed.
     pub(super) is_dirty: bool,
     /// As they are stored, oldest first.
     pub(super) forks: Vec<Fork>,
     /// The replicated consumer offsets. The engine's follow them.
-    pub(crate) offsets: BTreeMap<Consumer, u64>,
+    pub(crate) consumer_offsets: BTreeMap<Consumer, u64>,
 }
 
-impl Track {
+impl PartitionProgress {
     /// Notes that the partition holds committed batches up to `end`.
     pub(super) fn commit(&mut self, end: u64) {
         (self.committed, self.stored) = (self.committed.max(end), self.stored.max(end));
@@ -82,51 +82,51 @@ impl Track {
     }
 
     /// The partition's end, with the batches that have lost their entries.
-    pub(crate) fn held(&self) -> u64 {
+    pub(crate) fn physical_end(&self) -> u64 {
         self.stored.max(self.unconfirmed_end)
     }
 }
 
 #[derive(Default)]
 pub(crate) struct State {
-    pub(crate) own: Own,
-    pub(crate) slots: BTreeMap<u64, Slot>,
+    pub(crate) hard_state: HardState,
+    pub(crate) slots: BTreeMap<u64, EntrySlot>,
     pub(crate) purged: Option<LogId>,
-    pub(crate) tracks: HashMap<Life, Track>,
+    pub(crate) partitions: HashMap<PartitionIncarnation, PartitionProgress>,
     /// The last applied entry and membership.
-    pub(crate) applied: Meta,
+    pub(crate) applied: SnapshotMeta,
     /// The index of the last entry that this run has finished applying. It is set before the responses.
-    pub(crate) finished: u64,
+    pub(crate) last_finished_index: u64,
     /// The embedder's record, and the index of the entry that set it.
     pub(crate) record: (u64, Bytes),
     /// At the start, the embedder had the record of this entry. Earlier ones must not undo it.
-    pub(super) record_ahead: u64,
+    pub(super) startup_record_index: u64,
     pub(crate) checkpoint: Option<Arc<Checkpoint>>,
     /// Consumer offsets that may differ in the engine.
-    pub(crate) stale: HashSet<(Life, Consumer)>,
+    pub(crate) stale_offsets: HashSet<(PartitionIncarnation, Consumer)>,
     /// Any of them may differ. They are compared once the entries below this index are applied.
-    pub(crate) all_stale_until: Option<u64>,
+    pub(crate) all_offsets_stale_until: Option<u64>,
     /// Bytes written to the entry log since the last checkpoint began.
     pub(crate) logged_bytes: usize,
     /// Snapshots that this run has installed.
-    pub(crate) installed: u64,
-    pub(crate) level: Level,
+    pub(crate) snapshots_installed: u64,
+    pub(crate) level: ClusterLevel,
     /// The index of the entry that raised the level in this run.
     pub(super) upgraded_at: u64,
     /// No entry from this index on changes the catalog.
     pub(super) catalog_end: u64,
     /// A partition may begin above its committed start.
-    pub(crate) are_starts_unchecked: bool,
+    pub(crate) are_start_offsets_unchecked: bool,
     /// The engine's last count of the messages to check or copy, plus the holes that were made since.
     pub(crate) missing_messages: u64,
     /// A change of the catalog waits for a backup.
     pub(crate) awaits_backup: bool,
     /// Followers that need an entry below this index have postponed its purge for too long.
-    pub(crate) overdue_below: u64,
+    pub(crate) purge_overdue_below: u64,
     /// Bounds the timestamps that this node gives.
-    pub(crate) clock: Option<Plausible>,
+    pub(crate) clock_bounds: Option<ClockBounds>,
     /// How long it took to store the last vote.
-    pub(crate) vote_time: Duration,
+    pub(crate) vote_save_time: Duration,
     /// The engine calls that applying entries has completed.
     pub(super) applied_calls: u64,
     cached_bytes: usize,
@@ -135,8 +135,11 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(super) fn track(&mut self, life: Life) -> &mut Track {
-        self.tracks.entry(life).or_default()
+    pub(super) fn progress_mut(
+        &mut self,
+        partition: PartitionIncarnation,
+    ) -> &mut PartitionProgress {
+        self.partitions.entry(partition).or_default()
     }
 
     pub(super) fn batch(&self, index: u64) -> Option<&Batch> {
@@ -144,14 +147,19 @@ impl State {
     }
 
     /// The batches of `life` in the entry log that overlap `offsets`, each with its position there.
-    pub(super) fn inline_batches(&self, life: Life, offsets: Range<u64>) -> Vec<(Batch, u64)> {
+    pub(super) fn inline_batches(
+        &self,
+        partition: PartitionIncarnation,
+        offsets: Range<u64>,
+    ) -> Vec<(Batch, u64)> {
         if offsets.is_empty() {
             return Vec::new();
         }
         let overlaps = |it: &Batch| it.base < offsets.end && offsets.start < it.end.offset;
-        let find = |slot: &Slot| {
-            let batch = batch_of(&slot.entry).filter(|it| it.life == life && overlaps(it))?;
-            Some((batch.clone(), slot.at.filter(|_| slot.is_inline)?))
+        let find = |slot: &EntrySlot| {
+            let batch =
+                batch_of(&slot.entry).filter(|it| it.partition == partition && overlaps(it))?;
+            Some((batch.clone(), slot.wal_offset.filter(|_| slot.is_inline)?))
         };
         self.slots.values().filter_map(find).collect()
     }
@@ -171,21 +179,22 @@ impl State {
     /// Bytes of the applied entries from `index` on, as far as the log has them.
     pub(crate) fn applied_bytes_from(&self, index: u64) -> u64 {
         let slots = self.slots.range(index..self.next_to_apply().max(index));
-        slots.map(|(_, slot)| weight(&slot.entry, true) as u64).sum()
+        slots.map(|(_, slot)| estimated_bytes(&slot.entry, true) as u64).sum()
     }
 
     /// Bytes that applying the entries will add to the partitions.
-    pub(crate) fn unplaced_bytes(&self) -> u64 {
+    pub(crate) fn pending_partition_bytes(&self) -> u64 {
         let batches =
             self.slots.range(self.next_to_apply()..).filter_map(|it| batch_of(&it.1.entry));
-        let stored = |life| self.tracks.get(&life).map_or(0, |track| track.stored);
-        let unplaced = batches.filter(|it| !it.is_hollow && it.base >= stored(it.life));
-        unplaced.map(|it| u64::from(it.len)).sum()
+        let stored =
+            |partition| self.partitions.get(&partition).map_or(0, |progress| progress.stored);
+        let pending = batches.filter(|it| !it.lacks_payload && it.base >= stored(it.partition));
+        pending.map(|it| u64::from(it.len)).sum()
     }
 
-    pub(super) fn push(&mut self, slot: Slot) {
+    pub(super) fn push(&mut self, slot: EntrySlot) {
         if let Some(batch) = batch_of(&slot.entry) {
-            self.track(batch.life).tail = batch.end;
+            self.progress_mut(batch.partition).tail = batch.end;
             self.cached_bytes += batch.body.as_ref().map_or(0, Bytes::len);
         }
         if matches!(slot.entry.payload, EntryPayload::Normal(Command::Catalog(_))) {
@@ -198,11 +207,14 @@ impl State {
     /// Drops the entries from `index` on.
     pub(super) fn truncate(&mut self, index: u64) {
         let dropped = self.slots.split_off(&index);
-        assert!(index > self.finished || self.finished == 0, "applied entry {index} is truncated");
+        assert!(
+            index > self.last_finished_index || self.last_finished_index == 0,
+            "applied entry {index} is truncated"
+        );
         self.uncache(&dropped);
         self.catalog_end = self.catalog_end.min(index);
-        self.all_stale_until = self.all_stale_until.map(|until| until.min(index));
-        self.retrace();
+        self.all_offsets_stale_until = self.all_offsets_stale_until.map(|until| until.min(index));
+        self.recompute_tails();
     }
 
     /// Drops the entries up to `last`.
@@ -214,14 +226,14 @@ impl State {
     }
 
     /// Derives each life's tail from the entries that are not applied.
-    pub(super) fn retrace(&mut self) {
+    pub(super) fn recompute_tails(&mut self) {
         let (first, slots) = (self.next_to_apply(), &self.slots);
-        for track in self.tracks.values_mut() {
-            track.tail = track.applied;
-            track.unplaced.retain(|index| *index >= first && slots.contains_key(index));
+        for progress in self.partitions.values_mut() {
+            progress.tail = progress.applied;
+            progress.pending_entries.retain(|index| *index >= first && slots.contains_key(index));
         }
         for batch in slots.range(first..).filter_map(|(_, slot)| batch_of(&slot.entry)) {
-            self.tracks.entry(batch.life).or_default().tail = batch.end;
+            self.partitions.entry(batch.partition).or_default().tail = batch.end;
         }
     }
 
@@ -237,7 +249,7 @@ impl State {
         }
     }
 
-    fn uncache(&mut self, dropped: &BTreeMap<u64, Slot>) {
+    fn uncache(&mut self, dropped: &BTreeMap<u64, EntrySlot>) {
         let bodies = dropped.values().filter_map(|slot| batch_of(&slot.entry)?.body.as_ref());
         self.cached_bytes -= bodies.map(Bytes::len).sum::<usize>();
     }

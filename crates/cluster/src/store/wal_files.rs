@@ -9,29 +9,29 @@ use corelog::format::{FRAME_HEADER_LEN, QUARANTINE_DIR};
 use corelog::streams::rebuild_catalog;
 use corelog::{Engine, Limits, Quarantine, TopicConfig, durable};
 
-use super::wal::{LOG, MIB, Record, SEGMENT_BYTES};
+use super::wal::{MIB, Record, SEGMENT_BYTES, WAL_PARTITION};
 use crate::{Options, events};
 
-pub(crate) const NAME: &str = "log";
+pub(crate) const DIR_NAME: &str = "log";
 
 /// Opens the engine of the entry log in the cluster's folder `dir`.
 pub(crate) fn open(dir: &Path, options: &Options) -> io::Result<Engine> {
-    let root = dir.join(NAME);
-    if files(&partition_dir(&root))?.is_empty() {
+    let root = dir.join(DIR_NAME);
+    if list_files(&partition_dir(&root))?.is_empty() {
         // It has no record left. The node's identity shows whether it ever had one.
-        remove(&root)?;
+        remove_dir_if_exists(&root)?;
     }
     let engine = match open_engine(&root, options) {
         Err(OpenError::Catalog(error))
             if !matches!(error, CatalogError::Io(_) | CatalogError::Newer { .. }) =>
         {
-            rebuild_catalog(&root, topic()).map_err(io::Error::other)?;
+            rebuild_catalog(&root, topic_config()).map_err(io::Error::other)?;
             events::state_repaired("the entry log's catalog");
             open_engine(&root, options)
         }
         opened => opened,
     };
-    with_topic(engine.map_err(io::Error::other)?)
+    ensure_topic(engine.map_err(io::Error::other)?)
 }
 
 fn open_engine(root: &Path, options: &Options) -> Result<Engine, OpenError> {
@@ -50,18 +50,18 @@ fn open_engine(root: &Path, options: &Options) -> Result<Engine, OpenError> {
     builder.strict_directories(true).open()
 }
 
-fn with_topic(engine: Engine) -> io::Result<Engine> {
+fn ensure_topic(engine: Engine) -> io::Result<Engine> {
     let catalog = engine.client().catalog();
     if catalog.stream(0).is_none() {
         catalog.create_stream("cluster").wait().map_err(io::Error::other)?;
     }
     if catalog.topic(0, 0).is_none() {
-        catalog.create_topic(0, "entries", topic()).wait().map_err(io::Error::other)?;
+        catalog.create_topic(0, "entries", topic_config()).wait().map_err(io::Error::other)?;
     }
     Ok(engine)
 }
 
-fn topic() -> TopicConfig {
+fn topic_config() -> TopicConfig {
     TopicConfig {
         enforce_fsync: true,
         segment_bytes: SEGMENT_BYTES as u64,
@@ -70,15 +70,18 @@ fn topic() -> TopicConfig {
 }
 
 fn partition_dir(root: &Path) -> PathBuf {
-    root.join(format!("streams/{}/topics/{}/partitions/{}", LOG.stream, LOG.topic, LOG.partition))
+    root.join(format!(
+        "streams/{}/topics/{}/partitions/{}",
+        WAL_PARTITION.stream, WAL_PARTITION.topic, WAL_PARTITION.partition
+    ))
 }
 
 /// True if recovery has truncated records that were durable. The log now ends at the offset `end`, and
 /// holds the entries below `next_index`.
 pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result<bool> {
-    let quarantine = Quarantine::new(&dir.join(NAME));
-    let mut is_lost = quarantine.altered(LOG)?.contains(&end);
-    quarantine.for_each(LOG, |before, batch| {
+    let quarantine = Quarantine::new(&dir.join(DIR_NAME));
+    let mut is_lost = quarantine.altered(WAL_PARTITION)?.contains(&end);
+    quarantine.for_each(WAL_PARTITION, |before, batch| {
         // A user's batch inside a torn record follows the id of a piece, unless that was torn too.
         let is_inline = before.len() == FRAME_HEADER_LEN && before[8..24] == [0xff; 16];
         let is_later = !is_inline && batch.first_offset() > end;
@@ -92,12 +95,12 @@ pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result
 }
 
 /// Links the log's files into `damaged/`, in place of those of an earlier damage.
-pub(super) fn keep_damaged(dir: &Path) -> io::Result<()> {
-    let (log, kept) = (partition_dir(&dir.join(NAME)), dir.join("damaged"));
-    remove(&kept)?;
+pub(super) fn preserve_damaged_files(dir: &Path) -> io::Result<()> {
+    let (log, kept) = (partition_dir(&dir.join(DIR_NAME)), dir.join("damaged"));
+    remove_dir_if_exists(&kept)?;
     for (from, to) in ["", QUARANTINE_DIR].map(|name| (log.join(name), kept.join(name))) {
         fs::create_dir(&to)?;
-        for path in files(&from)? {
+        for path in list_files(&from)? {
             fs::hard_link(&path, to.join(path.file_name().unwrap_or_default()))?;
         }
     }
@@ -106,10 +109,12 @@ pub(super) fn keep_damaged(dir: &Path) -> io::Result<()> {
 
 /// Deletes what recovery has set aside, so that a later start does not take it as evidence.
 pub(super) fn clear_quarantine(dir: &Path) -> io::Result<()> {
-    Ok(durable::remove_matching(&partition_dir(&dir.join(NAME)), |name| name == QUARANTINE_DIR)?)
+    Ok(durable::remove_matching(&partition_dir(&dir.join(DIR_NAME)), |name| {
+        name == QUARANTINE_DIR
+    })?)
 }
 
-fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+fn list_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?.collect::<io::Result<Vec<_>>>()?,
@@ -117,7 +122,7 @@ fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(entries.iter().map(fs::DirEntry::path).filter(|path| !path.is_dir()).collect())
 }
 
-fn remove(dir: &Path) -> io::Result<()> {
+fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

@@ -8,53 +8,60 @@ use openraft::storage::IOFlushed;
 use tokio::sync::mpsc;
 
 use super::Store;
-use super::calls::{Pending, failed};
-use super::place::Comparison;
+use super::engine_calls::{PendingCalls, partition_error};
+use super::partition_writes::Comparison;
 use super::wal::{Record, Wal};
-use crate::entry::{Batch, Types, batch_of, weight};
+use crate::entry::{Batch, Types, batch_of, estimated_bytes};
 
 /// A batch of at least this many bytes is written only to its partition. For a smaller one, a second
 /// copy costs less than a sync of its own.
-pub(crate) const REFERENCE_BYTES: u32 = 64 << 10;
+pub(crate) const BY_REFERENCE_BYTES_MIN: u32 = 64 << 10;
 /// Groups of appends whose writes are in flight. Those that wait meanwhile become one group.
 const GROUPS_IN_FLIGHT: usize = 8;
 
 /// One append.
-pub(super) struct Job {
+pub(super) struct WriteJob {
     pub(super) indexes: Vec<u64>,
     pub(super) callback: IOFlushed<Types>,
 }
 
 impl Store {
     /// Runs until a write fails. openraft bounds the entries that wait in `jobs`.
-    pub(super) async fn write_all(&self, mut jobs: mpsc::UnboundedReceiver<Job>) -> io::Result<()> {
-        let (written, mut to_report) = mpsc::channel::<(Vec<Job>, Pending)>(GROUPS_IN_FLIGHT);
+    pub(super) async fn run_writer(
+        &self,
+        mut jobs: mpsc::UnboundedReceiver<WriteJob>,
+    ) -> io::Result<()> {
+        let (written, mut to_report) =
+            mpsc::channel::<(Vec<WriteJob>, PendingCalls)>(GROUPS_IN_FLIGHT);
         let write = async {
-            while let Ok(room) = written.reserve().await {
-                let (mut group, mut pending) = (Vec::new(), Pending::default());
+            while let Ok(permit) = written.reserve().await {
+                let (mut group, mut pending) = (Vec::new(), PendingCalls::default());
                 jobs.recv_many(&mut group, 256).await;
-                let mut wal = self.disk.lock().await;
+                let mut wal = self.write_lock.lock().await;
                 for index in group.iter().flat_map(|job| &job.indexes) {
                     self.write_entry(&mut wal, *index, &mut pending).await?;
                 }
                 wal.write(&mut pending).await?;
-                room.send((group, pending));
+                permit.send((group, pending));
             }
             Ok(())
         };
         let report = async {
             while let Some((group, mut pending)) = to_report.recv().await {
                 pending.finish(self).await?;
-                for Job { indexes, callback } in group {
+                for WriteJob { indexes, callback } in group {
                     if let Some(last) = indexes.last() {
-                        let is_written =
-                            self.state().slots.get(last).is_some_and(|slot| slot.at.is_some());
+                        let is_written = self
+                            .state()
+                            .slots
+                            .get(last)
+                            .is_some_and(|slot| slot.wal_offset.is_some());
                         assert!(is_written, "entry {last} is reported as flushed without a record");
                         self.flushed.send_replace(last + 1);
                     }
                     callback.io_completed(Ok(()));
                 }
-                self.release(0);
+                self.evict_cached_batches(0);
             }
             Ok(())
         };
@@ -62,7 +69,7 @@ impl Store {
     }
 
     /// Frees the cached batches below `unwanted`, and more if the cache is full.
-    pub(crate) fn release(&self, unwanted: u64) {
+    pub(crate) fn evict_cached_batches(&self, unwanted: u64) {
         let flushed = *self.flushed.borrow();
         self.state().evict(unwanted, flushed);
     }
@@ -71,58 +78,66 @@ impl Store {
         &self,
         wal: &mut Wal,
         index: u64,
-        pending: &mut Pending,
+        pending: &mut PendingCalls,
     ) -> io::Result<()> {
         let entry = self.state().slots[&index].entry.clone();
         let has_bytes =
-            batch_of(&entry).is_none_or(|batch| batch.is_hollow || batch.body.is_some());
+            batch_of(&entry).is_none_or(|batch| batch.lacks_payload || batch.body.is_some());
         assert!(has_bytes, "the batch of entry {index} was evicted before it was flushed");
         let mut inline_at = None;
         if let Some(batch) = batch_of(&entry)
             && !self.write_by_reference(batch, pending).await?
         {
-            self.state().track(batch.life).unplaced.push_back(index);
+            self.state().progress_mut(batch.partition).pending_entries.push_back(index);
             if let Some(body) = &batch.body {
                 // Once it is durable, a batch that was damaged in transit could never be applied.
-                admit(body).map_err(failed(batch.life))?;
-                inline_at = Some(wal.inline(body, pending).await?);
+                admit(body).map_err(partition_error(batch.partition))?;
+                inline_at = Some(wal.add_inline_batch(body, pending).await?);
             }
         }
-        let (bytes, flushed) = (weight(&entry, inline_at.is_some()), *self.flushed.borrow());
-        let at = wal.record(&Record::Entry { entry, inline_at, flushed }, pending).await?;
+        let (bytes, flushed) =
+            (estimated_bytes(&entry, inline_at.is_some()), *self.flushed.borrow());
+        let at = wal.add_record(&Record::Entry { entry, inline_at, flushed }, pending).await?;
         let mut state = self.state();
         state.logged_bytes += bytes;
         let slot = state.slots.get_mut(&index).expect("an entry stays until it is flushed");
-        (slot.at, slot.is_inline) = (Some(inline_at.unwrap_or(at)), inline_at.is_some());
+        (slot.wal_offset, slot.is_inline) = (Some(inline_at.unwrap_or(at)), inline_at.is_some());
         Ok(())
     }
 
     /// True if `batch` can go straight into its partition, without a copy in the entry log.
-    pub(super) fn can_reference(&self, batch: &Batch) -> bool {
-        batch.len >= REFERENCE_BYTES
-            && self.is_current(batch.life)
-            && !self.awaits_hollow(batch.life)
+    pub(super) fn can_write_by_reference(&self, batch: &Batch) -> bool {
+        batch.len >= BY_REFERENCE_BYTES_MIN
+            && self.is_current(batch.partition)
+            && !self.has_pending_entry_without_payload(batch.partition)
     }
 
     /// False if the batch is small or hollow, or its partition cannot take it before more is applied.
-    async fn write_by_reference(&self, batch: &Batch, pending: &mut Pending) -> io::Result<bool> {
-        let unconfirmed = self.with_track(batch.life, |track| track.stored..track.unconfirmed_end);
+    async fn write_by_reference(
+        &self,
+        batch: &Batch,
+        pending: &mut PendingCalls,
+    ) -> io::Result<bool> {
+        let unconfirmed = self
+            .with_progress(batch.partition, |progress| progress.stored..progress.unconfirmed_end);
         if unconfirmed.contains(&batch.base)
-            && self.is_current(batch.life)
-            && self.confirm(batch).await? == Comparison::Unreadable
+            && self.is_current(batch.partition)
+            && self.confirm_or_truncate(batch).await? == Comparison::Unreadable
         {
             return Ok(false);
         }
-        let Some(body) = batch.body.clone().filter(|_| self.can_reference(batch)) else {
+        let Some(body) = batch.body.clone().filter(|_| self.can_write_by_reference(batch)) else {
             return Ok(false);
         };
-        let life = batch.life;
-        self.place(life, u64::MAX, pending).await?;
-        let stored = self.state().track(life).stored;
+        let partition = batch.partition;
+        self.append_pending_batches(partition, u64::MAX, pending).await?;
+        let stored = self.state().progress_mut(partition).stored;
         if stored >= batch.end.offset {
-            pending.submit(Some(life), || self.client.flush(life.id(), Ack::Durable)).await;
+            pending
+                .submit(Some(partition), || self.client.flush(partition.id(), Ack::Durable))
+                .await;
         } else {
-            self.store_batch(life, body, batch.end.offset, Ack::Durable, pending).await;
+            self.store_batch(partition, body, batch.end.offset, Ack::Durable, pending).await;
         }
         Ok(true)
     }

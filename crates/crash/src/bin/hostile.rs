@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     runtime::choose(args.runtime);
     if args.journal {
-        damage::listen();
+        damage::install_subscriber();
     }
     let begin = Instant::now();
     let campaign = Campaign {
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
         seed: args.seed,
         journal: args.journal,
         rounds: args.rounds.unwrap_or(if args.minutes.is_some() { u64::MAX } else { 20 }),
-        until: args
+        deadline: args
             .minutes
             .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),
     };
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             println!("{failure}");
-            ExitCode::from(if failure.is_broken_promise() { 1 } else { 2 })
+            ExitCode::from(if failure.is_violation() { 1 } else { 2 })
         }
     }
 }

@@ -85,7 +85,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     runtime::choose(args.runtime);
     if args.journal {
-        damage::listen();
+        damage::install_subscriber();
     }
     let begin = Instant::now();
     let exe = match std::env::current_exe() {
@@ -100,14 +100,14 @@ fn main() -> ExitCode {
         dir: args.dir,
         seed: args.seed,
         rounds: args.rounds.unwrap_or(if args.minutes.is_some() { u64::MAX } else { 100 }),
-        until: args
+        deadline: args
             .minutes
             .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),
         partitions: args.partitions,
         shards: args.shards,
         journal: args.journal,
         producers: args.producers,
-        copies: args.copies,
+        keep_copy: args.copies,
     };
     let (summary, result) = campaign.run();
     println!("{summary}");
@@ -117,7 +117,7 @@ fn main() -> ExitCode {
         Err(failure) => {
             println!("{failure}");
             println!("  evidence: {}", campaign.dir.display());
-            ExitCode::from(if failure.is_broken_promise() { 1 } else { 2 })
+            ExitCode::from(if failure.is_violation() { 1 } else { 2 })
         }
     }
 }

@@ -9,8 +9,8 @@ use corelog::machine::Runtime;
 use corelog_crash::power::device::FileSystem;
 use corelog_crash::power::machine::{self, Trouble};
 use corelog_crash::power::plan::Plan;
-use corelog_crash::power::round::{Failed, Rig, replay};
-use corelog_crash::power::tally::{Tally, verdict_line};
+use corelog_crash::power::round::{Harness, RoundError, replay};
+use corelog_crash::power::stats::{PowerCutStats, format_check_stats};
 use corelog_crash::power::{replica, verify, writer};
 use corelog_crash::{damage, runtime};
 use rustix::process::{Signal, set_parent_process_death_signal};
@@ -104,31 +104,31 @@ fn main() -> ExitCode {
     let args = Args::parse();
     runtime::choose(args.runtime);
     let done = match args.what {
-        What::Run(run) => begin(run),
-        What::Replay { dir, work } => again(&dir, &work),
+        What::Run(run) => run_campaign(run),
+        What::Replay { dir, work } => replay_saved_image(&dir, &work),
         What::Write { seed, dir, journal } => {
-            child(|| writer::write(&Plan::draw(seed, journal), &dir))
+            run_as_child(|| writer::write(&Plan::generate(seed, journal), &dir))
         }
-        What::Verify { seed, dir, ledger, journal } => child(|| {
+        What::Verify { seed, dir, ledger, journal } => run_as_child(|| {
             if journal {
-                damage::listen();
+                damage::install_subscriber();
             }
-            let verdict = verify::verify(&Plan::draw(seed, journal), &dir, &ledger)?;
-            println!("{}", verdict_line(&verdict));
+            let stats = verify::verify(&Plan::generate(seed, journal), &dir, &ledger)?;
+            println!("{}", format_check_stats(&stats));
             Ok(())
         }),
-        What::WriteReplica { seed, dir } => child(|| replica::write(seed, &dir)),
+        What::WriteReplica { seed, dir } => run_as_child(|| replica::write(seed, &dir)),
         What::VerifyReplica { seed, dir, done, begun } => {
-            child(|| replica::verify(seed, &dir, done, begun))
+            run_as_child(|| replica::verify(seed, &dir, done, begun))
         }
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failed::Engine { report }) => {
+        Err(RoundError::Engine { report }) => {
             eprintln!("{report}");
             ExitCode::from(1)
         }
-        Err(Failed::Rig(trouble)) => {
+        Err(RoundError::Harness(trouble)) => {
             eprintln!("corelog-powercut: {trouble}");
             ExitCode::from(2)
         }
@@ -136,13 +136,13 @@ fn main() -> ExitCode {
 }
 
 /// A process that ends when the one that started it does.
-fn child(run: impl FnOnce() -> Result<(), String>) -> Result<(), Failed> {
+fn run_as_child(run: impl FnOnce() -> Result<(), String>) -> Result<(), RoundError> {
     let tied = set_parent_process_death_signal(Some(Signal::KILL));
-    tied.map_err(|error| Failed::Engine { report: error.to_string() })?;
-    run().map_err(|report| Failed::Engine { report })
+    tied.map_err(|error| RoundError::Engine { report: error.to_string() })?;
+    run().map_err(|report| RoundError::Engine { report })
 }
 
-fn program() -> Result<PathBuf, Trouble> {
+fn current_program() -> Result<PathBuf, Trouble> {
     let found = std::env::current_exe();
     found.map_err(|error| Trouble {
         doing: "locate its own executable".into(),
@@ -151,25 +151,26 @@ fn program() -> Result<PathBuf, Trouble> {
 }
 
 /// An absolute path, so that it is the same for every process.
-fn directory(path: PathBuf) -> Result<PathBuf, Trouble> {
+fn create_absolute_dir(path: PathBuf) -> Result<PathBuf, Trouble> {
     let made = std::fs::create_dir_all(&path).and_then(|()| path.canonicalize());
     made.map_err(|error| Trouble::new("make", &path, &error))
 }
 
-fn begin(run: Run) -> Result<(), Failed> {
+fn run_campaign(run: Run) -> Result<(), RoundError> {
     let systems = run.fs.map_or(vec![FileSystem::Ext4, FileSystem::Xfs], |fs| vec![fs]);
     let programs: Vec<&str> = systems.iter().map(|fs| fs.mkfs()).collect();
     machine::check(&programs)?;
     machine::apart()?;
-    let work = directory(run.work)?;
-    let keep = run.keep.map_or(Ok(work.clone()), directory)?;
-    let mut rigs = Vec::new();
+    let work_dir = create_absolute_dir(run.work)?;
+    let keep = run.keep.map_or(Ok(work_dir.clone()), create_absolute_dir)?;
+    let mut harnesses = Vec::new();
     for fs in systems {
-        let pristine = fs.make(&work)?;
-        let (program, work, keep) = (program()?, work.clone(), keep.clone());
-        let Run { cuts, lies, journal, .. } = run;
-        let rig = Rig { program, work, keep, fs, pristine, cuts, lies, journal };
-        rigs.push((rig, Tally::default(), replica::Tally::default()));
+        let pristine = fs.create_image(&work_dir)?;
+        let (program, work_dir, keep) = (current_program()?, work_dir.clone(), keep.clone());
+        let Run { cuts, lies: ignored_flushes, journal, .. } = run;
+        let harness =
+            Harness { program, work_dir, keep, fs, pristine, cuts, ignored_flushes, journal };
+        harnesses.push((harness, PowerCutStats::default(), replica::ReplicaStats::default()));
     }
     let began = Instant::now();
     let rounds = run.rounds.unwrap_or(if run.minutes.is_some() { u64::MAX } else { 10 });
@@ -177,30 +178,30 @@ fn begin(run: Run) -> Result<(), Failed> {
         run.minutes.map(|minutes| Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9)));
     let mut done = Ok(());
     'all: for seed in (run.seed..).take(rounds.try_into().unwrap_or(usize::MAX)) {
-        for (rig, tally, replica_tally) in &mut rigs {
+        for (harness, stats, replica_stats) in &mut harnesses {
             done = match run.replica {
-                true => replica::round(rig, seed, replica_tally),
-                false => rig.round(seed, tally),
+                true => replica::round(harness, seed, replica_stats),
+                false => harness.run_round(seed, stats),
             };
             if done.is_err() || minutes.is_some_and(|minutes| began.elapsed() > minutes) {
                 break 'all;
             }
         }
     }
-    for (rig, tally, replica_tally) in &rigs {
-        let tally = if run.replica { replica_tally.to_string() } else { tally.to_string() };
-        println!("{}: {tally}", rig.fs.name());
+    for (harness, stats, replica_stats) in &harnesses {
+        let stats = if run.replica { replica_stats.to_string() } else { stats.to_string() };
+        println!("{}: {stats}", harness.fs.name());
     }
     let (seed, runtime) = (run.seed, runtime::chosen());
     println!("seeds from {seed}, runtime {runtime}, {:.0} s", began.elapsed().as_secs_f64());
     done
 }
 
-fn again(dir: &std::path::Path, work: &std::path::Path) -> Result<(), Failed> {
+fn replay_saved_image(dir: &std::path::Path, work: &std::path::Path) -> Result<(), RoundError> {
     machine::check(&[])?;
     machine::apart()?;
-    let replay = if replica::is_kept_in(dir) { replica::replay } else { replay };
-    replay(&program()?, &directory(work.to_owned())?, dir)?;
+    let replay = if replica::has_saved_image(dir) { replica::replay } else { replay };
+    replay(&current_program()?, &create_absolute_dir(work.to_owned())?, dir)?;
     println!("no violation found in this replay");
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use corelog::machine::Runtime;
-use corelog_crash::rot::{Campaign, Case, Ending, Failure, Outcome, Specimen, write_and_wait};
+use corelog_crash::rot::{Campaign, Case, Ending, Failure, ReferenceDir, Summary, write_and_wait};
 use corelog_crash::runtime;
 
 /// Corrupt a data directory, one fault at a time, and verify that the engine reports the corruption
@@ -114,22 +114,25 @@ fn run(args: &Args) -> Result<bool, Error> {
         let _ = std::fs::remove_dir_all(&scratch);
         std::fs::create_dir_all(&scratch)?;
         let specimen =
-            Specimen::make(&scratch, (*end).into(), args.journal, &std::env::current_exe()?)?;
+            ReferenceDir::create(&scratch, (*end).into(), args.journal, &std::env::current_exe()?)?;
         let work = scratch.join("work");
         let mut campaign = Campaign::new(&specimen, work, args.seed, args.failures)?;
         let begin = Instant::now();
         match (&args.case, args.every) {
             (Some(case), _) => match case.parse::<Case>()? {
-                case if case.fits(&specimen) => campaign.one(case),
+                case if case.applies_to(&specimen) => campaign.run_case(case),
                 case => return Err(format!("\"{case}\" needs --journal and shard 0 or 1").into()),
             },
-            (None, true) => campaign.every(progress)?,
+            (None, true) => campaign.run_all_cases(print_progress)?,
             (None, false) => {
                 let share = until.map(|until| begin + until / endings.len() as u32);
-                campaign.drawn(if until.is_some() { u64::MAX } else { args.rounds }, share)?;
+                campaign.run_random_cases(
+                    if until.is_some() { u64::MAX } else { args.rounds },
+                    share,
+                )?;
             }
         }
-        say(*end, args.journal, campaign.outcome(), begin.elapsed(), campaign.failures());
+        print_summary(*end, args.journal, campaign.summary(), begin.elapsed(), campaign.failures());
         if !campaign.failures().is_empty() {
             return Ok(false);
         }
@@ -138,22 +141,24 @@ fn run(args: &Args) -> Result<bool, Error> {
     Ok(true)
 }
 
-fn progress(outcome: Outcome, left: usize) {
-    if outcome.openings.is_multiple_of(200) {
+fn print_progress(outcome: Summary, left: usize) {
+    if outcome.startups.is_multiple_of(200) {
         println!("  {} cases, {left} left", outcome.cases);
     }
 }
 
-fn say(end: End, journal: bool, outcome: Outcome, took: Duration, failures: &[Failure]) {
-    let Outcome { cases, openings, refusals, journal_cases, gaps, doubts, .. } = outcome;
+fn print_summary(end: End, journal: bool, outcome: Summary, took: Duration, failures: &[Failure]) {
+    let Summary {
+        cases, startups, failed_startups, journal_cases, gap_cases, read_only_cases, ..
+    } = outcome;
     let (ending, seconds) = (end.name(), took.as_secs());
     println!(
-        "{ending}: {cases} cases, {openings} startups in {seconds} s; {refusals} failed with an \
+        "{ending}: {cases} cases, {startups} startups in {seconds} s; {failed_startups} failed with an \
          error that names the file"
     );
     if journal {
         println!(
-            "  {}; {journal_cases} journals damaged, {gaps} with corrupt batches, {doubts} with \
+            "  {}; {journal_cases} journals damaged, {gap_cases} with corrupt batches, {read_only_cases} with \
              read-only partitions",
             outcome.journal
         );

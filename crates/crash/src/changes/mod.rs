@@ -13,9 +13,9 @@
 //! An acknowledged change is there after a crash; one that was not answered is there as a whole or
 //! not at all; nothing of what was deleted or purged ever comes back.
 
-mod look;
 mod operator;
-mod words;
+mod snapshot;
+mod text;
 
 use std::collections::BTreeMap;
 
@@ -24,18 +24,18 @@ use corelog::{Ack, PartitionId};
 
 use crate::content::BatchKey;
 
-pub use look::look;
 pub use operator::Operator;
-pub(crate) use words::{found, found_words};
+pub use snapshot::read_snapshot;
+pub(crate) use text::{format_snapshot, parse_snapshot};
 
 /// The stream that is changed.
 pub const STREAM: u32 = 1;
 /// Topics of it at a time, at most.
-const TOPICS: u32 = 4;
+const MAX_TOPICS: u32 = 4;
 /// Partitions of a topic at a time, at most.
-const PARTITIONS: u32 = 3;
+const MAX_PARTITIONS: u32 = 3;
 /// Consumers that store offsets, by number.
-const CONSUMERS: u32 = 2;
+const CONSUMER_COUNT: u32 = 2;
 
 /// One thing that the operator does.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,38 +104,38 @@ pub enum Change {
 
 /// What an engine shows of the stream: its topics by id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct StreamSnapshot {
     /// The topics.
-    pub topics: BTreeMap<u32, FoundTopic>,
+    pub topics: BTreeMap<u32, TopicSnapshot>,
 }
 
 /// A topic as it is shown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FoundTopic {
+pub struct TopicSnapshot {
     /// The number in its name.
     pub name: u64,
     /// Its option of that name.
     pub enforce_fsync: bool,
     /// Its partitions.
-    pub partitions: Vec<FoundPartition>,
+    pub partitions: Vec<PartitionSnapshot>,
 }
 
 /// A partition as it is shown: all that polls serve, all that consumers have stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FoundPartition {
+pub struct PartitionSnapshot {
     /// First retained offset.
     pub start: u64,
     /// One past the last offset.
     pub end: u64,
     /// All batches, in order.
-    pub batches: Vec<Lies>,
+    pub batches: Vec<BatchLocation>,
     /// Stored offsets by consumer.
     pub offsets: BTreeMap<u32, u64>,
 }
 
 /// A batch in a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lies {
+pub struct BatchLocation {
     /// Which.
     pub key: BatchKey,
     /// Its first offset.
@@ -148,14 +148,14 @@ pub struct Lies {
 
 impl Change {
     /// Whether it changes the catalog, and is durable when it is answered.
-    pub fn is_of_catalog(&self) -> bool {
+    pub fn is_catalog_change(&self) -> bool {
         !matches!(self, Change::Store { .. } | Change::Trim { .. })
     }
 }
 
 /// The consumer of a number.
-pub(crate) fn consumer(who: u32) -> ConsumerKey {
-    ConsumerKey { kind: ConsumerKind::Consumer, id: who }
+pub(crate) fn consumer_key(consumer_id: u32) -> ConsumerKey {
+    ConsumerKey { kind: ConsumerKind::Consumer, id: consumer_id }
 }
 
 /// The name with a number.

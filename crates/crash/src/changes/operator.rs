@@ -11,44 +11,57 @@ use corelog::{Ack, Client, PartitionId, TopicConfig};
 use corelog_format::OptionsBuilder;
 use corelog_io::sim::Rng;
 
-use super::look::is_unknown;
-use super::{CONSUMERS, Change, PARTITIONS, STREAM, TOPICS, consumer, topic_name};
+use super::snapshot::check_not_served;
+use super::{CONSUMER_COUNT, Change, MAX_PARTITIONS, MAX_TOPICS, STREAM, consumer_key, topic_name};
 use crate::content::{BatchKey, Content};
 use crate::ledger::Event;
 
-const BUSY_WAIT: Duration = Duration::from_micros(200);
+const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
 /// Appends in a row, at most.
-const RUN: u64 = 8;
+const MAX_CONSECUTIVE_APPENDS: u64 = 8;
 /// The operator's number as a producer: no other has it.
-const PRODUCER: u32 = 1_000_000;
+const OPERATOR_PRODUCER_ID: u32 = 1_000_000;
 
 /// An operator in one life of an engine.
 pub struct Operator<'a> {
     client: &'a Client,
     content: Content,
-    life: u32,
+    run_number: u32,
     random: Rng,
     /// Batches that were offered, and names that were given.
-    offered: u32,
-    named: u32,
+    batches_submitted: u32,
+    names_generated: u32,
     /// It appends so many bytes more.
-    bytes: u64,
+    remaining_bytes: u64,
 }
 
 /// Why it ends.
-enum End {
+enum StopReason {
     /// The engine is closed.
     Closed,
     /// Something is answered that must not be.
-    Wrong(String),
+    Violation(String),
 }
 
 impl<'a> Operator<'a> {
     /// For life number `life` of this data directory, in which about `bytes` are appended at most.
     #[must_use]
-    pub fn new(client: &'a Client, content: Content, life: u32, bytes: u64) -> Operator<'a> {
-        let random = Rng::from_words(&[content.seed(), u64::from(life), 0x0be7]);
-        Operator { client, content, life, random, offered: 0, named: 0, bytes }
+    pub fn new(
+        client: &'a Client,
+        content: Content,
+        run_number: u32,
+        remaining_bytes: u64,
+    ) -> Operator<'a> {
+        let random = Rng::from_words(&[content.seed(), u64::from(run_number), 0x0be7]);
+        Operator {
+            client,
+            content,
+            run_number,
+            random,
+            batches_submitted: 0,
+            names_generated: 0,
+            remaining_bytes,
+        }
     }
 
     /// Changes things until `is_over` or the engine is closed.
@@ -58,58 +71,58 @@ impl<'a> Operator<'a> {
     pub fn run(mut self, is_over: impl Fn() -> bool) -> Result<(), String> {
         match self.ensure_stream() {
             Ok(()) => {}
-            Err(End::Closed) => return Ok(()),
-            Err(End::Wrong(what)) => return Err(what),
+            Err(StopReason::Closed) => return Ok(()),
+            Err(StopReason::Violation(what)) => return Err(what),
         }
         while !is_over() {
-            match self.act() {
+            match self.perform_random_operation() {
                 Ok(()) => {}
-                Err(End::Closed) => return Ok(()),
-                Err(End::Wrong(what)) => return Err(what),
+                Err(StopReason::Closed) => return Ok(()),
+                Err(StopReason::Violation(what)) => return Err(what),
             }
         }
         Ok(())
     }
 
     /// The streams are made once; one may be there from a life that was cut off.
-    fn ensure_stream(&mut self) -> Result<(), End> {
+    fn ensure_stream(&mut self) -> Result<(), StopReason> {
         let catalog = self.client.catalog();
         while catalog.stream(STREAM).is_none() {
             let id = catalog.streams().len();
             match catalog.create_stream(&format!("stream {id}")).wait() {
                 Ok(_) | Err(ChangeError::Busy) => {}
-                Err(error) => return Err(ended(error)),
+                Err(error) => return Err(stop_reason(error)),
             }
         }
         Ok(())
     }
 
-    fn act(&mut self) -> Result<(), End> {
+    fn perform_random_operation(&mut self) -> Result<(), StopReason> {
         let topics = self.client.catalog().topics(STREAM).unwrap_or_default();
         let with_logs: Vec<&TopicInfo> =
             topics.iter().filter(|t| !t.partitions.is_empty()).collect();
         let draw = self.random.below(32);
-        if topics.is_empty() || draw == 0 && topics.len() < TOPICS as usize {
-            return self.create(&topics);
+        if topics.is_empty() || draw == 0 && topics.len() < MAX_TOPICS as usize {
+            return self.create_topic(&topics);
         }
         let any = &topics[self.random.below(topics.len() as u64) as usize];
         let (topic, count) = (any.id, any.partitions.len() as u32);
         match draw {
-            0 => self.catalog(Change::Delete { topic }),
+            0 => self.change_catalog(Change::Delete { topic }),
             1 => {
-                let name = self.name();
-                self.catalog(Change::Rename { topic, name })
+                let name = self.next_name();
+                self.change_catalog(Change::Rename { topic, name })
             }
-            2 => self.catalog(Change::Purge { topic }),
-            3 if count < PARTITIONS => {
-                let count = self.random.between(1, u64::from(PARTITIONS - count)) as u32;
-                self.catalog(Change::Add { topic, count })
+            2 => self.change_catalog(Change::Purge { topic }),
+            3 if count < MAX_PARTITIONS => {
+                let count = self.random.between(1, u64::from(MAX_PARTITIONS - count)) as u32;
+                self.change_catalog(Change::Add { topic, count })
             }
             4 if count > 0 => {
                 let count = self.random.between(1, u64::from(count)) as u32;
-                self.catalog(Change::Remove { topic, count })
+                self.change_catalog(Change::Remove { topic, count })
             }
-            _ if with_logs.is_empty() => self.create(&topics),
+            _ if with_logs.is_empty() => self.create_topic(&topics),
             _ => {
                 // Mostly the same one: a log must grow over segments, so that some can go.
                 let far = self.random.once_in(4);
@@ -122,44 +135,45 @@ impl<'a> Operator<'a> {
                 let partition = PartitionId::new(STREAM, one.id, partition);
                 match draw {
                     5..=9 => self.trim(partition),
-                    10..=19 => self.store(partition),
+                    10..=19 => self.store_offset(partition),
                     _ => self.append(partition),
                 }
             }
         }
     }
 
-    fn name(&mut self) -> u64 {
-        self.named += 1;
-        u64::from(self.life) << 32 | u64::from(self.named)
+    fn next_name(&mut self) -> u64 {
+        self.names_generated += 1;
+        u64::from(self.run_number) << 32 | u64::from(self.names_generated)
     }
 
-    fn create(&mut self, topics: &[TopicInfo]) -> Result<(), End> {
+    fn create_topic(&mut self, topics: &[TopicInfo]) -> Result<(), StopReason> {
         let taken: BTreeSet<u32> = topics.iter().map(|topic| topic.id).collect();
         let topic = (0..).find(|id| !taken.contains(id)).expect("few are taken");
-        if topic >= TOPICS {
+        if topic >= MAX_TOPICS {
             return Ok(());
         }
-        let name = self.name();
-        let partitions = self.random.below(u64::from(PARTITIONS)) as u32;
+        let name = self.next_name();
+        let partitions = self.random.below(u64::from(MAX_PARTITIONS)) as u32;
         let enforce_fsync = self.random.once_in(2);
-        self.catalog(Change::Create { topic, name, partitions, enforce_fsync })
+        self.change_catalog(Change::Create { topic, name, partitions, enforce_fsync })
     }
 
     /// Changes the catalog, and sees that it was done.
-    fn catalog(&mut self, change: Change) -> Result<(), End> {
+    fn change_catalog(&mut self, change: Change) -> Result<(), StopReason> {
         Event::Changing(change.clone()).print();
-        while let Err(error) = self.ask(&change) {
+        while let Err(error) = self.request_change(&change) {
             match error {
-                ChangeError::Busy => thread::sleep(BUSY_WAIT),
-                error => return Err(ended(error)),
+                ChangeError::Busy => thread::sleep(BUSY_RETRY_DELAY),
+                error => return Err(stop_reason(error)),
             }
         }
         Event::Changed { change: change.clone(), start: 0 }.print();
-        self.check(&change).map_err(|what| End::Wrong(format!("after {change}: {what}")))
+        self.check_applied(&change)
+            .map_err(|what| StopReason::Violation(format!("after {change}: {what}")))
     }
 
-    fn ask(&self, change: &Change) -> Result<(), ChangeError> {
+    fn request_change(&self, change: &Change) -> Result<(), ChangeError> {
         let catalog = self.client.catalog();
         match *change {
             Change::Create { topic, name, partitions, enforce_fsync } => {
@@ -191,7 +205,7 @@ impl<'a> Operator<'a> {
     }
 
     /// What was answered holds for every later call.
-    fn check(&self, change: &Change) -> Result<(), String> {
+    fn check_applied(&self, change: &Change) -> Result<(), String> {
         match *change {
             Change::Create { topic, .. } | Change::Purge { topic } => {
                 let info = self.client.catalog().topic(STREAM, topic).ok_or("it does not exist")?;
@@ -206,35 +220,37 @@ impl<'a> Operator<'a> {
                 Ok(())
             }
             Change::Delete { topic } => {
-                let all = (0..PARTITIONS).map(|number| PartitionId::new(STREAM, topic, number));
-                all.into_iter().try_for_each(|id| is_unknown(self.client, id))
+                let all = (0..MAX_PARTITIONS).map(|number| PartitionId::new(STREAM, topic, number));
+                all.into_iter().try_for_each(|id| check_not_served(self.client, id))
             }
             Change::Remove { topic, .. } => {
                 let info = self.client.catalog().topic(STREAM, topic).ok_or("it does not exist")?;
                 let gone = PartitionId::new(STREAM, topic, info.partitions.len() as u32);
-                is_unknown(self.client, gone)
+                check_not_served(self.client, gone)
             }
             _ => Ok(()),
         }
     }
 
-    fn append(&mut self, partition: PartitionId) -> Result<(), End> {
-        for _ in 0..self.random.between(1, RUN) {
-            let key = BatchKey::new(PRODUCER, self.life, self.offered);
+    fn append(&mut self, partition: PartitionId) -> Result<(), StopReason> {
+        for _ in 0..self.random.between(1, MAX_CONSECUTIVE_APPENDS) {
+            let key = BatchKey::new(OPERATOR_PRODUCER_ID, self.run_number, self.batches_submitted);
             let batch = self.content.batch(partition, key);
-            let Some(rest) = self.bytes.checked_sub(batch.len() as u64) else {
-                thread::sleep(BUSY_WAIT);
+            let Some(rest) = self.remaining_bytes.checked_sub(batch.len() as u64) else {
+                thread::sleep(BUSY_RETRY_DELAY);
                 return Ok(());
             };
-            (self.bytes, self.offered) = (rest, self.offered + 1);
+            (self.remaining_bytes, self.batches_submitted) = (rest, self.batches_submitted + 1);
             let level = self.random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
             Event::Offered { partition, key, level }.print();
             let appended = loop {
                 match self.client.append_blocking(partition, batch.clone(), level) {
                     Ok(appended) => break appended,
-                    Err(AppendError::Busy) => thread::sleep(BUSY_WAIT),
-                    Err(AppendError::Closed) => return Err(End::Closed),
-                    Err(error) => return Err(End::Wrong(format!("{partition}: {error}"))),
+                    Err(AppendError::Busy) => thread::sleep(BUSY_RETRY_DELAY),
+                    Err(AppendError::Closed) => return Err(StopReason::Closed),
+                    Err(error) => {
+                        return Err(StopReason::Violation(format!("{partition}: {error}")));
+                    }
                 }
             };
             Event::Acked { partition, key, level, appended }.print();
@@ -242,60 +258,64 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    fn store(&mut self, partition: PartitionId) -> Result<(), End> {
+    fn store_offset(&mut self, partition: PartitionId) -> Result<(), StopReason> {
         let marks = match self.client.watermarks_blocking(partition) {
             Ok(marks) => marks,
-            Err(corelog::error::PollError::Closed) => return Err(End::Closed),
-            Err(error) => return Err(End::Wrong(format!("{partition}: {error}"))),
+            Err(corelog::error::PollError::Closed) => return Err(StopReason::Closed),
+            Err(error) => return Err(StopReason::Violation(format!("{partition}: {error}"))),
         };
         // What polls can have served.
         let info = self.client.catalog().topic(STREAM, partition.topic);
         let sync = info.is_some_and(|topic| topic.options.config().enforce_fsync);
         let end = if sync { marks.durable() } else { marks.appended() };
-        let who = self.random.below(u64::from(CONSUMERS)) as u32;
+        let consumer_id = self.random.below(u64::from(CONSUMER_COUNT)) as u32;
         let level = self.random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
         // Mostly near the end, so that it lets segments be deleted.
         let back = if self.random.once_in(12) { end } else { end.min(8) };
         let offset = (end > 0 && !self.random.once_in(5))
             .then(|| end - 1 - self.random.below(back.max(1)).min(end - 1));
-        let stored = || self.client.offset(partition, consumer(who)).wait();
+        let stored = || self.client.offset(partition, consumer_key(consumer_id)).wait();
         if offset.is_none() && !matches!(stored(), Ok(Some(_))) {
             return Ok(());
         }
-        let change = Change::Store { partition, who, offset, level };
+        let change = Change::Store { partition, who: consumer_id, offset, level };
         Event::Changing(change.clone()).print();
         loop {
             let call = match offset {
-                Some(offset) => self.client.store_offset(partition, consumer(who), offset, level),
-                None => self.client.delete_offset(partition, consumer(who), level),
+                Some(offset) => {
+                    self.client.store_offset(partition, consumer_key(consumer_id), offset, level)
+                }
+                None => self.client.delete_offset(partition, consumer_key(consumer_id), level),
             };
             match call.wait() {
                 Ok(()) => break,
-                Err(OffsetError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_WAIT),
+                Err(OffsetError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_RETRY_DELAY),
                 Err(
                     OffsetError::Unavailable(Unavailable::Closed)
                     | OffsetError::Storage(corelog::error::storage::OffsetError::Closed),
-                ) => return Err(End::Closed),
-                Err(error) => return Err(End::Wrong(format!("{change}: {error}"))),
+                ) => return Err(StopReason::Closed),
+                Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
             }
         }
         Event::Changed { change, start: 0 }.print();
         Ok(())
     }
 
-    fn trim(&mut self, partition: PartitionId) -> Result<(), End> {
+    fn trim(&mut self, partition: PartitionId) -> Result<(), StopReason> {
         let count = self.random.between(1, 3) as u32;
         let change = Change::Trim { partition, count };
         Event::Changing(change.clone()).print();
         let start = loop {
             match self.client.delete_segments(partition, count).wait() {
                 Ok(trimmed) => break trimmed.start,
-                Err(ControlError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_WAIT),
+                Err(ControlError::Unavailable(Unavailable::Busy)) => {
+                    thread::sleep(BUSY_RETRY_DELAY)
+                }
                 Err(
                     ControlError::Unavailable(Unavailable::Closed)
                     | ControlError::Trim(corelog::error::storage::TrimError::Closed),
-                ) => return Err(End::Closed),
-                Err(error) => return Err(End::Wrong(format!("{change}: {error}"))),
+                ) => return Err(StopReason::Closed),
+                Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
             }
         };
         Event::Changed { change, start }.print();
@@ -305,12 +325,12 @@ impl<'a> Operator<'a> {
 
 /// An engine that closes answers so; whatever else a change is answered is wrong, as the disk is
 /// sound.
-fn ended(error: ChangeError) -> End {
+fn stop_reason(error: ChangeError) -> StopReason {
     match error {
         ChangeError::Closed
         | ChangeError::Partition { why: ControlError::Unavailable(Unavailable::Closed), .. } => {
-            End::Closed
+            StopReason::Closed
         }
-        error => End::Wrong(format!("a change failed: {error}")),
+        error => StopReason::Violation(format!("a change failed: {error}")),
     }
 }

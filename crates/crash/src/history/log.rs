@@ -6,13 +6,13 @@ use std::fmt;
 use corelog::{Ack, Appended, PartitionId};
 
 use super::ACKNOWLEDGED;
-use super::{Broken, Crash, raised};
-use crate::content::{BatchKey, Content, Stored, Unlike};
+use super::{Crash, Violation, effective_level};
+use crate::content::{BatchKey, Content, IdentifiedBatch, Mismatch};
 use crate::ledger::Event;
 
 /// Where an offered batch is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum BatchState {
     /// Not answered.
     Open,
     /// Answered by an error that says nothing about it.
@@ -24,18 +24,18 @@ enum Fate {
 }
 
 #[derive(Debug, Clone)]
-struct Offer {
+struct Submission {
     /// Its place in the order of offers.
     order: u64,
     level: Ack,
-    fate: Fate,
+    fate: BatchState,
     /// It can be in the log below this offset only: there the log ended after a later crash.
     below: u64,
 }
 
 /// A batch in the log.
 #[derive(Debug, Clone, Copy)]
-struct Known {
+struct LoggedBatch {
     key: BatchKey,
     /// One past its last offset.
     end: u64,
@@ -44,87 +44,95 @@ struct Known {
 
 /// All that is known of a partition.
 #[derive(Debug, Clone)]
-pub(super) struct Log {
+pub(super) struct LogModel {
     id: PartitionId,
     content: Content,
     enforce_fsync: bool,
-    offers: HashMap<BatchKey, Offer>,
+    submissions: HashMap<BatchKey, Submission>,
     /// Offers so far.
-    orders: u64,
+    submission_count: u64,
     /// The keys of this life's offers, and of those before whose crash no reading has followed.
-    this_life: Vec<BatchKey>,
-    unread_lives: Vec<BatchKey>,
+    current_run_keys: Vec<BatchKey>,
+    unverified_run_keys: Vec<BatchKey>,
     /// By base offset: what was answered or read.
-    log: BTreeMap<u64, Known>,
+    batches: BTreeMap<u64, LoggedBatch>,
     /// A kill, a power cut takes nothing below.
-    kept_by_kill: u64,
-    kept_by_cut: u64,
+    written_end: u64,
+    durable_end: u64,
     /// Where the log ended when it was opened last, and the highest time given away before.
-    opened_at: u64,
-    opened_time: u64,
-    time_max: u64,
+    end_at_open: u64,
+    max_time_at_open: u64,
+    max_time: u64,
 }
 
 /// A broken promise of one partition.
 #[derive(Debug)]
-pub(super) struct Fault {
+pub(super) struct LogViolation {
     offset: Option<u64>,
     expected: String,
     found: String,
 }
 
-impl Fault {
-    pub(super) fn new(expected: impl fmt::Display, found: impl fmt::Display) -> Fault {
-        Fault { offset: None, expected: expected.to_string(), found: found.to_string() }
+impl LogViolation {
+    pub(super) fn new(expected: impl fmt::Display, found: impl fmt::Display) -> LogViolation {
+        LogViolation { offset: None, expected: expected.to_string(), found: found.to_string() }
     }
 
-    pub(super) fn at(offset: u64, expected: impl fmt::Display, found: impl fmt::Display) -> Fault {
-        Fault { offset: Some(offset), ..Fault::new(expected, found) }
+    pub(super) fn at(
+        offset: u64,
+        expected: impl fmt::Display,
+        found: impl fmt::Display,
+    ) -> LogViolation {
+        LogViolation { offset: Some(offset), ..LogViolation::new(expected, found) }
     }
 
-    pub(super) fn broken(self, id: PartitionId, context: Broken) -> Broken {
-        let Fault { offset, expected, found } = self;
-        Broken { partition: Some(id), offset, expected, found, ..context }
+    pub(super) fn into_violation(self, id: PartitionId, context: Violation) -> Violation {
+        let LogViolation { offset, expected, found } = self;
+        Violation { partition: Some(id), offset, expected, found, ..context }
     }
 }
 
-impl Log {
-    pub(super) fn new(id: PartitionId, content: Content, enforce_fsync: bool) -> Log {
-        Log {
+impl LogModel {
+    pub(super) fn new(id: PartitionId, content: Content, enforce_fsync: bool) -> LogModel {
+        LogModel {
             id,
             content,
             enforce_fsync,
-            offers: HashMap::new(),
-            orders: 0,
-            this_life: Vec::new(),
-            unread_lives: Vec::new(),
-            log: BTreeMap::new(),
-            kept_by_kill: 0,
-            kept_by_cut: 0,
-            opened_at: 0,
-            opened_time: 0,
-            time_max: 0,
+            submissions: HashMap::new(),
+            submission_count: 0,
+            current_run_keys: Vec::new(),
+            unverified_run_keys: Vec::new(),
+            batches: BTreeMap::new(),
+            written_end: 0,
+            durable_end: 0,
+            end_at_open: 0,
+            max_time_at_open: 0,
+            max_time: 0,
         }
     }
 
     pub(super) fn known_end(&self) -> u64 {
-        self.log.last_key_value().map_or(0, |(_, known)| known.end)
+        self.batches.last_key_value().map_or(0, |(_, known)| known.end)
     }
 
-    pub(super) fn highest_of(&self, producer: u32) -> Option<u64> {
-        let own = self.offers.keys().filter(|key| key.producer == producer);
+    pub(super) fn highest_sequence_number(&self, producer: u32) -> Option<u64> {
+        let own = self.submissions.keys().filter(|key| key.producer == producer);
         own.map(|key| key.number).max()
     }
 
     /// See [`super::History::retold`].
-    pub(super) fn retold(&self) -> Vec<Event> {
+    pub(super) fn export_events(&self) -> Vec<Event> {
         let (partition, level) = (self.id, Ack::Durable);
-        let mut told: Vec<_> =
-            self.offers.iter().filter(|(_, offer)| offer.fate != Fate::Nowhere).collect();
-        told.sort_by_key(|(_, offer)| offer.order);
-        let offered = told.iter().map(|(key, _)| Event::Offered { partition, key: **key, level });
-        let acked = self.log.iter().map(|(base, known)| {
-            let Known { key, end, time } = *known;
+        let mut exported: Vec<_> = self
+            .submissions
+            .iter()
+            .filter(|(_, submission)| submission.fate != BatchState::Nowhere)
+            .collect();
+        exported.sort_by_key(|(_, submission)| submission.order);
+        let offered =
+            exported.iter().map(|(key, _)| Event::Offered { partition, key: **key, level });
+        let acked = self.batches.iter().map(|(base, known)| {
+            let LoggedBatch { key, end, time } = *known;
             let message_count = (end - base) as u32;
             let appended = Appended { base_offset: *base, base_timestamp: time, message_count };
             Event::Acked { partition, key, level, appended }
@@ -132,176 +140,213 @@ impl Log {
         offered.chain(acked).collect()
     }
 
-    pub(super) fn offered(&mut self, key: BatchKey, level: Ack) -> Result<(), Fault> {
-        let level = raised(self.enforce_fsync, level);
-        let offer = Offer { order: self.orders, level, fate: Fate::Open, below: u64::MAX };
-        match self.offers.insert(key, offer) {
-            None => self.this_life.push(key),
-            Some(Offer { fate: Fate::Nowhere, .. }) => {}
+    pub(super) fn record_submission(
+        &mut self,
+        key: BatchKey,
+        level: Ack,
+    ) -> Result<(), LogViolation> {
+        let level = effective_level(self.enforce_fsync, level);
+        let submission = Submission {
+            order: self.submission_count,
+            level,
+            fate: BatchState::Open,
+            below: u64::MAX,
+        };
+        match self.submissions.insert(key, submission) {
+            None => self.current_run_keys.push(key),
+            Some(Submission { fate: BatchState::Nowhere, .. }) => {}
             Some(earlier) => {
-                return Err(Fault::new(
+                return Err(LogViolation::new(
                     "a harness that submits no batch twice",
                     format!("{earlier:?}"),
                 ));
             }
         }
-        self.orders += 1;
+        self.submission_count += 1;
         Ok(())
     }
 
-    pub(super) fn acked(&mut self, key: BatchKey, appended: Appended) -> Result<(), Fault> {
+    pub(super) fn record_ack(
+        &mut self,
+        key: BatchKey,
+        appended: Appended,
+    ) -> Result<(), LogViolation> {
         let Appended { base_offset: base, base_timestamp: time, message_count } = appended;
-        let Some(offer) = self.offers.get_mut(&key) else {
-            return Err(Fault::at(base, "a response to a submitted batch", format!("{key:?}")));
+        let Some(submission) = self.submissions.get_mut(&key) else {
+            return Err(LogViolation::at(
+                base,
+                "a response to a submitted batch",
+                format!("{key:?}"),
+            ));
         };
-        if offer.fate != Fate::Open {
-            let found = format!("another one to {key:?}, which is {:?}", offer.fate);
-            return Err(Fault::at(base, "one response per submitted batch", found));
+        if submission.fate != BatchState::Open {
+            let found = format!("another one to {key:?}, which is {:?}", submission.fate);
+            return Err(LogViolation::at(base, "one response per submitted batch", found));
         }
-        offer.fate = Fate::Stored(base);
-        let level = offer.level;
+        submission.fate = BatchState::Stored(base);
+        let level = submission.level;
         let end = base + u64::from(message_count);
-        if base < self.opened_at {
-            let expected = format!("new offsets, from {} on", self.opened_at);
-            return Err(Fault::at(base, expected, format!("the response to {key:?}")));
+        if base < self.end_at_open {
+            let expected = format!("new offsets, from {} on", self.end_at_open);
+            return Err(LogViolation::at(base, expected, format!("the response to {key:?}")));
         }
-        if time <= self.opened_time {
-            let expected = format!("a time after {}, which was assigned earlier", self.opened_time);
-            return Err(Fault::at(base, expected, format!("{time} in the response to {key:?}")));
+        if time <= self.max_time_at_open {
+            let expected =
+                format!("a time after {}, which was assigned earlier", self.max_time_at_open);
+            return Err(LogViolation::at(
+                base,
+                expected,
+                format!("{time} in the response to {key:?}"),
+            ));
         }
-        self.insert(base, Known { key, end, time })?;
-        self.promise(end, level);
+        self.insert(base, LoggedBatch { key, end, time })?;
+        self.record_guarantee(end, level);
         Ok(())
     }
 
     /// A batch that was answered. What lies beside it is known from answers only, in any order.
-    fn insert(&mut self, base: u64, known: Known) -> Result<(), Fault> {
-        let before = self.log.range(..=base).next_back();
-        let behind = self.log.range(base + 1..).next();
-        for (at, other) in before.into_iter().chain(behind) {
+    fn insert(&mut self, base: u64, known: LoggedBatch) -> Result<(), LogViolation> {
+        let before = self.batches.range(..=base).next_back();
+        let after = self.batches.range(base + 1..).next();
+        for (at, other) in before.into_iter().chain(after) {
             let apart = if *at < base { other.end <= base } else { *at >= known.end };
             let in_order = (*at < base) == (other.time < known.time);
             if !(apart && in_order) || *at == base {
                 let found = format!("{known:?} there, beside {other:?} at {at}");
-                return Err(Fault::at(base, "unique offsets and ordered timestamps", found));
+                return Err(LogViolation::at(base, "unique offsets and ordered timestamps", found));
             }
         }
-        self.time_max = self.time_max.max(known.time);
-        self.log.insert(base, known);
+        self.max_time = self.max_time.max(known.time);
+        self.batches.insert(base, known);
         Ok(())
     }
 
-    pub(super) fn refused(&mut self, key: BatchKey) -> Result<(), Fault> {
-        self.ended(key, Fate::Nowhere)
+    pub(super) fn record_rejection(&mut self, key: BatchKey) -> Result<(), LogViolation> {
+        self.resolve_submission(key, BatchState::Nowhere)
     }
 
-    pub(super) fn failed(&mut self, key: BatchKey) -> Result<(), Fault> {
-        self.ended(key, Fate::Failed)
+    pub(super) fn record_failure(&mut self, key: BatchKey) -> Result<(), LogViolation> {
+        self.resolve_submission(key, BatchState::Failed)
     }
 
-    fn ended(&mut self, key: BatchKey, fate: Fate) -> Result<(), Fault> {
-        match self.offers.get_mut(&key) {
-            Some(offer) if offer.fate == Fate::Open => {
-                offer.fate = fate;
+    fn resolve_submission(&mut self, key: BatchKey, fate: BatchState) -> Result<(), LogViolation> {
+        match self.submissions.get_mut(&key) {
+            Some(submission) if submission.fate == BatchState::Open => {
+                submission.fate = fate;
                 Ok(())
             }
-            other => Err(Fault::new(format!("{key:?} to be open"), format!("{other:?}"))),
+            other => Err(LogViolation::new(format!("{key:?} to be open"), format!("{other:?}"))),
         }
     }
 
-    pub(super) fn promise(&mut self, end: u64, level: Ack) {
-        let level = raised(self.enforce_fsync, level);
+    pub(super) fn record_guarantee(&mut self, end: u64, level: Ack) {
+        let level = effective_level(self.enforce_fsync, level);
         if level >= Ack::Written {
-            self.kept_by_kill = self.kept_by_kill.max(end);
+            self.written_end = self.written_end.max(end);
         }
         if level == Ack::Durable {
-            self.kept_by_cut = self.kept_by_cut.max(end);
+            self.durable_end = self.durable_end.max(end);
         }
     }
 
     /// Where polls end at `durable`, what was served is.
-    pub(super) fn served(&mut self, end: u64) {
+    pub(super) fn record_served(&mut self, end: u64) {
         if self.enforce_fsync {
-            self.promise(end, Ack::Durable);
+            self.record_guarantee(end, Ack::Durable);
         }
     }
 
     /// The engine was closed in order: everything is durable.
-    pub(super) fn closed(&mut self) {
-        self.promise(self.known_end(), Ack::Durable);
+    pub(super) fn record_clean_shutdown(&mut self) {
+        self.record_guarantee(self.known_end(), Ack::Durable);
     }
 
-    pub(super) fn crashed(&mut self, crash: Crash) {
+    pub(super) fn record_crash(&mut self, crash: Crash) {
         if crash == Crash::PowerCut {
-            self.kept_by_kill = self.kept_by_cut;
+            self.written_end = self.durable_end;
         }
     }
 
     /// A batch was read at `next`, where the one before it ended.
-    fn read(&mut self, next: u64, stored: &Stored) -> Result<Known, Fault> {
-        let Stored { key, header } = *stored;
+    fn check_read_batch(
+        &mut self,
+        next: u64,
+        stored: &IdentifiedBatch,
+    ) -> Result<LoggedBatch, LogViolation> {
+        let IdentifiedBatch { key, header } = *stored;
         let base = header.base_offset;
         if base != next {
-            return Err(Fault::at(next, "dense offsets", format!("{key:?} at offset {base}")));
+            return Err(LogViolation::at(
+                next,
+                "dense offsets",
+                format!("{key:?} at offset {base}"),
+            ));
         }
-        let known =
-            Known { key, end: base + u64::from(header.message_count), time: header.base_timestamp };
-        for (at, answered) in self.log.range(base..known.end) {
-            if (*at, answered.key, answered.end) != (base, key, known.end) {
-                let expected = format!("{answered:?}, as acknowledged");
-                return Err(Fault::at(*at, expected, format!("{known:?} at offset {base}")));
+        let known = LoggedBatch {
+            key,
+            end: base + u64::from(header.message_count),
+            time: header.base_timestamp,
+        };
+        for (at, acked) in self.batches.range(base..known.end) {
+            if (*at, acked.key, acked.end) != (base, key, known.end) {
+                let expected = format!("{acked:?}, as acknowledged");
+                return Err(LogViolation::at(*at, expected, format!("{known:?} at offset {base}")));
             }
-            if answered.time != known.time {
-                let expected = format!("{key:?} of time {}, as acknowledged", answered.time);
-                return Err(Fault::at(base, expected, format!("time {}", known.time)));
+            if acked.time != known.time {
+                let expected = format!("{key:?} of time {}, as acknowledged", acked.time);
+                return Err(LogViolation::at(base, expected, format!("time {}", known.time)));
             }
         }
-        let Some(offer) = self.offers.get_mut(&key) else {
-            return Err(Fault::at(
+        let Some(submission) = self.submissions.get_mut(&key) else {
+            return Err(LogViolation::at(
                 base,
                 "a submitted batch",
                 format!("{key:?}, which was never submitted"),
             ));
         };
-        if base >= offer.below {
-            let expected = format!("{key:?} below {} or nowhere", offer.below);
-            return Err(Fault::at(base, expected, "the batch, although it was lost in a crash"));
+        if base >= submission.below {
+            let expected = format!("{key:?} below {} or nowhere", submission.below);
+            return Err(LogViolation::at(
+                base,
+                expected,
+                "the batch, although it was lost in a crash",
+            ));
         }
-        match offer.fate {
-            Fate::Open | Fate::Failed => offer.fate = Fate::Stored(base),
-            Fate::Stored(at) if at == base => {}
-            Fate::Stored(at) => {
+        match submission.fate {
+            BatchState::Open | BatchState::Failed => submission.fate = BatchState::Stored(base),
+            BatchState::Stored(at) if at == base => {}
+            BatchState::Stored(at) => {
                 let found = format!("it at {base} as well");
-                return Err(Fault::at(base, format!("{key:?} at offset {at} only"), found));
+                return Err(LogViolation::at(base, format!("{key:?} at offset {at} only"), found));
             }
-            Fate::Nowhere => {
+            BatchState::Nowhere => {
                 let found = format!("{key:?}, which was rejected, or missing after a crash");
-                return Err(Fault::at(base, "no batch that was rejected or lost", found));
+                return Err(LogViolation::at(base, "no batch that was rejected or lost", found));
             }
         }
-        self.time_max = self.time_max.max(known.time);
-        self.log.insert(base, known);
+        self.max_time = self.max_time.max(known.time);
+        self.batches.insert(base, known);
         Ok(known)
     }
 
     /// The log was opened after a crash and ends at `end`; what is in it will be read later.
-    pub(super) fn recovered(&mut self, end: u64) -> Result<(), Fault> {
-        self.end_is(end)?;
-        for key in self.this_life.drain(..) {
-            self.offers.get_mut(&key).expect("it was offered").below = end;
-            self.unread_lives.push(key);
+    pub(super) fn record_recovery(&mut self, end: u64) -> Result<(), LogViolation> {
+        self.set_recovered_end(end)?;
+        for key in self.current_run_keys.drain(..) {
+            self.submissions.get_mut(&key).expect("it was offered").below = end;
+            self.unverified_run_keys.push(key);
         }
         Ok(())
     }
 
     /// Everything was read, up to `end`.
-    fn read_to(&mut self, end: u64) -> Result<(), Fault> {
-        self.no_holes(end)?;
-        self.end_is(end)?;
-        for key in self.this_life.drain(..).chain(self.unread_lives.drain(..)) {
-            let offer = self.offers.get_mut(&key).expect("it was offered");
-            if let Fate::Open | Fate::Failed = offer.fate {
-                offer.fate = Fate::Nowhere;
+    fn finish_verification(&mut self, end: u64) -> Result<(), LogViolation> {
+        self.check_no_holes(end)?;
+        self.set_recovered_end(end)?;
+        for key in self.current_run_keys.drain(..).chain(self.unverified_run_keys.drain(..)) {
+            let submission = self.submissions.get_mut(&key).expect("it was offered");
+            if let BatchState::Open | BatchState::Failed = submission.fate {
+                submission.fate = BatchState::Nowhere;
             }
         }
         Ok(())
@@ -309,44 +354,49 @@ impl Log {
 
     /// The log ends there after a crash: nothing that was promised lies above, and what does is
     /// gone for good. All the rest is durable, before anyone sees it.
-    fn end_is(&mut self, end: u64) -> Result<(), Fault> {
-        if end < self.kept_by_kill {
-            let kept = self.kept_by_kill;
-            let lost = self.log.range(end..).find(|(_, known)| known.end <= kept);
+    fn set_recovered_end(&mut self, end: u64) -> Result<(), LogViolation> {
+        if end < self.written_end {
+            let kept = self.written_end;
+            let lost = self.batches.range(end..).find(|(_, known)| known.end <= kept);
             let lost = lost.map_or(String::new(), |(_, known)| format!(", {:?} first", known.key));
             let expected = format!("everything below {kept}, {ACKNOWLEDGED}{lost}");
-            return Err(Fault::at(end, expected, format!("the log ends at {end}")));
+            return Err(LogViolation::at(end, expected, format!("the log ends at {end}")));
         }
-        for (_, known) in self.log.split_off(&end) {
-            self.offers.get_mut(&known.key).expect("it was offered").fate = Fate::Nowhere;
+        for (_, known) in self.batches.split_off(&end) {
+            self.submissions.get_mut(&known.key).expect("it was offered").fate =
+                BatchState::Nowhere;
         }
-        self.kept_by_kill = end;
-        self.kept_by_cut = end;
-        self.opened_at = end;
-        self.opened_time = self.time_max;
+        self.written_end = end;
+        self.durable_end = end;
+        self.end_at_open = end;
+        self.max_time_at_open = self.max_time;
         Ok(())
     }
 
     /// What is missing of a producer is the end of what it offered: an offer that was not answered
     /// took its place when it was made, so none of its later ones can be there without it.
-    fn no_holes(&self, end: u64) -> Result<(), Fault> {
+    fn check_no_holes(&self, end: u64) -> Result<(), LogViolation> {
         let mut last: HashMap<u32, (u64, u64)> = HashMap::new();
-        for key in &self.this_life {
-            if let Offer { order, fate: Fate::Stored(base), .. } = self.offers[key]
+        for key in &self.current_run_keys {
+            if let Submission { order, fate: BatchState::Stored(base), .. } = self.submissions[key]
                 && base < end
             {
                 let seen = last.entry(key.producer).or_insert((order, base));
                 *seen = (*seen).max((order, base));
             }
         }
-        for key in &self.this_life {
-            let Offer { order, fate, .. } = self.offers[key];
+        for key in &self.current_run_keys {
+            let Submission { order, fate, .. } = self.submissions[key];
             if let Some((later, base)) = last.get(&key.producer)
-                && fate == Fate::Open
+                && fate == BatchState::Open
                 && order < *later
             {
                 let expected = format!("{key:?} before it, which was submitted earlier");
-                return Err(Fault::at(*base, expected, "a batch from the middle is missing"));
+                return Err(LogViolation::at(
+                    *base,
+                    expected,
+                    "a batch from the middle is missing",
+                ));
             }
         }
         Ok(())
@@ -355,19 +405,26 @@ impl Log {
 
 /// One reading of a partition from its first offset to its end, batch by batch.
 #[must_use = "`finish` says whether all is there"]
-pub struct Reading<'a> {
-    log: &'a mut Log,
-    context: Broken,
+pub struct LogVerifier<'a> {
+    log: &'a mut LogModel,
+    context: Violation,
     next: u64,
-    time: u64,
+    last_time: u64,
     /// Of each producer, the order of the offer that was read last.
-    orders: HashMap<u32, u64>,
+    last_order_by_producer: HashMap<u32, u64>,
     batches: u64,
 }
 
-impl<'a> Reading<'a> {
-    pub(super) fn new(log: &'a mut Log, context: Broken) -> Reading<'a> {
-        Reading { log, context, next: 0, time: 0, orders: HashMap::new(), batches: 0 }
+impl<'a> LogVerifier<'a> {
+    pub(super) fn new(log: &'a mut LogModel, context: Violation) -> LogVerifier<'a> {
+        LogVerifier {
+            log,
+            context,
+            next: 0,
+            last_time: 0,
+            last_order_by_producer: HashMap::new(),
+            batches: 0,
+        }
     }
 
     /// Where the next batch must begin.
@@ -379,29 +436,29 @@ impl<'a> Reading<'a> {
     ///
     /// # Errors
     /// It is not what must, or may, be there.
-    pub fn batch(&mut self, bytes: &[u8]) -> Result<Stored, Broken> {
+    pub fn check_batch(&mut self, bytes: &[u8]) -> Result<IdentifiedBatch, Violation> {
         let id = self.log.id;
-        self.check(bytes).map_err(|fault| fault.broken(id, self.context.clone()))
+        self.check(bytes).map_err(|fault| fault.into_violation(id, self.context.clone()))
     }
 
-    fn check(&mut self, bytes: &[u8]) -> Result<Stored, Fault> {
+    fn check(&mut self, bytes: &[u8]) -> Result<IdentifiedBatch, LogViolation> {
         let next = self.next;
         let stored = self.log.content.identify(self.log.id, bytes);
-        let stored =
-            stored.map_err(|Unlike { expected, found }| Fault::at(next, expected, found))?;
-        let known = self.log.read(next, &stored)?;
-        if known.time <= self.time {
-            let expected = format!("a time after {}, of the batch before", self.time);
-            return Err(Fault::at(next, expected, known.time));
+        let stored = stored
+            .map_err(|Mismatch { expected, found }| LogViolation::at(next, expected, found))?;
+        let known = self.log.check_read_batch(next, &stored)?;
+        if known.time <= self.last_time {
+            let expected = format!("a time after {}, of the batch before", self.last_time);
+            return Err(LogViolation::at(next, expected, known.time));
         }
-        let order = self.log.offers[&known.key].order;
-        if let Some(last) = self.orders.insert(known.key.producer, order)
+        let order = self.log.submissions[&known.key].order;
+        if let Some(last) = self.last_order_by_producer.insert(known.key.producer, order)
             && last >= order
         {
             let found = format!("{:?} after one that was submitted later", known.key);
-            return Err(Fault::at(next, "the order of each producer", found));
+            return Err(LogViolation::at(next, "the order of each producer", found));
         }
-        (self.next, self.time) = (known.end, known.time);
+        (self.next, self.last_time) = (known.end, known.time);
         self.batches += 1;
         Ok(stored)
     }
@@ -411,12 +468,14 @@ impl<'a> Reading<'a> {
     ///
     /// # Errors
     /// Something that was promised is missing.
-    pub fn finish(self, end: u64) -> Result<u64, Broken> {
+    pub fn finish(self, end: u64) -> Result<u64, Violation> {
         let id = self.log.id;
         let fault = match self.next == end {
-            true => self.log.read_to(end).err(),
-            false => Some(Fault::at(self.next, format!("more batches, up to {end}"), "none")),
+            true => self.log.finish_verification(end).err(),
+            false => {
+                Some(LogViolation::at(self.next, format!("more batches, up to {end}"), "none"))
+            }
         };
-        fault.map_or(Ok(self.batches), |fault| Err(fault.broken(id, self.context)))
+        fault.map_or(Ok(self.batches), |fault| Err(fault.into_violation(id, self.context)))
     }
 }

@@ -20,22 +20,22 @@
 //! A history is cheap to clone: several images of one crash are each judged by a clone.
 
 mod log;
+mod stream_model;
 #[cfg(test)]
 mod tests;
-mod world;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use corelog::{Ack, PartitionId};
 
-use crate::changes::{self, Found};
+use crate::changes::{self, StreamSnapshot};
 use crate::content::{BatchKey, Content};
 use crate::ledger::{Event, Ledger};
-use log::{Fault, Log};
-use world::{World, Wrong};
+use log::{LogModel, LogViolation};
+use stream_model::{StreamModel, StreamViolation};
 
-pub use log::Reading;
+pub use log::LogVerifier;
 
 /// Marks the report of an acknowledged message that was lost.
 pub(crate) const ACKNOWLEDGED: &str = "which was acknowledged";
@@ -53,15 +53,15 @@ pub enum Crash {
 #[derive(Debug, Clone)]
 pub struct History {
     content: Content,
-    replay: String,
+    replay_command: String,
     round: u64,
-    logs: BTreeMap<PartitionId, Log>,
-    world: World,
+    logs: BTreeMap<PartitionId, LogModel>,
+    stream_model: StreamModel,
 }
 
 /// A broken promise: what is needed to understand it, and to see it again.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// Seed of the content.
     pub seed: u64,
     /// Crashes before it.
@@ -80,19 +80,20 @@ pub struct Broken {
 
 impl History {
     /// Of an empty data directory. `replay` is the command that runs the same again.
-    pub fn new(content: Content, replay: impl Into<String>) -> History {
-        let (replay, logs, world) = (replay.into(), BTreeMap::new(), World::default());
-        History { content, replay, round: 0, logs, world }
+    pub fn new(content: Content, replay_command: impl Into<String>) -> History {
+        let (replay_command, logs, stream_model) =
+            (replay_command.into(), BTreeMap::new(), StreamModel::default());
+        History { content, replay_command, round: 0, logs, stream_model }
     }
 
     /// From now on this command runs the same again.
-    pub fn set_replay(&mut self, replay: impl Into<String>) {
-        self.replay = replay.into();
+    pub fn set_replay_command(&mut self, replay: impl Into<String>) {
+        self.replay_command = replay.into();
     }
 
     /// A partition that may hold something from now on.
     pub fn add_partition(&mut self, id: PartitionId, enforce_fsync: bool) {
-        self.logs.entry(id).or_insert_with(|| Log::new(id, self.content, enforce_fsync));
+        self.logs.entry(id).or_insert_with(|| LogModel::new(id, self.content, enforce_fsync));
     }
 
     /// The partitions.
@@ -112,65 +113,73 @@ impl History {
 
     /// Where the log of `id` ends at least, as far as is known, and what a crash may not take.
     pub fn known_end(&self, id: PartitionId) -> u64 {
-        self.logs.get(&id).map_or(0, Log::known_end)
+        self.logs.get(&id).map_or(0, LogModel::known_end)
     }
 
     /// Takes over what a life has offered and was answered.
     ///
     /// # Errors
     /// An answer that cannot be true beside all others.
-    pub fn record(&mut self, ledger: &Ledger) -> Result<(), Broken> {
-        ledger.entries.iter().try_for_each(|entry| self.note(&entry.event))
+    pub fn record(&mut self, ledger: &Ledger) -> Result<(), Violation> {
+        ledger.entries.iter().try_for_each(|entry| self.record_event(&entry.event))
     }
 
     /// Takes over one event.
     ///
     /// # Errors
     /// As [`History::record`].
-    pub fn note(&mut self, event: &Event) -> Result<(), Broken> {
+    pub fn record_event(&mut self, event: &Event) -> Result<(), Violation> {
         match *event {
             // What the life before had not made safe may be gone.
             Event::Opening => {
-                self.world.crashed(Crash::Kill);
+                self.stream_model.record_crash(Crash::Kill);
                 Ok(())
             }
             Event::Opened | Event::Journaled(_) | Event::Closing => Ok(()),
             Event::Closed => {
-                self.logs.values_mut().for_each(Log::closed);
-                self.world.closed();
+                self.logs.values_mut().for_each(LogModel::record_clean_shutdown);
+                self.stream_model.record_clean_shutdown();
                 Ok(())
             }
-            Event::Found(ref found) => self.found(found),
-            Event::Told(ref found) => {
-                self.world.told(found);
+            Event::StreamObserved(ref found) => self.check_snapshot(found),
+            Event::StreamImported(ref found) => {
+                self.stream_model.import_snapshot(found);
                 Ok(())
             }
-            Event::Changing(_) | Event::Changed { .. } => self.in_world(|world| world.note(event)),
+            Event::Changing(_) | Event::Changed { .. } => {
+                self.update_stream_model(|model| model.record_event(event))
+            }
             Event::Offered { partition, .. }
             | Event::Acked { partition, .. }
             | Event::Failed { partition, .. }
                 if partition.stream == changes::STREAM =>
             {
-                self.in_world(|world| world.note(event))
+                self.update_stream_model(|model| model.record_event(event))
             }
-            Event::Broken(ref what) => {
-                Err(self.broken("no violation reported by the writer", what))
+            Event::Violation(ref what) => {
+                Err(self.violation("no violation reported by the writer", what))
             }
-            Event::Recovered { partition, end } => self.with(partition, |log| log.recovered(end)),
+            Event::Recovered { partition, end } => {
+                self.update_log(partition, |log| log.record_recovery(end))
+            }
             Event::Offered { partition, key, level } => {
-                self.with(partition, |log| log.offered(key, level))
+                self.update_log(partition, |log| log.record_submission(key, level))
             }
             Event::Acked { partition, key, appended, .. } => {
-                self.with(partition, |log| log.acked(key, appended))
+                self.update_log(partition, |log| log.record_ack(key, appended))
             }
-            Event::Refused { partition, key } => self.with(partition, |log| log.refused(key)),
-            Event::Failed { partition, key } => self.with(partition, |log| log.failed(key)),
-            Event::Reached { partition, end, level } => self.with(partition, |log| {
-                log.promise(end, level);
+            Event::Refused { partition, key } => {
+                self.update_log(partition, |log| log.record_rejection(key))
+            }
+            Event::Failed { partition, key } => {
+                self.update_log(partition, |log| log.record_failure(key))
+            }
+            Event::Reached { partition, end, level } => self.update_log(partition, |log| {
+                log.record_guarantee(end, level);
                 Ok(())
             }),
-            Event::Served { partition, end } => self.with(partition, |log| {
-                log.served(end);
+            Event::Served { partition, end } => self.update_log(partition, |log| {
+                log.record_served(end);
                 Ok(())
             }),
         }
@@ -181,96 +190,105 @@ impl History {
     ///
     /// # Errors
     /// It is not what must, or may, be there.
-    pub fn found(&mut self, found: &Found) -> Result<(), Broken> {
-        self.in_world(|world| world.found(found))
+    pub fn check_snapshot(&mut self, found: &StreamSnapshot) -> Result<(), Violation> {
+        self.update_stream_model(|model| model.check_snapshot(found))
     }
 
     /// The life is over.
-    pub fn crashed(&mut self, crash: Crash) {
+    pub fn record_crash(&mut self, crash: Crash) {
         self.round += 1;
-        self.logs.values_mut().for_each(|log| log.crashed(crash));
-        self.world.crashed(crash);
+        self.logs.values_mut().for_each(|log| log.record_crash(crash));
+        self.stream_model.record_crash(crash);
     }
 
     /// Begins to read partition `id` after an opening, from its first retained offset `start`.
     ///
     /// # Errors
     /// Nothing of it may be gone from the front, and it is.
-    pub fn reading(&mut self, id: PartitionId, start: u64) -> Result<Reading<'_>, Broken> {
+    pub fn verify_log(
+        &mut self,
+        id: PartitionId,
+        start: u64,
+    ) -> Result<LogVerifier<'_>, Violation> {
         if start != 0 {
-            let fault = Fault::at(0, "the first retained offset, as nothing was trimmed", start);
-            return Err(self.broken_by(id, fault));
+            let fault =
+                LogViolation::at(0, "the first retained offset, as nothing was trimmed", start);
+            return Err(self.partition_violation(id, fault));
         }
-        let context = self.broken("a partition that was added", "none");
+        let context = self.violation("a partition that was added", "none");
         match self.logs.get_mut(&id) {
-            Some(log) => Ok(Reading::new(log, context)),
-            None => Err(Broken { partition: Some(id), ..context }),
+            Some(log) => Ok(LogVerifier::new(log, context)),
+            None => Err(Violation { partition: Some(id), ..context }),
         }
     }
 
     /// A broken promise that is about no partition.
-    pub fn broken(&self, expected: impl fmt::Display, found: impl fmt::Display) -> Broken {
-        Broken {
+    pub fn violation(&self, expected: impl fmt::Display, found: impl fmt::Display) -> Violation {
+        Violation {
             seed: self.content.seed(),
             round: self.round,
             partition: None,
             offset: None,
             expected: expected.to_string(),
             found: found.to_string(),
-            replay: self.replay.clone(),
+            replay: self.replay_command.clone(),
         }
     }
 
     /// A key of `producer` that was never offered in any partition of this history: the judge's
     /// own appends. A life of the process under test has numbers of its own, by `life`.
     pub fn next_key(&self, producer: u32) -> BatchKey {
-        let highest = self.logs.values().filter_map(|log| log.highest_of(producer)).max();
+        let highest =
+            self.logs.values().filter_map(|log| log.highest_sequence_number(producer)).max();
         BatchKey { producer, number: highest.map_or(0, |number| number + 1) }
     }
 
     /// What is known, as the events that tell it to a new history, in another process: what is in
     /// the logs, durably, and what may be. What is gone is not told, so that the other history takes
     /// it for something that was never offered.
-    pub fn retold(&self) -> Vec<Event> {
-        let told = Event::Told(self.world.shown());
-        self.logs.values().flat_map(Log::retold).chain([told]).collect()
+    pub fn export_events(&self) -> Vec<Event> {
+        let imported = Event::StreamImported(self.stream_model.snapshot());
+        self.logs.values().flat_map(LogModel::export_events).chain([imported]).collect()
     }
 
-    fn with(
+    fn update_log(
         &mut self,
         id: PartitionId,
-        act: impl FnOnce(&mut Log) -> Result<(), Fault>,
-    ) -> Result<(), Broken> {
+        act: impl FnOnce(&mut LogModel) -> Result<(), LogViolation>,
+    ) -> Result<(), Violation> {
         let done = match self.logs.get_mut(&id) {
             Some(log) => act(log),
-            None => Err(Fault::new("a partition that is known", "none")),
+            None => Err(LogViolation::new("a partition that is known", "none")),
         };
-        done.map_err(|fault| self.broken_by(id, fault))
+        done.map_err(|fault| self.partition_violation(id, fault))
     }
 
-    fn in_world(
+    fn update_stream_model(
         &mut self,
-        act: impl FnOnce(&mut World) -> Result<(), Wrong>,
-    ) -> Result<(), Broken> {
-        act(&mut self.world).map_err(|(partition, fault)| match partition {
-            Some(id) => self.broken_by(id, fault),
-            None => Broken { partition: None, ..self.broken_by(PartitionId::new(0, 0, 0), fault) },
+        act: impl FnOnce(&mut StreamModel) -> Result<(), StreamViolation>,
+    ) -> Result<(), Violation> {
+        act(&mut self.stream_model).map_err(|(partition, fault)| match partition {
+            Some(id) => self.partition_violation(id, fault),
+            None => Violation {
+                partition: None,
+                ..self.partition_violation(PartitionId::new(0, 0, 0), fault)
+            },
         })
     }
 
-    fn broken_by(&self, id: PartitionId, fault: Fault) -> Broken {
-        fault.broken(id, self.broken("", ""))
+    fn partition_violation(&self, id: PartitionId, fault: LogViolation) -> Violation {
+        fault.into_violation(id, self.violation("", ""))
     }
 }
 
 /// The level that an answer has in a topic: `enforce_fsync` raises it.
-fn raised(enforce_fsync: bool, level: Ack) -> Ack {
+fn effective_level(enforce_fsync: bool, level: Ack) -> Ack {
     if enforce_fsync { Ack::Durable } else { level }
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Broken { seed, round, partition, offset, expected, found, replay } = self;
+        let Violation { seed, round, partition, offset, expected, found, replay } = self;
         write!(f, "guarantee violated: seed {seed:#x}, round {round}")?;
         if let Some(partition) = partition {
             write!(f, ", {partition}")?;
@@ -282,4 +300,4 @@ impl fmt::Display for Broken {
     }
 }
 
-impl std::error::Error for Broken {}
+impl std::error::Error for Violation {}

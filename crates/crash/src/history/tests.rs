@@ -12,7 +12,7 @@ const CONTENT: fn() -> Content = || Content::new(5);
 
 /// A log as an engine would keep it, and the history that is told about it.
 #[derive(Clone)]
-struct World {
+struct Fixture {
     history: History,
     id: PartitionId,
     /// The log, batch by batch.
@@ -32,22 +32,22 @@ fn stamped(sent: &[u8], id: PartitionId, base: u64, time: u64) -> Vec<u8> {
     [&header, &sent[header.len()..]].concat()
 }
 
-fn end_of(stored: &[u8]) -> u64 {
+fn end_offset(stored: &[u8]) -> u64 {
     let header = corelog_format::BatchHeader::parse(stored).expect("it was stamped");
     header.end_offset().expect("it is small")
 }
 
-impl World {
-    fn new(id: PartitionId) -> World {
+impl Fixture {
+    fn new(id: PartitionId) -> Fixture {
         let mut history = History::new(CONTENT(), "again");
         history.add_partition(PLAIN, false);
         history.add_partition(FSYNC, true);
-        World { history, id, stored: Vec::new(), next: 0, time: 100 }
+        Fixture { history, id, stored: Vec::new(), next: 0, time: 100 }
     }
 
-    fn offer(&mut self, key: BatchKey, level: Ack) {
+    fn submit(&mut self, key: BatchKey, level: Ack) {
         let partition = self.id;
-        self.history.note(&Event::Offered { partition, key, level }).expect("it is new");
+        self.history.record_event(&Event::Offered { partition, key, level }).expect("it is new");
     }
 
     /// Stores the batch at the end; what would be answered.
@@ -55,382 +55,394 @@ impl World {
         let sent = CONTENT().batch(self.id, key);
         let (base_offset, base_timestamp) = (self.next, self.time);
         let stored = stamped(&sent, self.id, base_offset, base_timestamp);
-        (self.next, self.time) = (end_of(&stored), self.time + 1);
+        (self.next, self.time) = (end_offset(&stored), self.time + 1);
         self.stored.push(stored);
         let message_count = (self.next - base_offset) as u32;
         Appended { base_offset, base_timestamp, message_count }
     }
 
-    fn answer(&mut self, key: BatchKey, appended: Appended) -> Result<(), Broken> {
+    fn acknowledge(&mut self, key: BatchKey, appended: Appended) -> Result<(), Violation> {
         let (partition, level) = (self.id, Ack::Appended);
-        self.history.note(&Event::Acked { partition, key, level, appended })
+        self.history.record_event(&Event::Acked { partition, key, level, appended })
     }
 
     /// Offers, stores and answers producer 0's batches.
-    fn appended(&mut self, nths: std::ops::Range<u32>, level: Ack) {
+    fn append(&mut self, nths: std::ops::Range<u32>, level: Ack) {
         for nth in nths {
-            self.offer(key(nth), level);
+            self.submit(key(nth), level);
             let appended = self.store(key(nth));
-            self.answer(key(nth), appended).expect("it is true");
+            self.acknowledge(key(nth), appended).expect("it is true");
         }
     }
 
     /// The last `count` batches are gone.
-    fn lose(&mut self, count: usize) {
+    fn lose_last(&mut self, count: usize) {
         for lost in self.stored.split_off(self.stored.len() - count).iter().rev() {
             let header = corelog_format::BatchHeader::parse(lost).expect("it was stamped");
             self.next = header.base_offset;
         }
     }
 
-    fn read(&mut self) -> Result<u64, Broken> {
-        let mut reading = self.history.reading(self.id, 0)?;
+    fn verify(&mut self) -> Result<u64, Violation> {
+        let mut verifier = self.history.verify_log(self.id, 0)?;
         for stored in &self.stored {
-            reading.batch(stored)?;
+            verifier.check_batch(stored)?;
         }
-        reading.finish(self.next)
+        verifier.finish(self.next)
     }
 
-    fn after(&mut self, crash: Crash) -> Result<u64, Broken> {
-        self.history.crashed(crash);
-        self.read()
+    fn verify_after(&mut self, crash: Crash) -> Result<u64, Violation> {
+        self.history.record_crash(crash);
+        self.verify()
     }
 
     /// The reading fails, at this offset, and says these words.
     #[track_caller]
-    fn found(result: Result<u64, Broken>, offset: u64, words: &str) {
-        let broken = result.expect_err("it is a lie");
-        assert_eq!(broken.offset, Some(offset), "{broken}");
-        assert!(broken.to_string().contains(words), "{broken}");
+    fn assert_violation(result: Result<u64, Violation>, offset: u64, words: &str) {
+        let violation = result.expect_err("it is a lie");
+        assert_eq!(violation.offset, Some(offset), "{violation}");
+        assert!(violation.to_string().contains(words), "{violation}");
     }
 }
 
 #[test]
-fn a_kill_may_take_a_suffix_that_was_only_appended() {
+fn a_kill_may_lose_a_suffix_that_was_not_acknowledged_as_written() {
     for lost in 0..=3 {
-        let mut world = World::new(PLAIN);
-        world.appended(0..2, Ack::Written);
-        world.appended(2..4, Ack::Appended);
+        let mut fixture = Fixture::new(PLAIN);
+        fixture.append(0..2, Ack::Written);
+        fixture.append(2..4, Ack::Appended);
         // Offered, stored, and the answer was cut off.
-        world.offer(key(4), Ack::Durable);
-        world.store(key(4));
+        fixture.submit(key(4), Ack::Durable);
+        fixture.store(key(4));
         // Offered only.
-        world.offer(key(5), Ack::Durable);
-        world.lose(lost);
-        assert_eq!(world.after(Crash::Kill), Ok(5 - lost as u64));
-        assert_eq!(world.read(), Ok(5 - lost as u64), "twice");
+        fixture.submit(key(5), Ack::Durable);
+        fixture.lose_last(lost);
+        assert_eq!(fixture.verify_after(Crash::Kill), Ok(5 - lost as u64));
+        assert_eq!(fixture.verify(), Ok(5 - lost as u64), "twice");
     }
 }
 
 #[test]
-fn what_was_written_is_lost() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..3, Ack::Written);
-    world.lose(1);
-    let end = world.next;
-    World::found(world.after(Crash::Kill), end, "which was acknowledged");
+fn losing_a_written_batch_in_a_kill_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..3, Ack::Written);
+    fixture.lose_last(1);
+    let end = fixture.next;
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "which was acknowledged");
 }
 
 #[test]
-fn a_power_cut_may_take_what_was_written_but_not_what_was_durable() {
+fn a_power_cut_may_lose_written_but_not_durable_batches() {
     for (level, whole) in [(Ack::Written, true), (Ack::Durable, false)] {
-        let mut world = World::new(PLAIN);
-        world.appended(0..3, level);
-        world.lose(1);
-        assert_eq!(world.after(Crash::PowerCut).is_ok(), whole, "{level:?}");
+        let mut fixture = Fixture::new(PLAIN);
+        fixture.append(0..3, level);
+        fixture.lose_last(1);
+        assert_eq!(fixture.verify_after(Crash::PowerCut).is_ok(), whole, "{level:?}");
     }
 }
 
 #[test]
-fn enforce_fsync_raises_every_answer_and_what_polls_showed() {
-    let mut world = World::new(FSYNC);
-    world.appended(0..3, Ack::Appended);
-    world.lose(1);
-    assert!(world.after(Crash::PowerCut).is_err());
+fn with_enforce_fsync_acknowledged_and_polled_batches_must_survive_a_power_cut() {
+    let mut fixture = Fixture::new(FSYNC);
+    fixture.append(0..3, Ack::Appended);
+    fixture.lose_last(1);
+    assert!(fixture.verify_after(Crash::PowerCut).is_err());
 
     for (id, whole) in [(PLAIN, true), (FSYNC, false)] {
-        let mut world = World::new(id);
-        world.offer(key(0), Ack::Appended);
-        world.store(key(0));
-        let (partition, end) = (id, world.next);
-        world.history.note(&Event::Served { partition, end }).expect("it is no lie");
-        world.lose(1);
-        assert_eq!(world.after(Crash::PowerCut).is_ok(), whole, "{id}");
+        let mut fixture = Fixture::new(id);
+        fixture.submit(key(0), Ack::Appended);
+        fixture.store(key(0));
+        let (partition, end) = (id, fixture.next);
+        fixture.history.record_event(&Event::Served { partition, end }).expect("it is no lie");
+        fixture.lose_last(1);
+        assert_eq!(fixture.verify_after(Crash::PowerCut).is_ok(), whole, "{id}");
     }
 }
 
 #[test]
-fn a_flush_promises_what_was_appended_before_it() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..3, Ack::Appended);
-    let (partition, end, level) = (PLAIN, world.next, Ack::Durable);
-    world.history.note(&Event::Reached { partition, end, level }).expect("it is no lie");
-    world.lose(1);
-    assert!(world.after(Crash::PowerCut).is_err());
+fn batches_before_a_durable_flush_must_survive_a_power_cut() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..3, Ack::Appended);
+    let (partition, end, level) = (PLAIN, fixture.next, Ack::Durable);
+    fixture.history.record_event(&Event::Reached { partition, end, level }).expect("it is no lie");
+    fixture.lose_last(1);
+    assert!(fixture.verify_after(Crash::PowerCut).is_err());
 }
 
 #[test]
-fn a_close_in_order_makes_everything_durable() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..3, Ack::Appended);
-    world.history.note(&Event::Closed).expect("it is no lie");
-    world.lose(1);
-    assert!(world.after(Crash::PowerCut).is_err());
+fn batches_must_survive_a_power_cut_after_a_clean_shutdown() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..3, Ack::Appended);
+    fixture.history.record_event(&Event::Closed).expect("it is no lie");
+    fixture.lose_last(1);
+    assert!(fixture.verify_after(Crash::PowerCut).is_err());
 }
 
 #[test]
-fn what_was_served_after_one_crash_is_lost_in_the_next() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..3, Ack::Appended);
-    assert_eq!(world.after(Crash::PowerCut), Ok(3));
-    world.lose(1);
-    let end = world.next;
-    World::found(world.after(Crash::PowerCut), end, "number: 2");
+fn batches_read_after_one_crash_must_survive_the_next() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..3, Ack::Appended);
+    assert_eq!(fixture.verify_after(Crash::PowerCut), Ok(3));
+    fixture.lose_last(1);
+    let end = fixture.next;
+    Fixture::assert_violation(fixture.verify_after(Crash::PowerCut), end, "number: 2");
 }
 
 #[test]
-fn two_batches_of_a_producer_changed_places() {
-    let mut world = World::new(PLAIN);
-    world.offer(key(0), Ack::Written);
-    world.offer(key(1), Ack::Written);
-    world.store(key(1));
-    let second = world.next;
-    world.store(key(0));
-    World::found(world.after(Crash::Kill), second, "the order of each producer");
+fn reordering_a_producers_batches_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.submit(key(0), Ack::Written);
+    fixture.submit(key(1), Ack::Written);
+    fixture.store(key(1));
+    let second = fixture.next;
+    fixture.store(key(0));
+    Fixture::assert_violation(
+        fixture.verify_after(Crash::Kill),
+        second,
+        "the order of each producer",
+    );
 }
 
 #[test]
-fn an_answered_batch_is_at_another_offset() {
-    let mut world = World::new(PLAIN);
-    world.offer(key(0), Ack::Appended);
-    world.offer(key(1), Ack::Appended);
-    world.store(key(0));
-    let appended = world.store(key(1));
+fn a_batch_at_an_offset_other_than_acknowledged_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.submit(key(0), Ack::Appended);
+    fixture.submit(key(1), Ack::Appended);
+    fixture.store(key(0));
+    let appended = fixture.store(key(1));
     let elsewhere = Appended { base_offset: appended.base_offset + 50, ..appended };
-    world.answer(key(1), elsewhere).expect("nothing is known that contradicts");
-    World::found(world.after(Crash::Kill), appended.base_offset, "only");
+    fixture.acknowledge(key(1), elsewhere).expect("nothing is known that contradicts");
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), appended.base_offset, "only");
 }
 
 #[test]
-fn a_batch_was_altered_and_its_checksums_made_right() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..2, Ack::Written);
+fn an_altered_batch_is_a_violation_even_with_valid_checksums() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..2, Ack::Written);
     let forged = Content::new(6).batch(PLAIN, key(0));
-    world.stored[0] = stamped(&forged, PLAIN, 0, 100);
-    World::found(world.after(Crash::Kill), 0, "expected");
+    fixture.stored[0] = stamped(&forged, PLAIN, 0, 100);
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "expected");
 
-    let mut world = World::new(PLAIN);
-    world.appended(0..2, Ack::Written);
-    *world.stored[1].last_mut().expect("it has bytes") ^= 1;
-    let start = end_of(&world.stored[0]);
-    World::found(world.after(Crash::Kill), start, "a valid batch");
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..2, Ack::Written);
+    *fixture.stored[1].last_mut().expect("it has bytes") ^= 1;
+    let start = end_offset(&fixture.stored[0]);
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), start, "a valid batch");
 }
 
 #[test]
-fn a_batch_has_another_time_than_was_answered_or_than_its_place_allows() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..1, Ack::Written);
-    world.stored[0] = stamped(&CONTENT().batch(PLAIN, key(0)), PLAIN, 0, 99);
-    World::found(world.after(Crash::Kill), 0, "time 99");
+fn a_changed_or_non_increasing_timestamp_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..1, Ack::Written);
+    fixture.stored[0] = stamped(&CONTENT().batch(PLAIN, key(0)), PLAIN, 0, 99);
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "time 99");
 
-    let mut world = World::new(PLAIN);
-    world.offer(key(0), Ack::Written);
-    world.offer(key(1), Ack::Written);
-    world.store(key(0));
-    world.time = 100;
-    let second = world.next;
-    world.store(key(1));
-    World::found(world.after(Crash::Kill), second, "a time after 100");
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.submit(key(0), Ack::Written);
+    fixture.submit(key(1), Ack::Written);
+    fixture.store(key(0));
+    fixture.time = 100;
+    let second = fixture.next;
+    fixture.store(key(1));
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), second, "a time after 100");
 }
 
 #[test]
-fn there_is_a_gap() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..3, Ack::Appended);
-    let first_end = end_of(&world.stored[0]);
-    world.stored.remove(1);
-    World::found(world.after(Crash::Kill), first_end, "dense offsets");
+fn an_offset_gap_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..3, Ack::Appended);
+    let first_end = end_offset(&fixture.stored[0]);
+    fixture.stored.remove(1);
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), first_end, "dense offsets");
 }
 
 #[test]
-fn the_end_of_what_is_served_is_not_the_end_of_the_log() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..3, Ack::Appended);
-    let end = world.next;
-    world.next += 1;
-    World::found(world.after(Crash::Kill), end, "more batches");
+fn serving_less_than_the_reported_log_end_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..3, Ack::Appended);
+    let end = fixture.next;
+    fixture.next += 1;
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "more batches");
 }
 
 /// Offsets are dense, but a batch that took its place before another one is not there.
 #[test]
-fn a_batch_from_the_middle_of_a_producer_is_missing() {
-    let mut world = World::new(PLAIN);
-    world.offer(key(0), Ack::Written);
-    world.offer(key(1), Ack::Written);
-    world.store(key(1));
-    World::found(world.after(Crash::Kill), 0, "from the middle");
+fn a_hole_in_a_producers_batches_is_a_violation_unless_the_append_failed() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.submit(key(0), Ack::Written);
+    fixture.submit(key(1), Ack::Written);
+    fixture.store(key(1));
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "from the middle");
 
     // One that failed leaves no hole.
-    let mut world = World::new(PLAIN);
-    world.offer(key(0), Ack::Written);
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.submit(key(0), Ack::Written);
     let failed = Event::Failed { partition: PLAIN, key: key(0) };
-    world.history.note(&failed).expect("it was offered");
-    world.offer(key(1), Ack::Written);
-    world.store(key(1));
-    assert_eq!(world.after(Crash::Kill), Ok(1));
+    fixture.history.record_event(&failed).expect("it was offered");
+    fixture.submit(key(1), Ack::Written);
+    fixture.store(key(1));
+    assert_eq!(fixture.verify_after(Crash::Kill), Ok(1));
 }
 
 #[test]
-fn a_batch_is_there_that_nobody_offered() {
-    let mut world = World::new(PLAIN);
-    world.store(key(0));
-    World::found(world.after(Crash::Kill), 0, "never submitted");
+fn a_batch_that_was_never_submitted_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.store(key(0));
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "never submitted");
 }
 
 #[test]
-fn a_batch_is_stored_twice() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..1, Ack::Written);
-    let end = world.next;
-    world.store(key(0));
-    World::found(world.after(Crash::Kill), end, "at offset 0 only");
+fn a_batch_stored_twice_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..1, Ack::Written);
+    let end = fixture.next;
+    fixture.store(key(0));
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "at offset 0 only");
 }
 
 #[test]
-fn a_refused_batch_is_there() {
-    let mut world = World::new(PLAIN);
-    world.offer(key(0), Ack::Written);
+fn a_stored_rejected_batch_is_a_violation_unless_it_was_resubmitted() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.submit(key(0), Ack::Written);
     let refused = Event::Refused { partition: PLAIN, key: key(0) };
-    world.history.note(&refused).expect("it was offered");
-    world.store(key(0));
-    World::found(world.after(Crash::Kill), 0, "rejected or lost");
+    fixture.history.record_event(&refused).expect("it was offered");
+    fixture.store(key(0));
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "rejected or lost");
 
     // Offered again it may be.
-    let mut world = World::new(PLAIN);
-    world.offer(key(0), Ack::Written);
-    world.history.note(&refused).expect("it was offered");
-    world.appended(0..1, Ack::Written);
-    assert_eq!(world.after(Crash::Kill), Ok(1));
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.submit(key(0), Ack::Written);
+    fixture.history.record_event(&refused).expect("it was offered");
+    fixture.append(0..1, Ack::Written);
+    assert_eq!(fixture.verify_after(Crash::Kill), Ok(1));
 }
 
 #[test]
-fn a_batch_comes_back_after_a_crash_had_taken_it() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..2, Ack::Appended);
-    world.lose(1);
-    assert_eq!(world.after(Crash::Kill), Ok(1));
-    let end = world.next;
-    world.time = 200;
-    world.store(key(1));
-    World::found(world.after(Crash::Kill), end, "rejected or lost");
+fn a_lost_batch_that_reappears_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..2, Ack::Appended);
+    fixture.lose_last(1);
+    assert_eq!(fixture.verify_after(Crash::Kill), Ok(1));
+    let end = fixture.next;
+    fixture.time = 200;
+    fixture.store(key(1));
+    Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "rejected or lost");
 }
 
 /// Two lives without a reading between them: the second one's opening says what the first one left.
 #[test]
-fn a_life_goes_on_where_the_last_opening_ended() {
+fn guarantees_are_checked_across_two_runs_without_a_read_between_them() {
     let opened = |lost: usize| {
-        let mut world = World::new(PLAIN);
-        world.appended(0..2, Ack::Written);
-        world.appended(2..3, Ack::Appended);
-        world.offer(key(3), Ack::Appended);
-        world.store(key(3));
-        world.lose(lost);
-        let recovered = Event::Recovered { partition: PLAIN, end: world.next };
-        (world.history.note(&recovered), world)
+        let mut fixture = Fixture::new(PLAIN);
+        fixture.append(0..2, Ack::Written);
+        fixture.append(2..3, Ack::Appended);
+        fixture.submit(key(3), Ack::Appended);
+        fixture.store(key(3));
+        fixture.lose_last(lost);
+        let recovered = Event::Recovered { partition: PLAIN, end: fixture.next };
+        (fixture.history.record_event(&recovered), fixture)
     };
     for lost in 0..=2 {
-        let (recovered, mut world) = opened(lost);
+        let (recovered, mut fixture) = opened(lost);
         assert_eq!(recovered, Ok(()), "{lost}");
-        world.time = 200;
-        world.appended(4..6, Ack::Written);
-        assert_eq!(world.after(Crash::Kill), Ok(6 - lost as u64), "{lost}");
+        fixture.time = 200;
+        fixture.append(4..6, Ack::Written);
+        assert_eq!(fixture.verify_after(Crash::Kill), Ok(6 - lost as u64), "{lost}");
     }
-    let (recovered, world) = opened(3);
-    World::found(recovered.map(|()| 0), world.next, "which was acknowledged");
+    let (recovered, fixture) = opened(3);
+    Fixture::assert_violation(recovered.map(|()| 0), fixture.next, "which was acknowledged");
     // What the first crash took comes back behind the second life's batches.
     for (lost, nth) in [(2, 2), (1, 3)] {
-        let (_, mut world) = opened(lost);
-        world.time = 200;
-        world.appended(4..5, Ack::Written);
-        let end = world.next;
-        world.store(key(nth));
-        World::found(world.after(Crash::Kill), end, "although it was lost in a crash");
+        let (_, mut fixture) = opened(lost);
+        fixture.time = 200;
+        fixture.append(4..5, Ack::Written);
+        let end = fixture.next;
+        fixture.store(key(nth));
+        Fixture::assert_violation(
+            fixture.verify_after(Crash::Kill),
+            end,
+            "although it was lost in a crash",
+        );
     }
     // And what the second opening showed is lost.
-    let (_, mut world) = opened(0);
-    world.lose(1);
-    let end = world.next;
-    World::found(world.after(Crash::PowerCut), end, "which was acknowledged");
+    let (_, mut fixture) = opened(0);
+    fixture.lose_last(1);
+    let end = fixture.next;
+    Fixture::assert_violation(fixture.verify_after(Crash::PowerCut), end, "which was acknowledged");
 }
 
 #[test]
-fn offsets_and_times_that_were_promised_are_given_away_again() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..2, Ack::Written);
-    assert_eq!(world.after(Crash::Kill), Ok(2));
-    world.offer(key(2), Ack::Written);
-    let again = Appended { base_offset: world.next - 1, base_timestamp: 200, message_count: 1 };
-    let broken = world.clone().answer(key(2), again).expect_err("it is a lie");
-    assert!(broken.expected.contains("new offsets"), "{broken}");
-    let late = Appended { base_offset: world.next, base_timestamp: 101, message_count: 1 };
-    let broken = world.answer(key(2), late).expect_err("it is a lie");
-    assert!(broken.expected.contains("a time after 101"), "{broken}");
+fn reassigning_an_offset_or_timestamp_after_a_crash_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..2, Ack::Written);
+    assert_eq!(fixture.verify_after(Crash::Kill), Ok(2));
+    fixture.submit(key(2), Ack::Written);
+    let again = Appended { base_offset: fixture.next - 1, base_timestamp: 200, message_count: 1 };
+    let violation = fixture.clone().acknowledge(key(2), again).expect_err("it is a lie");
+    assert!(violation.expected.contains("new offsets"), "{violation}");
+    let late = Appended { base_offset: fixture.next, base_timestamp: 101, message_count: 1 };
+    let violation = fixture.acknowledge(key(2), late).expect_err("it is a lie");
+    assert!(violation.expected.contains("a time after 101"), "{violation}");
 }
 
 #[test]
-fn two_answers_overlap() {
-    let mut world = World::new(PLAIN);
-    world.offer(key(0), Ack::Written);
-    world.offer(key(1), Ack::Written);
+fn overlapping_acknowledgements_are_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.submit(key(0), Ack::Written);
+    fixture.submit(key(1), Ack::Written);
     let appended = Appended { base_offset: 0, base_timestamp: 100, message_count: 5 };
-    world.answer(key(0), appended).expect("it is the first");
+    fixture.acknowledge(key(0), appended).expect("it is the first");
     let inside = Appended { base_offset: 4, base_timestamp: 101, message_count: 5 };
-    let broken = world.answer(key(1), inside).expect_err("it is a lie");
-    assert!(broken.expected.contains("unique offsets"), "{broken}");
+    let violation = fixture.acknowledge(key(1), inside).expect_err("it is a lie");
+    assert!(violation.expected.contains("unique offsets"), "{violation}");
 }
 
 #[test]
-fn the_front_is_missing() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..2, Ack::Written);
-    world.history.crashed(Crash::Kill);
-    let broken = world.history.reading(PLAIN, 1).err().expect("nothing was trimmed");
-    assert_eq!(broken.offset, Some(0));
+fn an_untrimmed_log_starting_above_zero_is_a_violation() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..2, Ack::Written);
+    fixture.history.record_crash(Crash::Kill);
+    let violation = fixture.history.verify_log(PLAIN, 1).err().expect("nothing was trimmed");
+    assert_eq!(violation.offset, Some(0));
 }
 
 /// Another process may judge the next crash: it knows what is there, and nothing that is gone.
 #[test]
-fn a_history_that_was_retold_demands_the_same() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..4, Ack::Appended);
-    world.lose(1);
-    let lost = world.clone();
-    world.after(Crash::PowerCut).expect("a suffix is lost");
-    world.offer(key(9), Ack::Durable);
-    let retold = |world: &World| {
-        let mut other = World { history: History::new(CONTENT(), "again"), ..world.clone() };
+fn a_history_rebuilt_from_exported_events_enforces_the_same_guarantees() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..4, Ack::Appended);
+    fixture.lose_last(1);
+    let lost = fixture.clone();
+    fixture.verify_after(Crash::PowerCut).expect("a suffix is lost");
+    fixture.submit(key(9), Ack::Durable);
+    let reimport = |fixture: &Fixture| {
+        let mut other = Fixture { history: History::new(CONTENT(), "again"), ..fixture.clone() };
         other.history.add_partition(PLAIN, false);
-        world.history.retold().iter().for_each(|event| other.history.note(event).expect("a truth"));
+        fixture
+            .history
+            .export_events()
+            .iter()
+            .for_each(|event| other.history.record_event(event).expect("a truth"));
         other
     };
-    retold(&world).after(Crash::PowerCut).expect("all is there, the new one never came");
-    let mut less = retold(&world);
-    less.lose(1);
-    World::found(less.after(Crash::PowerCut), less.next, "was acknowledged");
-    let mut back = retold(&world);
+    reimport(&fixture).verify_after(Crash::PowerCut).expect("all is there, the new one never came");
+    let mut less = reimport(&fixture);
+    less.lose_last(1);
+    Fixture::assert_violation(less.verify_after(Crash::PowerCut), less.next, "was acknowledged");
+    let mut back = reimport(&fixture);
     back.store(key(3));
-    World::found(back.after(Crash::PowerCut), lost.next, "never submitted");
-    let mut new = retold(&world);
+    Fixture::assert_violation(back.verify_after(Crash::PowerCut), lost.next, "never submitted");
+    let mut new = reimport(&fixture);
     new.store(key(9));
-    new.after(Crash::PowerCut).expect("it was offered");
+    new.verify_after(Crash::PowerCut).expect("it was offered");
 }
 
 #[test]
-fn a_report_says_where_and_how_to_see_it_again() {
-    let mut world = World::new(PLAIN);
-    world.appended(0..1, Ack::Durable);
-    world.lose(1);
-    let text = world.after(Crash::Kill).expect_err("it is lost").to_string();
+fn a_violation_report_names_the_location_and_the_replay_command() {
+    let mut fixture = Fixture::new(PLAIN);
+    fixture.append(0..1, Ack::Durable);
+    fixture.lose_last(1);
+    let text = fixture.verify_after(Crash::Kill).expect_err("it is lost").to_string();
     for part in ["seed 0x5", "round 1", "partition 0", "offset 0", "everything below", "again"] {
         assert!(text.contains(part), "{part} in {text}");
     }

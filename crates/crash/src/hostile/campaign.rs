@@ -19,21 +19,21 @@ use corelog::error::PollError;
 use corelog::{Client, Engine, PartitionId};
 use corelog_io::sim::Rng;
 
-use super::stage::{builder, create_topics, histories, histories_of};
-use super::traffic::{Counts, Seen, Traffic, await_drain, read_all};
-use super::trouble::{self, Trouble};
+use super::faults::{self, FaultPeriod};
+use super::fixture::{builder, create_topics, histories, histories_with_content};
+use super::traffic::{Counts, Traffic, TrafficCounters, await_drain, verify_partition};
 use super::{Answer, Disk, Kind};
 use crate::damage;
 use crate::history::{Crash, History};
 use crate::runtime;
-use crate::setup::{JournalUse, Setup, journal_content};
+use crate::setup::{JournalStats, Setup, journal_content};
 
 /// Calm that is not back so long after the trouble's end never comes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// A round takes a few seconds; one that takes so long hangs.
-const ROUND_MAX: Duration = Duration::from_secs(240);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(240);
 /// What an error tells one to do.
-const ACTIONS: &[&str] = &["retry", "reopen", "again"];
+const REMEDY_WORDS: &[&str] = &["retry", "reopen", "again"];
 
 type Histories = Vec<(PartitionId, History)>;
 
@@ -48,7 +48,7 @@ pub struct Campaign {
     /// Rounds at most.
     pub rounds: u64,
     /// No round begins after this.
-    pub until: Option<Instant>,
+    pub deadline: Option<Instant>,
     /// Use journals, and draw each life's [`Setup`].
     pub journal: bool,
 }
@@ -59,11 +59,11 @@ pub struct Summary {
     /// Rounds.
     pub rounds: u64,
     /// Times of trouble under a running engine.
-    pub troubles: u64,
+    pub fault_periods: u64,
     /// Those of an opening, and of a close.
-    pub at_the_ends: u64,
+    pub faulty_startups_and_shutdowns: u64,
     /// Operations that a rule was applied to.
-    pub hits: u64,
+    pub affected_ops: u64,
     /// Appends that were acknowledged.
     pub acked: u64,
     /// Appends that were refused: nothing was stored.
@@ -75,23 +75,23 @@ pub struct Summary {
     /// Polls that were answered with an error of the device.
     pub poll_errors: u64,
     /// Openings of an engine that were refused, clearly.
-    pub unopened: u64,
+    pub failed_startups: u64,
     /// How much the journals were used.
-    pub journal: JournalUse,
+    pub journal: JournalStats,
     /// The `hits` that were operations on a journal.
-    pub journal_hits: u64,
+    pub affected_journal_ops: u64,
 }
 
 /// Why a campaign ended early.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}\n{log}  rerun this seed (timing will differ): {replay}")]
+#[error("{message}\n{log}  rerun this seed (timing will differ): {replay_command}")]
 pub struct Failure {
-    replay: String,
-    what: String,
+    replay_command: String,
+    message: String,
     /// What was done in this round, a line each.
     log: String,
     /// The engine is to blame, not the machine.
-    is_broken_promise: bool,
+    is_violation: bool,
 }
 
 impl Campaign {
@@ -102,47 +102,61 @@ impl Campaign {
     pub fn run(&self) -> (Summary, Result<(), Failure>) {
         let mut summary = Summary::default();
         for seed in self.seed.. {
-            let is_late = self.until.is_some_and(|until| Instant::now() >= until);
+            let is_late = self.deadline.is_some_and(|until| Instant::now() >= until);
             if summary.rounds == self.rounds || is_late {
                 break;
             }
             let dirs = ["backing", "point"].map(|name| self.dir.join(name));
-            let made = dirs.iter().try_for_each(|dir| clear(dir));
+            let made = dirs.iter().try_for_each(|dir| recreate_dir(dir));
             let disk = made.and_then(|()| Disk::mount(&dirs[0], &dirs[1]));
             let disk = match disk {
                 Ok(disk) => disk,
-                Err(error) => return (summary, Err(Failure::of_rig(self.replay(seed), &error))),
+                Err(error) => {
+                    return (
+                        summary,
+                        Err(Failure::harness_error(self.replay_command(seed), &error)),
+                    );
+                }
             };
             let log = self.dir.join("log");
             let mut round = match Round::new(&disk, &dirs[1], &log, seed, self.journal) {
                 Ok(round) => round,
-                Err(error) => return (summary, Err(Failure::of_rig(self.replay(seed), &error))),
+                Err(error) => {
+                    return (
+                        summary,
+                        Err(Failure::harness_error(self.replay_command(seed), &error)),
+                    );
+                }
             };
-            let watch = disk.watch(ROUND_MAX, format!("the round of seed {seed}"));
-            let replay = self.replay(seed);
-            let done = round.run(&replay, &mut summary);
+            let watch = disk.watch(ROUND_TIMEOUT, format!("the round of seed {seed}"));
+            let replay_command = self.replay_command(seed);
+            let done = round.run(&replay_command, &mut summary);
             drop(watch);
             for (rule, hits) in disk.hits() {
-                summary.hits += hits;
-                summary.journal_hits += if rule.kind == Some(Kind::Journal) { hits } else { 0 };
+                summary.affected_ops += hits;
+                summary.affected_journal_ops +=
+                    if rule.kind == Some(Kind::Journal) { hits } else { 0 };
             }
-            if let Err(what) = done {
+            if let Err(message) = done {
                 let log = fs::read_to_string(&log).unwrap_or_default();
-                return (summary, Err(Failure { replay, what, log, is_broken_promise: true }));
+                return (
+                    summary,
+                    Err(Failure { replay_command, message, log, is_violation: true }),
+                );
             }
             summary.rounds += 1;
         }
         (summary, Ok(()))
     }
 
-    fn replay(&self, seed: u64) -> String {
+    fn replay_command(&self, seed: u64) -> String {
         let journal = if self.journal { " --journal" } else { "" };
         format!("corelog-hostile --dir DIR --seed {seed} --rounds 1{journal} {}", runtime::flag())
     }
 }
 
 /// An empty directory.
-fn clear(dir: &Path) -> io::Result<()> {
+fn recreate_dir(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => fs::create_dir_all(dir),
@@ -158,11 +172,11 @@ struct Round<'a> {
     journal: bool,
     /// How the engine of this life is opened.
     setup: Setup,
-    opened_in_trouble: bool,
+    opened_during_faults: bool,
     /// What was done, for the report: also where the round hangs.
     log: fs::File,
     /// The system's errors that were answered: those that messages may name.
-    errors: BTreeSet<String>,
+    injected_errors: BTreeSet<String>,
 }
 
 impl<'a> Round<'a> {
@@ -183,94 +197,98 @@ impl<'a> Round<'a> {
             random,
             journal,
             setup,
-            opened_in_trouble: false,
+            opened_during_faults: false,
             log,
-            errors: BTreeSet::new(),
+            injected_errors: BTreeSet::new(),
         })
     }
 
     fn run(&mut self, replay: &str, summary: &mut Summary) -> Result<(), String> {
         let mut known = match self.journal {
-            true => histories_of(journal_content(self.seed), replay),
+            true => histories_with_content(journal_content(self.seed), replay),
             false => histories(self.seed, replay),
         };
-        for life in 0..self.random.between(1, 3) as u32 {
-            known = self.life(life, known, summary)?;
+        for run_number in 0..self.random.between(1, 3) as u32 {
+            known = self.run_engine(run_number, known, summary)?;
         }
         // In the end nothing is wrong, so nothing may be.
         let engine = self.open(false, &known, summary)?;
-        self.recover(&engine, &mut known)?;
+        self.verify_recovery(&engine, &mut known)?;
         engine.close_blocking().map_err(|error| format!("the last close: {error}"))
     }
 
-    fn life(
+    fn run_engine(
         &mut self,
-        life: u32,
+        run_number: u32,
         mut known: Histories,
         summary: &mut Summary,
     ) -> Result<Histories, String> {
-        self.note(format!("life {life}"));
-        let in_trouble = life > 0 && self.random.once_in(2);
-        let engine = self.open(in_trouble, &known, summary)?;
+        self.write_log(format!("life {run_number}"));
+        let with_faults = run_number > 0 && self.random.once_in(2);
+        let engine = self.open(with_faults, &known, summary)?;
         let client = engine.client();
         create_topics(&client).map_err(|error| format!("topics on a healthy disk: {error}"))?;
-        self.recover(&engine, &mut known)?;
-        let running = Running::start(&client, life, known);
-        let mut done = running.until_calm(&running.counts());
+        self.verify_recovery(&engine, &mut known)?;
+        let running = RunningTraffic::start(&client, run_number, known);
+        let mut done = running.wait_for_progress(&running.counts());
         for _ in 0..self.random.between(2, 6) {
             if done.is_ok() {
-                let trouble = self.drawn();
-                done = self.trouble(&running, &trouble);
-                summary.troubles += 1;
+                let period = self.random_faults();
+                done = self.run_fault_period(&running, &period);
+                summary.fault_periods += 1;
             }
         }
-        running.traffic.may_reopen(true);
-        for (counts, (_, seen)) in running.counts().iter().zip(&running.seen) {
+        running.traffic.allow_reopen(true);
+        for (counts, (_, counters)) in running.counts().iter().zip(&running.counters) {
             summary.add(counts);
-            done = done.and_then(|()| self.are_clear(&seen.messages()));
+            done = done.and_then(|()| self.check_error_messages(&counters.messages()));
         }
         // A pair that ended early knows why.
         let stopped = running.traffic.stop();
-        let known = stopped.map_err(|broken| broken.to_string())?;
+        let known = stopped.map_err(|violation| violation.to_string())?;
         done?;
         let stats = client.stats_blocking().map_err(|error| format!("stats: {error}"))?;
         if let Some(panic) = stats.panic {
             return Err(format!("{} panics, the last: {panic}", stats.panics));
         }
-        summary.journal += JournalUse::so_far(&client).unwrap_or_default();
+        summary.journal += JournalStats::current(&client).unwrap_or_default();
         drop(client);
         self.close(engine, summary)?;
         Ok(known)
     }
 
-    fn drawn(&mut self) -> Trouble {
+    fn random_faults(&mut self) -> FaultPeriod {
         match self.setup.journal_bytes {
-            Some(_) => trouble::with_journal(&mut self.random),
-            None => trouble::drawn(&mut self.random),
+            Some(_) => faults::while_running_with_journal(&mut self.random),
+            None => faults::while_running(&mut self.random),
         }
     }
 
     /// A time of trouble, until everything goes on.
-    fn trouble(&mut self, running: &Running, trouble: &Trouble) -> Result<(), String> {
-        self.begin(trouble);
-        running.traffic.may_reopen(trouble.reopens);
-        thread::sleep(trouble.lasts);
+    fn run_fault_period(
+        &mut self,
+        running: &RunningTraffic,
+        period: &FaultPeriod,
+    ) -> Result<(), String> {
+        self.inject(period);
+        running.traffic.allow_reopen(period.allows_reopen);
+        thread::sleep(period.duration);
         self.disk.end();
-        running.traffic.may_reopen(true);
-        running.until_calm(&running.counts())
+        running.traffic.allow_reopen(true);
+        running.wait_for_progress(&running.counts())
     }
 
-    fn begin(&mut self, trouble: &Trouble) {
-        self.note(trouble.to_string());
-        for rule in &trouble.rules {
+    fn inject(&mut self, period: &FaultPeriod) {
+        self.write_log(period.to_string());
+        for rule in &period.rules {
             if let Answer::Errno(errno) | Answer::Held { then: Some(errno) } = rule.answer {
-                self.errors.insert(io::Error::from_raw_os_error(errno).to_string());
+                self.injected_errors.insert(io::Error::from_raw_os_error(errno).to_string());
             }
         }
-        self.disk.begin(&trouble.rules);
+        self.disk.begin(&period.rules);
     }
 
-    fn note(&mut self, what: String) {
+    fn write_log(&mut self, what: String) {
         // Without it a failure is told all the same.
         let _ = writeln!(self.log, "  {what}");
     }
@@ -278,28 +296,28 @@ impl<'a> Round<'a> {
     /// Opens the engine; first, where it is to be, in trouble, which may keep it from opening.
     fn open(
         &mut self,
-        in_trouble: bool,
+        with_faults: bool,
         known: &Histories,
         summary: &mut Summary,
     ) -> Result<Engine, String> {
         if self.journal {
-            self.setup = Setup::draw(&mut self.random);
-            self.note(format!("{:?}", self.setup));
+            self.setup = Setup::random(&mut self.random);
+            self.write_log(format!("{:?}", self.setup));
         }
-        self.opened_in_trouble = in_trouble;
+        self.opened_during_faults = with_faults;
         let builder = self.setup.apply(builder(self.dir));
         let counted = |engine: Engine, summary: &mut Summary| {
-            summary.journal += JournalUse::at_startup(&engine);
+            summary.journal += JournalStats::at_startup(&engine);
             engine
         };
-        if in_trouble {
-            let trouble = match self.journal {
-                true => trouble::of_opening_with_journal(&mut self.random),
-                false => trouble::of_opening(&mut self.random),
+        if with_faults {
+            let period = match self.journal {
+                true => faults::at_startup_with_journal(&mut self.random),
+                false => faults::at_startup(&mut self.random),
             };
-            self.note("startup during faults".to_owned());
-            self.begin(&trouble);
-            summary.at_the_ends += 1;
+            self.write_log("startup during faults".to_owned());
+            self.inject(&period);
+            summary.faulty_startups_and_shutdowns += 1;
             let opened = builder.clone().open();
             if let (Ok(engine), true) = (&opened, self.setup.lazy) {
                 // The first request opens a partition; `recover` judges the outcome.
@@ -310,11 +328,12 @@ impl<'a> Round<'a> {
                 Ok(engine) => return Ok(counted(engine, summary)),
                 Err(error) => {
                     let text = error.to_string();
-                    let named = self.errors.iter().any(|known| text.contains(known.as_str()));
+                    let named =
+                        self.injected_errors.iter().any(|known| text.contains(known.as_str()));
                     if !named {
                         return Err(format!("startup error during faults: {text}"));
                     }
-                    summary.unopened += 1;
+                    summary.failed_startups += 1;
                 }
             }
         }
@@ -323,7 +342,7 @@ impl<'a> Round<'a> {
     }
 
     /// Everything that was promised is there, now or after reopening what trouble kept closed.
-    fn recover(&self, engine: &Engine, known: &mut Histories) -> Result<(), String> {
+    fn verify_recovery(&self, engine: &Engine, known: &mut Histories) -> Result<(), String> {
         let client = engine.client();
         let drained = |id| {
             await_drain(&client, id)
@@ -349,7 +368,7 @@ impl<'a> Round<'a> {
             }
         }
         // A lazy startup has no reports, so each partition is asked.
-        for (id, _) in known.iter().filter(|_| self.setup.lazy && self.opened_in_trouble) {
+        for (id, _) in known.iter().filter(|_| self.setup.lazy && self.opened_during_faults) {
             let has_failed =
                 matches!(client.watermarks_blocking(*id), Err(PollError::PartitionFailed(_)));
             if has_failed || !drained(*id)? {
@@ -357,11 +376,11 @@ impl<'a> Round<'a> {
             }
         }
         for (id, history) in known {
-            history.crashed(Crash::Kill);
-            read_all(history, &client, *id).map_err(|broken| broken.to_string())?;
+            history.record_crash(Crash::Kill);
+            verify_partition(history, &client, *id).map_err(|violation| violation.to_string())?;
         }
         let damaged = |event| Err(format!("corruption after a transient fault: {event}"));
-        damage::reported().map_or(Ok(()), damaged)
+        damage::take_reported().map_or(Ok(()), damaged)
     }
 
     /// Closes the engine, now and then in trouble: then it may say that its end is not in order.
@@ -372,14 +391,17 @@ impl<'a> Round<'a> {
                 .close_blocking()
                 .map_err(|error| format!("shutdown without faults: {error}"));
         }
-        let trouble =
-            if fails_drains { trouble::of_drains(&mut self.random) } else { self.drawn() };
-        self.note("shutdown during faults".to_owned());
-        self.begin(&trouble);
-        summary.at_the_ends += 1;
+        let period = if fails_drains {
+            faults::failing_drains(&mut self.random)
+        } else {
+            self.random_faults()
+        };
+        self.write_log("shutdown during faults".to_owned());
+        self.inject(&period);
+        summary.faulty_startups_and_shutdowns += 1;
         thread::scope(|scope| {
             let closing = scope.spawn(|| engine.close_blocking());
-            thread::sleep(trouble.lasts);
+            thread::sleep(period.duration);
             self.disk.end();
             let closed = closing.join();
             closed.map(drop).map_err(|_| "a close that panics".to_owned())
@@ -387,11 +409,11 @@ impl<'a> Round<'a> {
     }
 
     /// Each message says what the system said, or that too much was asked, and what to do.
-    fn are_clear(&self, messages: &[String]) -> Result<(), String> {
+    fn check_error_messages(&self, messages: &[String]) -> Result<(), String> {
         for text in messages {
-            let is_named = self.errors.iter().any(|known| text.contains(known.as_str()));
+            let is_named = self.injected_errors.iter().any(|known| text.contains(known.as_str()));
             let is_busy = text.contains("too much is in flight");
-            if !(is_named || is_busy) || !ACTIONS.iter().any(|action| text.contains(action)) {
+            if !(is_named || is_busy) || !REMEDY_WORDS.iter().any(|action| text.contains(action)) {
                 return Err(format!("an error without a cause and a remedy: {text}"));
             }
         }
@@ -400,38 +422,38 @@ impl<'a> Round<'a> {
 }
 
 /// An engine's traffic.
-struct Running {
+struct RunningTraffic {
     traffic: Traffic,
-    seen: Vec<(PartitionId, Arc<Seen>)>,
+    counters: Vec<(PartitionId, Arc<TrafficCounters>)>,
 }
 
-impl Running {
-    fn start(client: &Client, life: u32, known: Histories) -> Running {
-        let traffic = Traffic::start(client, life, known);
-        let seen = traffic.seen();
-        Running { traffic, seen }
+impl RunningTraffic {
+    fn start(client: &Client, run_number: u32, known: Histories) -> RunningTraffic {
+        let traffic = Traffic::start(client, run_number, known);
+        let counters = traffic.counters();
+        RunningTraffic { traffic, counters }
     }
 
     fn counts(&self) -> Vec<Counts> {
-        self.seen.iter().map(|(_, seen)| seen.counts()).collect()
+        self.counters.iter().map(|(_, counters)| counters.counts()).collect()
     }
 
     /// Every pair appends at all levels and polls, since `then`.
-    fn until_calm(&self, then: &[Counts]) -> Result<(), String> {
-        let patience = Instant::now() + PATIENCE;
+    fn wait_for_progress(&self, then: &[Counts]) -> Result<(), String> {
+        let deadline = Instant::now() + PROGRESS_TIMEOUT;
         loop {
             let now = self.counts();
             let new = now.iter().zip(then).map(|(now, then)| now.since(then));
-            let pairs = self.seen.iter().zip(new);
-            let behind: Vec<String> = pairs
-                .filter(|(_, new)| !new.is_unhurt(2))
-                .map(|((id, seen), new)| format!("{id}: {new:?} {:?}", seen.messages()))
+            let pairs = self.counters.iter().zip(new);
+            let stalled: Vec<String> = pairs
+                .filter(|(_, new)| !new.shows_progress(2))
+                .map(|((id, counters), new)| format!("{id}: {new:?} {:?}", counters.messages()))
                 .collect();
-            if behind.is_empty() {
+            if stalled.is_empty() {
                 return Ok(());
             }
-            if Instant::now() > patience || !self.traffic.goes_on() {
-                return Err(format!("no progress after the faults ended:\n{}", behind.join("\n")));
+            if Instant::now() > deadline || !self.traffic.is_running() {
+                return Err(format!("no progress after the faults ended:\n{}", stalled.join("\n")));
             }
             thread::sleep(Duration::from_millis(1));
         }
@@ -451,28 +473,45 @@ impl Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Summary { rounds, troubles, at_the_ends, hits, acked, .. } = self;
-        let Summary { refused, poisoned, reopened, poll_errors, unopened, .. } = self;
-        write!(f, "{rounds} rounds, {troubles} fault periods and {at_the_ends} startups and")?;
-        writeln!(f, " shutdowns during faults, {hits} operations affected")?;
+        let Summary {
+            rounds,
+            fault_periods,
+            faulty_startups_and_shutdowns,
+            affected_ops,
+            acked,
+            ..
+        } = self;
+        let Summary { refused, poisoned, reopened, poll_errors, failed_startups, .. } = self;
+        write!(
+            f,
+            "{rounds} rounds, {fault_periods} fault periods and {faulty_startups_and_shutdowns} startups and"
+        )?;
+        writeln!(f, " shutdowns during faults, {affected_ops} operations affected")?;
         write!(f, "  {acked} appends acknowledged, {refused} rejected, {poisoned} poisoned;")?;
-        write!(f, " {reopened} partitions reopened, {poll_errors} polls failed, {unopened}")?;
+        write!(
+            f,
+            " {reopened} partitions reopened, {poll_errors} polls failed, {failed_startups}"
+        )?;
         f.write_str(" startups failed")?;
-        if self.journal != JournalUse::default() {
-            write!(f, "\n  {}, {} journal operations affected", self.journal, self.journal_hits)?;
+        if self.journal != JournalStats::default() {
+            write!(
+                f,
+                "\n  {}, {} journal operations affected",
+                self.journal, self.affected_journal_ops
+            )?;
         }
         Ok(())
     }
 }
 
 impl Failure {
-    fn of_rig(replay: String, error: &io::Error) -> Failure {
-        let what = format!("test harness failed: {error}");
-        Failure { replay, what, log: String::new(), is_broken_promise: false }
+    fn harness_error(replay_command: String, error: &io::Error) -> Failure {
+        let message = format!("test harness failed: {error}");
+        Failure { replay_command, message, log: String::new(), is_violation: false }
     }
 
     /// Whether the engine is to blame.
-    pub fn is_broken_promise(&self) -> bool {
-        self.is_broken_promise
+    pub fn is_violation(&self) -> bool {
+        self.is_violation
     }
 }

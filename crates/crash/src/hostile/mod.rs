@@ -8,11 +8,13 @@
 //! | `campaign` | a running engine, trouble, calm, and what must be true in each |
 
 mod campaign;
-mod stage;
+mod faults;
+mod fixture;
 mod traffic;
-mod trouble;
 
 pub use campaign::{Campaign, Failure, Summary};
 pub use corelog_testkit::fuse::{Answer, Disk, Kind, Op, Rule, Watch, When};
-pub use stage::{FSYNC, PARTITIONS, PLAIN, builder, create_topics, histories, limits};
-pub use traffic::{Counts, Seen, Traffic, read_all};
+pub use fixture::{
+    FSYNC_TOPIC, PARTITIONS, PLAIN_TOPIC, builder, create_topics, histories, limits,
+};
+pub use traffic::{Counts, Traffic, TrafficCounters, verify_partition};

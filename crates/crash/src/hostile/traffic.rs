@@ -12,21 +12,21 @@ use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Appended, Client, PartitionId, Poll};
 
 use crate::content::{BatchKey, Content};
-use crate::history::{Broken, Crash, History};
+use crate::history::{Crash, History, Violation};
 use crate::ledger::Event;
 
 /// Appends of a producer that are not answered yet.
-const DEPTH: usize = 3;
+const MAX_IN_FLIGHT: usize = 3;
 const LEVELS: [Ack; 3] = [Ack::Appended, Ack::Written, Ack::Durable];
 /// After a refusal, or an answer that there is nothing more to read.
-const PAUSE: Duration = Duration::from_millis(2);
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// Longer than any trouble and the retry of a drain after it.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a pair has seen, counted.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct TrafficCounters {
     acked: [AtomicU64; 3],
     refused: AtomicU64,
     poisoned: AtomicU64,
@@ -73,12 +73,12 @@ impl Counts {
 
     /// Appends of all levels went on, so many times at least, and polls.
     #[must_use]
-    pub fn is_unhurt(&self, times: u64) -> bool {
+    pub fn shows_progress(&self, times: u64) -> bool {
         self.acked.iter().all(|acked| *acked >= times) && self.polls >= times
     }
 }
 
-impl Seen {
+impl TrafficCounters {
     /// The counts now.
     pub fn counts(&self) -> Counts {
         let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
@@ -98,7 +98,7 @@ impl Seen {
         locked(&self.messages).clone()
     }
 
-    fn message(&self, text: String) {
+    fn record_message(&self, text: String) {
         let mut messages = locked(&self.messages);
         let kind = |text: &str| text.chars().filter(|c| !c.is_ascii_digit()).collect::<String>();
         if messages.len() < 16 && messages.iter().all(|known| kind(known) != kind(&text)) {
@@ -107,7 +107,7 @@ impl Seen {
     }
 }
 
-fn count(one: &AtomicU64) {
+fn increment(one: &AtomicU64) {
     one.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -116,66 +116,70 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// What a pair shares.
-struct Pair {
+struct PartitionWorkers {
     client: Client,
     id: PartitionId,
     content: Content,
-    seen: Arc<Seen>,
+    counters: Arc<TrafficCounters>,
     history: Mutex<History>,
     /// A poisoned partition may be reopened now.
-    reopen: Arc<AtomicBool>,
-    over: Arc<AtomicBool>,
+    is_reopen_allowed: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
 }
 
 /// A producer and a consumer of each partition, running.
 pub struct Traffic {
-    pairs: Vec<Arc<Pair>>,
-    threads: Vec<JoinHandle<Result<(), Broken>>>,
-    reopen: Arc<AtomicBool>,
-    over: Arc<AtomicBool>,
+    workers: Vec<Arc<PartitionWorkers>>,
+    threads: Vec<JoinHandle<Result<(), Violation>>>,
+    is_reopen_allowed: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
 }
 
 impl Traffic {
     /// Starts on `histories`, one for each partition, as far as they have come; `life` is new.
     #[must_use]
-    pub fn start(client: &Client, life: u32, histories: Vec<(PartitionId, History)>) -> Traffic {
-        let reopen = Arc::new(AtomicBool::new(true));
-        let over = Arc::new(AtomicBool::new(false));
+    pub fn start(
+        client: &Client,
+        run_number: u32,
+        histories: Vec<(PartitionId, History)>,
+    ) -> Traffic {
+        let is_reopen_allowed = Arc::new(AtomicBool::new(true));
+        let should_stop = Arc::new(AtomicBool::new(false));
         let pair = |(id, history): (PartitionId, History)| {
-            Arc::new(Pair {
+            Arc::new(PartitionWorkers {
                 client: client.clone(),
                 id,
                 content: history.content(),
-                seen: Arc::default(),
+                counters: Arc::default(),
                 history: Mutex::new(history),
-                reopen: Arc::clone(&reopen),
-                over: Arc::clone(&over),
+                is_reopen_allowed: Arc::clone(&is_reopen_allowed),
+                should_stop: Arc::clone(&should_stop),
             })
         };
-        let pairs: Vec<_> = histories.into_iter().map(pair).collect();
+        let workers: Vec<_> = histories.into_iter().map(pair).collect();
         let mut threads = Vec::new();
-        for pair in &pairs {
+        for pair in &workers {
             let (producer, consumer) = (Arc::clone(pair), Arc::clone(pair));
-            threads.push(thread::spawn(move || producer.produce(life)));
+            threads.push(thread::spawn(move || producer.produce(run_number)));
             threads.push(thread::spawn(move || consumer.consume()));
         }
-        Traffic { pairs, threads, reopen, over }
+        Traffic { workers, threads, is_reopen_allowed, should_stop }
     }
 
     /// What each pair has seen.
     #[must_use]
-    pub fn seen(&self) -> Vec<(PartitionId, Arc<Seen>)> {
-        self.pairs.iter().map(|pair| (pair.id, Arc::clone(&pair.seen))).collect()
+    pub fn counters(&self) -> Vec<(PartitionId, Arc<TrafficCounters>)> {
+        self.workers.iter().map(|pair| (pair.id, Arc::clone(&pair.counters))).collect()
     }
 
     /// Whether producers reopen what is poisoned, or leave it so.
-    pub fn may_reopen(&self, may: bool) {
-        self.reopen.store(may, Ordering::Relaxed);
+    pub fn allow_reopen(&self, may: bool) {
+        self.is_reopen_allowed.store(may, Ordering::Relaxed);
     }
 
     /// True as long as nobody has ended by a broken promise.
     #[must_use]
-    pub fn goes_on(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.threads.iter().all(|thread| !thread.is_finished())
     }
 
@@ -183,83 +187,86 @@ impl Traffic {
     ///
     /// # Errors
     /// The first broken promise.
-    pub fn stop(mut self) -> Result<Vec<(PartitionId, History)>, Broken> {
-        self.over.store(true, Ordering::Relaxed);
+    pub fn stop(mut self) -> Result<Vec<(PartitionId, History)>, Violation> {
+        self.should_stop.store(true, Ordering::Relaxed);
         let ended: Vec<_> = self.threads.drain(..).map(JoinHandle::join).collect();
         for one in ended {
             one.expect("actors do not panic")?;
         }
-        let history = |pair: &Arc<Pair>| (pair.id, locked(&pair.history).clone());
-        Ok(self.pairs.iter().map(history).collect())
+        let history = |pair: &Arc<PartitionWorkers>| (pair.id, locked(&pair.history).clone());
+        Ok(self.workers.iter().map(history).collect())
     }
 }
 
 impl Drop for Traffic {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
     }
 }
 
 /// An append on its way.
-struct Asked {
+struct PendingAppend {
     key: BatchKey,
     level: usize,
     call: Call<Appended, AppendError>,
 }
 
-impl Pair {
-    fn is_over(&self) -> bool {
-        self.over.load(Ordering::Relaxed)
+impl PartitionWorkers {
+    fn is_stopping(&self) -> bool {
+        self.should_stop.load(Ordering::Relaxed)
     }
 
-    fn note(&self, event: &Event) -> Result<(), Broken> {
-        locked(&self.history).note(event)
+    fn record_event(&self, event: &Event) -> Result<(), Violation> {
+        locked(&self.history).record_event(event)
     }
 
-    fn broken(&self, expected: &str, found: impl std::fmt::Display) -> Broken {
-        let broken = locked(&self.history).broken(expected, found);
-        Broken { partition: Some(self.id), ..broken }
+    fn violation(&self, expected: &str, found: impl std::fmt::Display) -> Violation {
+        let violation = locked(&self.history).violation(expected, found);
+        Violation { partition: Some(self.id), ..violation }
     }
 
-    fn produce(&self, life: u32) -> Result<(), Broken> {
-        let (mut asked, mut poisoned, mut nth) = (VecDeque::new(), false, 0);
+    fn produce(&self, run_number: u32) -> Result<(), Violation> {
+        let (mut pending, mut poisoned, mut nth) = (VecDeque::new(), false, 0);
         loop {
-            if !self.is_over() && !poisoned && asked.len() < DEPTH {
-                asked.push_back(self.offer(life, nth)?);
+            if !self.is_stopping() && !poisoned && pending.len() < MAX_IN_FLIGHT {
+                pending.push_back(self.submit(run_number, nth)?);
                 nth += 1;
-            } else if let Some(next) = asked.pop_front() {
-                poisoned |= self.answered(next)?;
-            } else if poisoned && !self.is_over() && self.reopen.load(Ordering::Relaxed) {
-                poisoned = !self.reopened()?;
-            } else if poisoned && !self.is_over() {
-                thread::sleep(PAUSE);
+            } else if let Some(next) = pending.pop_front() {
+                poisoned |= self.await_response(next)?;
+            } else if poisoned
+                && !self.is_stopping()
+                && self.is_reopen_allowed.load(Ordering::Relaxed)
+            {
+                poisoned = !self.try_reopen()?;
+            } else if poisoned && !self.is_stopping() {
+                thread::sleep(RETRY_DELAY);
             } else {
                 return Ok(());
             }
         }
     }
 
-    fn offer(&self, life: u32, nth: u32) -> Result<Asked, Broken> {
-        let key = BatchKey::new(0, life, nth);
+    fn submit(&self, run_number: u32, nth: u32) -> Result<PendingAppend, Violation> {
+        let key = BatchKey::new(0, run_number, nth);
         let level = nth as usize % LEVELS.len();
-        self.note(&Event::Offered { partition: self.id, key, level: LEVELS[level] })?;
+        self.record_event(&Event::Offered { partition: self.id, key, level: LEVELS[level] })?;
         let batch = self.content.batch(self.id, key);
-        Ok(Asked { key, level, call: self.client.append(self.id, batch, LEVELS[level]) })
+        Ok(PendingAppend { key, level, call: self.client.append(self.id, batch, LEVELS[level]) })
     }
 
     /// Takes an answer. True: the partition takes no more appends.
-    fn answered(&self, asked: Asked) -> Result<bool, Broken> {
-        let (partition, key, seen) = (self.id, asked.key, &self.seen);
-        let error = match asked.call.wait() {
+    fn await_response(&self, pending: PendingAppend) -> Result<bool, Violation> {
+        let (partition, key, counters) = (self.id, pending.key, &self.counters);
+        let error = match pending.call.wait() {
             Ok(appended) => {
-                let level = LEVELS[asked.level];
-                self.note(&Event::Acked { partition, key, level, appended })?;
-                count(&seen.acked[asked.level]);
+                let level = LEVELS[pending.level];
+                self.record_event(&Event::Acked { partition, key, level, appended })?;
+                increment(&counters.acked[pending.level]);
                 return Ok(false);
             }
             Err(error) => error,
         };
-        seen.message(error.to_string());
+        counters.record_message(error.to_string());
         match error {
             AppendError::Busy
             | AppendError::Storage(
@@ -268,89 +275,91 @@ impl Pair {
                 | storage::AppendError::NoFile(_)
                 | storage::AppendError::Offsets(_),
             ) => {
-                self.note(&Event::Refused { partition, key })?;
-                count(&seen.refused);
-                thread::sleep(PAUSE);
+                self.record_event(&Event::Refused { partition, key })?;
+                increment(&counters.refused);
+                thread::sleep(RETRY_DELAY);
                 Ok(false)
             }
             AppendError::Storage(storage::AppendError::Poisoned(_)) => {
-                self.note(&Event::Failed { partition, key })?;
-                count(&seen.poisoned);
+                self.record_event(&Event::Failed { partition, key })?;
+                increment(&counters.poisoned);
                 Ok(true)
             }
-            other => Err(self.broken("a response of the right kind", other)),
+            other => Err(self.violation("a response of the right kind", other)),
         }
     }
 
     /// Tries to bring the partition back; true where it is, and everything promised is there.
-    fn reopened(&self) -> Result<bool, Broken> {
+    fn try_reopen(&self) -> Result<bool, Violation> {
         match self.client.reopen_partition_blocking(self.id) {
             Ok(report) if report.damage.is_empty() => {
-                self.seen.replayed.fetch_add(report.replayed_batches, Ordering::Relaxed);
+                self.counters.replayed.fetch_add(report.replayed_batches, Ordering::Relaxed);
                 if report.replayed_batches > 0 && (report.unsynced || report.read_only) {
                     let drained = await_drain(&self.client, self.id);
-                    if !drained.map_err(|error| self.broken("a drain that ends", error))? {
-                        thread::sleep(PAUSE);
+                    if !drained.map_err(|error| self.violation("a drain that ends", error))? {
+                        thread::sleep(RETRY_DELAY);
                         return Ok(false);
                     }
                 }
                 let mut history = locked(&self.history);
-                history.crashed(Crash::Kill);
-                read_all(&mut history, &self.client, self.id)?;
-                count(&self.seen.reopened);
+                history.record_crash(Crash::Kill);
+                verify_partition(&mut history, &self.client, self.id)?;
+                increment(&self.counters.reopened);
                 Ok(true)
             }
             Ok(report) => {
-                Err(self.broken("no corruption after a transient fault", format!("{report:?}")))
+                Err(self.violation("no corruption after a transient fault", format!("{report:?}")))
             }
             Err(error) => {
-                self.seen.message(error.to_string());
-                thread::sleep(PAUSE);
+                self.counters.record_message(error.to_string());
+                thread::sleep(RETRY_DELAY);
                 Ok(false)
             }
         }
     }
 
     /// Reads what comes, over and over from the front.
-    fn consume(&self) -> Result<(), Broken> {
+    fn consume(&self) -> Result<(), Violation> {
         let mut next = 0;
-        while !self.is_over() {
+        while !self.is_stopping() {
             match self.client.poll_blocking(self.id, Poll::offset(next).max_bytes(256 << 10)) {
                 Ok(records) if records.is_empty() => {
                     next = 0;
-                    thread::sleep(PAUSE);
+                    thread::sleep(RETRY_DELAY);
                 }
                 Ok(records) => {
                     for batch in records.batches() {
-                        let batch = batch.map_err(|error| self.broken("whole batches", error))?;
+                        let batch =
+                            batch.map_err(|error| self.violation("whole batches", error))?;
                         let stored = self.content.identify(self.id, batch.bytes());
-                        let stored = stored
-                            .map_err(|unlike| self.broken(&unlike.expected, &unlike.found))?;
+                        let stored = stored.map_err(|mismatch| {
+                            self.violation(&mismatch.expected, &mismatch.found)
+                        })?;
                         if stored.header.base_offset != next {
                             let found = format!("{stored:?}");
-                            return Err(self.broken(&format!("offset {next}"), found));
+                            return Err(self.violation(&format!("offset {next}"), found));
                         }
                         next += u64::from(stored.header.message_count);
                     }
-                    self.note(&Event::Served { partition: self.id, end: next })?;
-                    count(&self.seen.polls);
+                    self.record_event(&Event::Served { partition: self.id, end: next })?;
+                    increment(&self.counters.polls);
                 }
                 Err(
                     error @ PollError::Storage(
                         storage::PollError::Io(_) | storage::PollError::Unreadable { .. },
                     ),
                 ) => {
-                    self.seen.message(error.to_string());
-                    count(&self.seen.poll_errors);
-                    thread::sleep(PAUSE);
+                    self.counters.record_message(error.to_string());
+                    increment(&self.counters.poll_errors);
+                    thread::sleep(RETRY_DELAY);
                 }
                 // Being reopened, perhaps in vain.
                 Err(
                     PollError::PartitionFailed(_)
                     | PollError::Busy
                     | PollError::Storage(storage::PollError::Closed),
-                ) => thread::sleep(PAUSE),
-                Err(error) => return Err(self.broken("polls that are served", error)),
+                ) => thread::sleep(RETRY_DELAY),
+                Err(error) => return Err(self.violation("polls that are served", error)),
             }
         }
         Ok(())
@@ -360,13 +369,13 @@ impl Pair {
 /// Waits until the batches that an opening could not move from the journal to the segment are durable.
 /// False if the partition is poisoned instead.
 pub(super) fn await_drain(client: &Client, id: PartitionId) -> Result<bool, AppendError> {
-    let patience = Instant::now() + DRAIN_PATIENCE;
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
         match client.flush_blocking(id, Ack::Durable) {
             Ok(()) => return Ok(true),
             Err(AppendError::Storage(storage::AppendError::Poisoned(_))) => return Ok(false),
-            Err(error) if Instant::now() > patience => return Err(error),
-            Err(_) => thread::sleep(PAUSE),
+            Err(error) if Instant::now() > deadline => return Err(error),
+            Err(_) => thread::sleep(RETRY_DELAY),
         }
     }
 }
@@ -375,25 +384,29 @@ pub(super) fn await_drain(client: &Client, id: PartitionId) -> Result<bool, Appe
 ///
 /// # Errors
 /// The first broken promise.
-pub fn read_all(history: &mut History, client: &Client, id: PartitionId) -> Result<(), Broken> {
-    let template = Broken { partition: Some(id), ..history.broken("everything served", "") };
+pub fn verify_partition(
+    history: &mut History,
+    client: &Client,
+    id: PartitionId,
+) -> Result<(), Violation> {
+    let template = Violation { partition: Some(id), ..history.violation("everything served", "") };
     let unserved =
-        |error: &dyn std::fmt::Display| Broken { found: error.to_string(), ..template.clone() };
+        |error: &dyn std::fmt::Display| Violation { found: error.to_string(), ..template.clone() };
     let marks = client.watermarks_blocking(id).map_err(|error| unserved(&error))?;
     if marks.durable() != marks.appended() {
         return Err(unserved(&format!("not fully durable: {marks:?}")));
     }
-    let mut reading = history.reading(id, marks.start())?;
+    let mut verifier = history.verify_log(id, marks.start())?;
     loop {
-        let next = reading.next_offset();
+        let next = verifier.next_offset();
         let polled = client.poll_blocking(id, Poll::offset(next).max_bytes(1 << 20));
         let records = polled.map_err(|error| unserved(&error))?;
         if records.is_empty() {
-            return reading.finish(marks.appended()).map(drop);
+            return verifier.finish(marks.appended()).map(drop);
         }
         for batch in records.batches() {
             let batch = batch.map_err(|error| unserved(&error))?;
-            reading.batch(batch.bytes())?;
+            verifier.check_batch(batch.bytes())?;
         }
     }
 }

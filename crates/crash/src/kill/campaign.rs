@@ -10,15 +10,15 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Instant;
 
-use crate::history::{Broken, Crash, History};
-use crate::judge::{Checks, Verdict, judge};
+use crate::checker::{CheckOptions, CheckStats, check_directory};
+use crate::history::{Crash, History, Violation};
 use crate::ledger::{Event, Ledger};
 use crate::runtime;
-use crate::setup::{JournalUse, Setup};
+use crate::setup::{JournalStats, Setup};
 
-use super::life::Life;
-use super::plan::{LIVES_MAX, Moment, Plan, Planned};
-use super::{content, partitions, watch};
+use super::plan::{KillPoint, MAX_RUNS_PER_ROUND, Plan, PlannedRun};
+use super::writer::Life;
+use super::{content_for_seed, partitions, supervisor};
 
 /// Rounds on one directory; then the next begins empty, with the next seed.
 const ROUNDS_PER_DIRECTORY: u64 = 8;
@@ -35,7 +35,7 @@ pub struct Campaign {
     /// Rounds at most.
     pub rounds: u64,
     /// No round begins after this.
-    pub until: Option<Instant>,
+    pub deadline: Option<Instant>,
     /// Partitions of each topic.
     pub partitions: u32,
     /// Shards of the engine that is killed.
@@ -45,7 +45,7 @@ pub struct Campaign {
     /// Producers of each kind.
     pub producers: u32,
     /// Keep a copy of the data directory as the killed process left it, of the last round.
-    pub copies: bool,
+    pub keep_copy: bool,
 }
 
 /// What a campaign has done.
@@ -54,9 +54,9 @@ pub struct Summary {
     /// Rounds.
     pub rounds: u64,
     /// Lives that ended at each kind of moment.
-    pub moments: BTreeMap<&'static str, u64>,
+    pub runs_by_ending: BTreeMap<&'static str, u64>,
     /// Batches that were offered, and answered.
-    pub offered: u64,
+    pub submitted: u64,
     /// Batches that were answered.
     pub acked: u64,
     /// Changes of the catalog, stored offsets and deletions of segments that were answered.
@@ -68,11 +68,11 @@ pub struct Summary {
     /// Partitions in which an opening found something above the durable mark.
     pub recovered: u64,
     /// Bytes of interrupted writes that were cut.
-    pub cut_bytes: u64,
+    pub truncated_bytes: u64,
     /// Files that went to quarantine.
     pub quarantined: u64,
     /// How much the journals were used.
-    pub journal: JournalUse,
+    pub journal: JournalStats,
 }
 
 /// Why a campaign ended early.
@@ -81,14 +81,14 @@ pub struct Summary {
 pub enum Failure {
     /// A promise was broken. The directory holds the evidence.
     #[error("{0}")]
-    Broken(#[source] Box<Broken>),
+    Violation(#[source] Box<Violation>),
     /// The rig itself could not go on.
     #[error("test harness failed: {0}: {1}")]
     Io(PathBuf, #[source] io::Error),
 }
 
 /// One directory and its rounds.
-struct Generation<'a> {
+struct DirectoryRounds<'a> {
     campaign: &'a Campaign,
     seed: u64,
     history: History,
@@ -103,7 +103,7 @@ impl Campaign {
         let mut summary = Summary::default();
         let mut directory = 0;
         while summary.rounds < self.rounds && self.has_time() {
-            if let Err(failure) = self.directory(directory, &mut summary) {
+            if let Err(failure) = self.run_directory(directory, &mut summary) {
                 return (summary, Err(failure));
             }
             directory += 1;
@@ -112,32 +112,32 @@ impl Campaign {
     }
 
     fn has_time(&self) -> bool {
-        self.until.is_none_or(|until| Instant::now() < until)
+        self.deadline.is_none_or(|until| Instant::now() < until)
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
     }
 
-    fn copy(&self) -> PathBuf {
+    fn copy_dir(&self) -> PathBuf {
         self.dir.join("killed")
     }
 
-    fn ledger(&self) -> PathBuf {
+    fn ledger_path(&self) -> PathBuf {
         self.dir.join("ledger")
     }
 
     /// The rounds of one directory.
-    fn directory(&self, number: u64, summary: &mut Summary) -> Result<(), Failure> {
+    fn run_directory(&self, number: u64, summary: &mut Summary) -> Result<(), Failure> {
         self.clear()?;
-        let data = self.data();
+        let data = self.data_dir();
         fs::create_dir_all(&data).map_err(|error| Failure::Io(data.clone(), error))?;
-        let mut generation = Generation::new(self, self.seed.wrapping_add(number));
+        let mut rounds = DirectoryRounds::new(self, self.seed.wrapping_add(number));
         for round in 0..ROUNDS_PER_DIRECTORY {
             if summary.rounds == self.rounds || !self.has_time() {
                 break;
             }
-            generation.round(round, summary)?;
+            rounds.run_round(round, summary)?;
             summary.rounds += 1;
         }
         self.clear()
@@ -145,26 +145,26 @@ impl Campaign {
 
     /// Removes what a directory's rounds have left.
     fn clear(&self) -> Result<(), Failure> {
-        remove(&self.data())?;
-        remove(&self.copy())?;
-        match fs::remove_file(self.ledger()) {
+        remove_dir_if_exists(&self.data_dir())?;
+        remove_dir_if_exists(&self.copy_dir())?;
+        match fs::remove_file(self.ledger_path()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Failure::Io(self.ledger(), error))
+                Err(Failure::Io(self.ledger_path(), error))
             }
             _ => Ok(()),
         }
     }
 
     /// Keeps what was said: now, since the judge might take us along.
-    fn say(&self, text: &str) -> Result<(), Failure> {
-        let path = self.ledger();
+    fn append_to_ledger(&self, text: &str) -> Result<(), Failure> {
+        let path = self.ledger_path();
         let file = fs::OpenOptions::new().create(true).append(true).open(&path);
-        let said = file.and_then(|mut file| file.write_all(text.as_bytes()));
-        said.map_err(|error| Failure::Io(path, error))
+        let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+        written.map_err(|error| Failure::Io(path, error))
     }
 
     /// The command that begins at this directory and ends with this round.
-    fn replay(&self, seed: u64, round: u64) -> String {
+    fn replay_command(&self, seed: u64, round: u64) -> String {
         let Campaign { partitions, shards, producers, .. } = self;
         let setup =
             if self.journal { "--journal".to_owned() } else { format!("--shards {shards}") };
@@ -177,7 +177,7 @@ impl Campaign {
     }
 }
 
-fn remove(dir: &Path) -> Result<(), Failure> {
+fn remove_dir_if_exists(dir: &Path) -> Result<(), Failure> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(Failure::Io(dir.to_owned(), error))
@@ -186,67 +186,67 @@ fn remove(dir: &Path) -> Result<(), Failure> {
     }
 }
 
-impl Generation<'_> {
-    fn new(campaign: &Campaign, seed: u64) -> Generation<'_> {
-        let mut history = History::new(content(seed, campaign.journal), "");
+impl DirectoryRounds<'_> {
+    fn new(campaign: &Campaign, seed: u64) -> DirectoryRounds<'_> {
+        let mut history = History::new(content_for_seed(seed, campaign.journal), "");
         for (id, enforce_fsync) in partitions(campaign.partitions) {
             history.add_partition(id, enforce_fsync);
         }
-        Generation { campaign, seed, history }
+        DirectoryRounds { campaign, seed, history }
     }
 
-    fn round(&mut self, round: u64, summary: &mut Summary) -> Result<(), Failure> {
-        let draw = if self.campaign.journal { Plan::with_journal } else { Plan::draw };
+    fn run_round(&mut self, round: u64, summary: &mut Summary) -> Result<(), Failure> {
+        let draw = if self.campaign.journal { Plan::generate_with_journal } else { Plan::generate };
         let plan = draw(self.seed, round);
-        self.history.set_replay(self.campaign.replay(self.seed, round));
-        self.campaign.say(&format!("# round {round}: {plan:?}\n"))?;
-        for (number, life) in (round * LIVES_MAX as u64..).zip(&plan.lives) {
-            self.live(number, *life, summary)?;
+        self.history.set_replay_command(self.campaign.replay_command(self.seed, round));
+        self.campaign.append_to_ledger(&format!("# round {round}: {plan:?}\n"))?;
+        for (number, run) in (round * MAX_RUNS_PER_ROUND as u64..).zip(&plan.lives) {
+            self.run_writer(number, *run, summary)?;
         }
-        self.history.crashed(Crash::Kill);
-        if self.campaign.copies {
+        self.history.record_crash(Crash::Kill);
+        if self.campaign.keep_copy {
             self.copy_data()?;
         }
-        let checks = Checks { setup: plan.judge, append: true, reopen: plan.reopen };
-        let verdict = self.judged(checks)?;
-        summary.read += verdict.batches;
-        summary.recovered += verdict.recovered;
-        summary.cut_bytes += verdict.cut_bytes;
-        summary.quarantined += verdict.quarantined;
-        summary.journal.replayed += verdict.replayed;
+        let checks = CheckOptions { setup: plan.judge, check_appends: true, reopen: plan.reopen };
+        let stats = self.run_checker(checks)?;
+        summary.read += stats.batches;
+        summary.recovered += stats.recovered;
+        summary.truncated_bytes += stats.truncated_bytes;
+        summary.quarantined += stats.quarantined;
+        summary.journal.replayed += stats.replayed;
         Ok(())
     }
 
     /// The judge, in a thread: its engine may panic or hang.
-    fn judged(&mut self, checks: Checks) -> Result<Verdict, Broken> {
-        let (history, data) = (&mut self.history, self.campaign.data());
-        let hangs = history.broken("a checker that terminates", "it hangs");
-        let panicked = history.broken("an engine that does not panic", "a panic, shown above");
+    fn run_checker(&mut self, checks: CheckOptions) -> Result<CheckStats, Violation> {
+        let (history, data) = (&mut self.history, self.campaign.data_dir());
+        let hangs = history.violation("a checker that terminates", "it hangs");
+        let panicked = history.violation("an engine that does not panic", "a panic, shown above");
         thread::scope(|scope| {
             let (done, ended) = channel::<()>();
-            let judging = scope.spawn(move || {
+            let checking = scope.spawn(move || {
                 let _done = done;
-                judge(history, &data, checks)
+                check_directory(history, &data, checks)
             });
-            if let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(watch::PATIENCE) {
+            if let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(supervisor::HANG_TIMEOUT) {
                 // It can neither be stopped nor left.
                 println!("{hangs}");
                 std::process::exit(1);
             }
-            judging.join().unwrap_or(Err(panicked))
+            checking.join().unwrap_or(Err(panicked))
         })
     }
 
-    fn live(
+    fn run_writer(
         &mut self,
         number: u64,
-        planned: Planned,
+        planned: PlannedRun,
         summary: &mut Summary,
     ) -> Result<(), Failure> {
         let Campaign { exe, partitions, shards, producers, journal, .. } = self.campaign;
-        let Planned { moment, only_opens, setup } = planned;
-        let life = Life {
-            data: self.campaign.data(),
+        let PlannedRun { moment, only_opens, setup } = planned;
+        let run = Life {
+            data: self.campaign.data_dir(),
             seed: self.seed,
             life: number as u32,
             partitions: *partitions,
@@ -256,24 +256,24 @@ impl Generation<'_> {
             close_after: moment.close_after(),
             only_open: only_opens,
         };
-        let lived = watch::run(exe, &life, moment);
-        let lived = lived.map_err(|error| Failure::Io(exe.clone(), error))?;
-        self.campaign.say(&lived.text)?;
-        summary.note(planned, lived.had_opened, &lived.ledger);
-        self.history.record(&lived.ledger)?;
-        match lived.wrong {
+        let result = supervisor::run(exe, &run, moment);
+        let result = result.map_err(|error| Failure::Io(exe.clone(), error))?;
+        self.campaign.append_to_ledger(&result.output)?;
+        summary.record_run(planned, result.had_opened, &result.ledger);
+        self.history.record(&result.ledger)?;
+        match result.process_error {
             None => Ok(()),
             Some(wrong) => {
                 let expected = "a process that runs until it is killed or shuts down";
-                Err(self.history.broken(expected, wrong).into())
+                Err(self.history.violation(expected, wrong).into())
             }
         }
     }
 
     /// The directory as the killed process left it, for whoever looks for the reason.
     fn copy_data(&self) -> Result<(), Failure> {
-        let (from, to) = (self.campaign.data(), self.campaign.copy());
-        remove(&to)?;
+        let (from, to) = (self.campaign.data_dir(), self.campaign.copy_dir());
+        remove_dir_if_exists(&to)?;
         let copied = Command::new("cp").args(["-a", "--"]).arg(&from).arg(&to).status();
         match copied.map_err(|error| Failure::Io(to.clone(), error))? {
             status if status.success() => Ok(()),
@@ -283,16 +283,16 @@ impl Generation<'_> {
 }
 
 impl Summary {
-    fn note(&mut self, life: Planned, had_opened: bool, ledger: &Ledger) {
-        let name = match (life.moment, life.only_opens, had_opened) {
-            (Moment::Opening(_), true, false) => "while recovering",
-            (Moment::Opening(_), true, true) => "after recovery",
-            (Moment::Opening(_), false, true) => "just opened",
-            _ => life.moment.name(),
+    fn record_run(&mut self, run: PlannedRun, had_opened: bool, ledger: &Ledger) {
+        let name = match (run.moment, run.only_opens, had_opened) {
+            (KillPoint::Opening(_), true, false) => "while recovering",
+            (KillPoint::Opening(_), true, true) => "after recovery",
+            (KillPoint::Opening(_), false, true) => "just opened",
+            _ => run.moment.name(),
         };
-        *self.moments.entry(name).or_default() += 1;
+        *self.runs_by_ending.entry(name).or_default() += 1;
         for entry in &ledger.entries {
-            self.offered += u64::from(matches!(entry.event, Event::Offered { .. }));
+            self.submitted += u64::from(matches!(entry.event, Event::Offered { .. }));
             self.changed += u64::from(matches!(entry.event, Event::Changed { .. }));
             self.trimmed += u64::from(matches!(entry.event, Event::Changed { start: 1.., .. }));
             self.acked += u64::from(matches!(entry.event, Event::Acked { .. }));
@@ -305,15 +305,15 @@ impl Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Summary { rounds, moments, offered, acked, changed, read, .. } = self;
-        let Summary { recovered, cut_bytes, quarantined, trimmed, .. } = self;
+        let Summary { rounds, runs_by_ending, submitted, acked, changed, read, .. } = self;
+        let Summary { recovered, truncated_bytes, quarantined, trimmed, .. } = self;
         writeln!(f, "{rounds} rounds")?;
-        for (name, count) in moments {
+        for (name, count) in runs_by_ending {
             writeln!(f, "  {count:6} runs ended {name}")?;
         }
         writeln!(
             f,
-            "  {offered} batches submitted, {acked} acknowledged, {read} read and compared"
+            "  {submitted} batches submitted, {acked} acknowledged, {read} read and compared"
         )?;
         writeln!(
             f,
@@ -321,22 +321,22 @@ impl fmt::Display for Summary {
         )?;
         writeln!(f, "  {trimmed} prefix truncations advanced the start of a log")?;
         writeln!(f, "  {recovered} partitions had data above the durable mark")?;
-        if self.journal != JournalUse::default() {
+        if self.journal != JournalStats::default() {
             writeln!(f, "  {}", self.journal)?;
         }
-        write!(f, "  {cut_bytes} bytes truncated, {quarantined} files in quarantine")
+        write!(f, "  {truncated_bytes} bytes truncated, {quarantined} files in quarantine")
     }
 }
 
 impl Failure {
     /// Whether the engine is to blame.
-    pub fn is_broken_promise(&self) -> bool {
-        matches!(self, Failure::Broken(_))
+    pub fn is_violation(&self) -> bool {
+        matches!(self, Failure::Violation(_))
     }
 }
 
-impl From<Broken> for Failure {
-    fn from(broken: Broken) -> Failure {
-        Failure::Broken(Box::new(broken))
+impl From<Violation> for Failure {
+    fn from(violation: Violation) -> Failure {
+        Failure::Violation(Box::new(violation))
     }
 }

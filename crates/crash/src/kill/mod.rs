@@ -13,16 +13,16 @@
 //! is replayed from its own directory's seed in a few rounds.
 
 mod campaign;
-mod life;
 mod once;
 mod plan;
 mod producer;
 mod reader;
-mod watch;
+mod supervisor;
+mod writer;
 
 pub use campaign::{Campaign, Failure, Summary};
-pub use life::Life;
 pub use once::Once;
+pub use writer::Life;
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ use crate::setup::journal_content;
 const STREAM: u32 = 0;
 
 /// What is appended in the directory of `seed`.
-fn content(seed: u64, journal: bool) -> Content {
+fn content_for_seed(seed: u64, journal: bool) -> Content {
     if journal { journal_content(seed) } else { Content::new(seed) }
 }
 

@@ -13,31 +13,35 @@ use corelog_io::sim::Rng;
 use crate::content::BatchKey;
 use crate::ledger::Event;
 
-use super::life::{Offer, Stage};
+use super::writer::{AppendRequest, Workload};
 
-const BUSY_WAIT: Duration = Duration::from_micros(200);
+const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
 
 /// What is said about an answer without the batch.
 #[derive(Clone, Copy)]
-struct Asked {
+struct AppendInfo {
     partition: PartitionId,
     key: BatchKey,
     level: Ack,
 }
 
-impl From<&Offer> for Asked {
-    fn from(offer: &Offer) -> Asked {
-        Asked { partition: offer.partition, key: offer.key, level: offer.level }
+impl From<&AppendRequest> for AppendInfo {
+    fn from(request: &AppendRequest) -> AppendInfo {
+        AppendInfo { partition: request.partition, key: request.key, level: request.level }
     }
 }
 
 /// Says what was answered. False where the producer is done.
-fn say(stage: &Stage, asked: Asked, answer: Result<Appended, AppendError>) -> bool {
-    let Asked { partition, key, level } = asked;
-    match answer {
+fn record_response(
+    workload: &Workload,
+    info: AppendInfo,
+    response: Result<Appended, AppendError>,
+) -> bool {
+    let AppendInfo { partition, key, level } = info;
+    match response {
         Ok(appended) => {
             Event::Acked { partition, key, level, appended }.print();
-            stage.note_answer();
+            workload.count_ack();
             true
         }
         Err(AppendError::Closed) => {
@@ -45,36 +49,36 @@ fn say(stage: &Stage, asked: Asked, answer: Result<Appended, AppendError>) -> bo
             false
         }
         Err(error) => {
-            Event::Broken(format!("{partition}: {key:?} failed: {error}")).print();
+            Event::Violation(format!("{partition}: {key:?} failed: {error}")).print();
             false
         }
     }
 }
 
-fn random_of(stage: &Stage, producer: u32) -> Rng {
-    Rng::from_words(&[stage.content.seed(), u64::from(stage.life), u64::from(producer)])
+fn producer_rng(workload: &Workload, producer: u32) -> Rng {
+    Rng::from_words(&[workload.content.seed(), u64::from(workload.run_number), u64::from(producer)])
 }
 
 /// One thread, one append at a time; sometimes a flush.
-pub(super) fn blocking(number: u32, client: &Client, stage: &Stage) {
-    let mut random = random_of(stage, number);
+pub(super) fn run_blocking(number: u32, client: &Client, workload: &Workload) {
+    let mut random = producer_rng(workload, number);
     let mut ends: HashMap<PartitionId, u64> = HashMap::new();
     for nth in 0.. {
-        let Some(offer) = stage.offer(&mut random, number, nth) else { return };
-        let asked = Asked::from(&offer);
-        let answer = loop {
-            match client.append_blocking(offer.partition, offer.batch.clone(), offer.level) {
-                Err(AppendError::Busy) => thread::sleep(BUSY_WAIT),
-                answer => break answer,
+        let Some(request) = workload.next_append(&mut random, number, nth) else { return };
+        let info = AppendInfo::from(&request);
+        let response = loop {
+            match client.append_blocking(request.partition, request.batch.clone(), request.level) {
+                Err(AppendError::Busy) => thread::sleep(BUSY_RETRY_DELAY),
+                response => break response,
             }
         };
-        if let Ok(Appended { base_offset, message_count, .. }) = answer {
-            ends.insert(offer.partition, base_offset + u64::from(message_count));
+        if let Ok(Appended { base_offset, message_count, .. }) = response {
+            ends.insert(request.partition, base_offset + u64::from(message_count));
         }
-        if !say(stage, asked, answer) {
+        if !record_response(workload, info, response) {
             return;
         }
-        if random.once_in(32) && !flush(&mut random, client, offer.partition, &ends) {
+        if random.once_in(32) && !flush(&mut random, client, request.partition, &ends) {
             return;
         }
     }
@@ -93,7 +97,7 @@ fn flush(
         Err(AppendError::Busy) => {}
         Err(AppendError::Closed) => return false,
         Err(error) => {
-            Event::Broken(format!("{partition}: a flush failed: {error}")).print();
+            Event::Violation(format!("{partition}: a flush failed: {error}")).print();
             return false;
         }
     }
@@ -101,35 +105,35 @@ fn flush(
 }
 
 /// One thread with several appends in flight, whose order the engine's producer handles keep.
-pub(super) fn pipelined(number: u32, client: &Client, stage: &Stage) {
-    let mut random = random_of(stage, number);
+pub(super) fn run_pipelined(number: u32, client: &Client, workload: &Workload) {
+    let mut random = producer_rng(workload, number);
     let mut handles: HashMap<PartitionId, Producer> = HashMap::new();
-    let mut flying: VecDeque<(Asked, Call<Appended, AppendError>)> = VecDeque::new();
+    let mut in_flight: VecDeque<(AppendInfo, Call<Appended, AppendError>)> = VecDeque::new();
     let depth = random.between(2, 24) as usize;
     for nth in 0.. {
-        let offer = stage.offer(&mut random, number, nth);
-        while flying.len() >= if offer.is_some() { depth } else { 1 } {
-            let (asked, call) = flying.pop_front().expect("it is not empty");
-            if !say(stage, asked, call.wait()) {
-                return fail(flying);
+        let request = workload.next_append(&mut random, number, nth);
+        while in_flight.len() >= if request.is_some() { depth } else { 1 } {
+            let (info, call) = in_flight.pop_front().expect("it is not empty");
+            if !record_response(workload, info, call.wait()) {
+                return record_remaining_responses(in_flight);
             }
         }
-        let Some(offer) = offer else { return };
-        let asked = Asked::from(&offer);
-        let new = || client.producer(offer.partition);
-        let handle = handles.entry(offer.partition).or_insert_with(new);
-        let mut call = handle.append(offer.batch, offer.level);
+        let Some(request) = request else { return };
+        let info = AppendInfo::from(&request);
+        let new = || client.producer(request.partition);
+        let handle = handles.entry(request.partition).or_insert_with(new);
+        let mut call = handle.append(request.batch, request.level);
         while matches!(call.refusal(), Some(AppendError::Busy)) {
-            thread::sleep(BUSY_WAIT);
+            thread::sleep(BUSY_RETRY_DELAY);
             call = handle.retry().expect("a batch that was refused as busy is kept");
         }
-        flying.push_back((asked, call));
+        in_flight.push_back((info, call));
     }
 }
 
 /// The rest after a refusal: each says for itself what became of it.
-fn fail(flying: VecDeque<(Asked, Call<Appended, AppendError>)>) {
-    for (Asked { partition, key, level }, call) in flying {
+fn record_remaining_responses(in_flight: VecDeque<(AppendInfo, Call<Appended, AppendError>)>) {
+    for (AppendInfo { partition, key, level }, call) in in_flight {
         match call.wait() {
             Ok(appended) => Event::Acked { partition, key, level, appended }.print(),
             Err(_) => Event::Failed { partition, key }.print(),
@@ -138,32 +142,32 @@ fn fail(flying: VecDeque<(Asked, Call<Appended, AppendError>)>) {
 }
 
 /// A task on a shard, whose calls to its own shard's partitions cross no mailbox.
-pub(super) fn start_on_shard(number: u32, engine: &Engine, stage: Arc<Stage>) {
+pub(super) fn start_on_shard(number: u32, engine: &Engine, workload: Arc<Workload>) {
     let shard = number as usize % engine.shards();
     // Dropping the answer does not stop the code.
-    drop(engine.run_on_shard(shard, move |context| on_shard(number, context, stage)));
+    drop(engine.run_on_shard(shard, move |context| run_on_shard(number, context, workload)));
 }
 
-async fn on_shard(number: u32, context: ShardContext, stage: Arc<Stage>) {
-    let mut random = random_of(&stage, number);
+async fn run_on_shard(number: u32, context: ShardContext, workload: Arc<Workload>) {
+    let mut random = producer_rng(&workload, number);
     let mut nth = 0;
     loop {
-        let mut flying = Vec::new();
+        let mut in_flight = Vec::new();
         for _ in 0..random.between(1, 4) {
-            let Some(offer) = stage.offer(&mut random, number, nth) else { break };
+            let Some(request) = workload.next_append(&mut random, number, nth) else { break };
             nth += 1;
-            let asked = Asked::from(&offer);
-            flying.push((asked, context.append(offer.partition, offer.batch, offer.level)));
+            let info = AppendInfo::from(&request);
+            in_flight.push((info, context.append(request.partition, request.batch, request.level)));
         }
-        if flying.is_empty() {
+        if in_flight.is_empty() {
             return;
         }
-        for (asked, call) in flying {
-            let answer = call.await;
+        for (info, call) in in_flight {
+            let response = call.await;
             // It keeps no order across this, so it does not offer the batch again.
-            if let Err(AppendError::Busy) = answer {
-                Event::Refused { partition: asked.partition, key: asked.key }.print();
-            } else if !say(&stage, asked, answer) {
+            if let Err(AppendError::Busy) = response {
+                Event::Refused { partition: info.partition, key: info.key }.print();
+            } else if !record_response(&workload, info, response) {
                 return;
             }
         }

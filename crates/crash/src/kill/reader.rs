@@ -10,22 +10,23 @@ use corelog_io::sim::Rng;
 
 use crate::ledger::Event;
 
-use super::life::Stage;
+use super::writer::Workload;
 
-const PAUSE: Duration = Duration::from_micros(300);
+const RETRY_DELAY: Duration = Duration::from_micros(300);
 
 /// Polls partitions in turn until the life is over.
-pub(super) fn read(client: &Client, stage: &Stage) {
-    let mut random = Rng::from_words(&[stage.content.seed(), u64::from(stage.life), u64::MAX]);
+pub(super) fn run_reader(client: &Client, workload: &Workload) {
+    let mut random =
+        Rng::from_words(&[workload.content.seed(), u64::from(workload.run_number), u64::MAX]);
     let mut ends: HashMap<PartitionId, u64> = HashMap::new();
-    while !stage.is_over() {
-        let partition = random.pick(&stage.partitions);
+    while !workload.is_stopping() {
+        let partition = random.pick(&workload.partitions);
         let from = ends.get(&partition).copied().filter(|_| !random.once_in(16));
         let bytes = random.pick(&[1, 10_000, 100_000, 1 << 20]);
         let poll = from.map_or_else(Poll::first, Poll::offset).max_bytes(bytes);
         match client.poll_blocking(partition, poll) {
-            Ok(records) if records.is_empty() => thread::sleep(PAUSE),
-            Ok(records) => match check(stage, partition, from.unwrap_or(0), &records) {
+            Ok(records) if records.is_empty() => thread::sleep(RETRY_DELAY),
+            Ok(records) => match check_records(workload, partition, from.unwrap_or(0), &records) {
                 Ok(end) => {
                     let known = ends.entry(partition).or_insert(0);
                     if end > *known {
@@ -33,13 +34,15 @@ pub(super) fn read(client: &Client, stage: &Stage) {
                         Event::Served { partition, end }.print();
                     }
                 }
-                Err(what) => return Event::Broken(format!("{partition}: a poll {what}")).print(),
+                Err(what) => {
+                    return Event::Violation(format!("{partition}: a poll {what}")).print();
+                }
             },
-            Err(PollError::Busy) => thread::sleep(PAUSE),
+            Err(PollError::Busy) => thread::sleep(RETRY_DELAY),
             Err(PollError::Closed) => return,
             Err(error) => {
                 let what = format!("{partition}: a poll from {from:?} failed: {error}");
-                return Event::Broken(what).print();
+                return Event::Violation(what).print();
             }
         }
     }
@@ -47,8 +50,8 @@ pub(super) fn read(client: &Client, stage: &Stage) {
 
 /// One past the last offset that `records` hold, which must begin at `from` and be what was
 /// offered.
-fn check(
-    stage: &Stage,
+fn check_records(
+    workload: &Workload,
     partition: PartitionId,
     from: u64,
     records: &Records,
@@ -56,8 +59,8 @@ fn check(
     let mut next = from;
     for batch in records.batches() {
         let batch = batch.map_err(|error| format!("at {next}: {error}"))?;
-        let stored = stage.content.identify(partition, batch.bytes());
-        let header = stored.map_err(|unlike| format!("at {next}: {unlike:?}"))?.header;
+        let stored = workload.content.identify(partition, batch.bytes());
+        let header = stored.map_err(|mismatch| format!("at {next}: {mismatch:?}"))?.header;
         if header.base_offset != next {
             return Err(format!("served offset {} at {next}", header.base_offset));
         }

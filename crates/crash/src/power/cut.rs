@@ -10,11 +10,11 @@ use std::fmt;
 use corelog_io::sim::Rng;
 
 use super::image::Image;
-use super::journal::{Journal, Write};
+use super::trace::{DeviceTrace, Write};
 
 /// How the loose writes fare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum LossPattern {
     /// None is there.
     None,
     /// All are there.
@@ -37,76 +37,76 @@ pub enum Shape {
 }
 
 /// Every shape, with its name in reports.
-pub const SHAPES: [(Shape, &str); 9] = [
-    (Shape::None, "none"),
-    (Shape::All, "all"),
-    (Shape::Prefix, "prefix"),
-    (Shape::Any, "any"),
-    (Shape::AllButOne, "all-but-one"),
-    (Shape::One, "one"),
-    (Shape::Torn512, "torn-512"),
-    (Shape::Torn4096, "torn-4096"),
-    (Shape::Reordered, "reordered"),
+pub const LOSS_PATTERNS: [(LossPattern, &str); 9] = [
+    (LossPattern::None, "none"),
+    (LossPattern::All, "all"),
+    (LossPattern::Prefix, "prefix"),
+    (LossPattern::Any, "any"),
+    (LossPattern::AllButOne, "all-but-one"),
+    (LossPattern::One, "one"),
+    (LossPattern::Torn512, "torn-512"),
+    (LossPattern::Torn4096, "torn-4096"),
+    (LossPattern::Reordered, "reordered"),
 ];
 
 /// One power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cut {
+pub struct PowerCut {
     /// Entries of the journal before it.
-    pub place: usize,
+    pub position: usize,
     /// How the loose writes fare.
-    pub shape: Shape,
+    pub pattern: LossPattern,
     /// Draws what the shape leaves open.
     pub seed: u64,
     /// The rig's own canary: this many last flushes did nothing, like those of a disk that lies.
-    pub lies: usize,
+    pub ignored_flushes: usize,
 }
 
-impl fmt::Display for Cut {
+impl fmt::Display for PowerCut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shape = SHAPES.iter().find(|(shape, _)| *shape == self.shape);
-        let name = shape.map_or("?", |(_, name)| name);
-        write!(f, "{}:{name}:{}", self.place, self.seed)?;
-        if self.lies > 0 {
-            write!(f, ":{}", self.lies)?;
+        let pattern = LOSS_PATTERNS.iter().find(|(pattern, _)| *pattern == self.pattern);
+        let name = pattern.map_or("?", |(_, name)| name);
+        write!(f, "{}:{name}:{}", self.position, self.seed)?;
+        if self.ignored_flushes > 0 {
+            write!(f, ":{}", self.ignored_flushes)?;
         }
         Ok(())
     }
 }
 
-impl Cut {
+impl PowerCut {
     /// The device as this cut leaves it, if it held `base` when `journal` began. What does not
     /// `survive_tearing` is not torn below 4096 bytes.
     ///
     /// # Panics
     /// If the journal does not reach as far as the cut.
-    pub fn leaves(
+    pub fn build_image(
         &self,
         base: &Image,
-        journal: &Journal,
+        trace: &DeviceTrace,
         survives_tearing: impl Fn(u64, &[u8]) -> bool,
     ) -> Image {
         let mut random = Rng::new(self.seed);
-        let flushed = journal.flushed_before(self.place, self.lies);
-        let is_safe = |write: &Write<'_>| write.is_safe(flushed);
-        let mut writes = journal.writes_before(self.place);
-        if self.shape == Shape::Reordered {
+        let flushed = trace.last_effective_flush(self.position, self.ignored_flushes);
+        let is_flushed = |write: &Write<'_>| write.is_flushed_by(flushed);
+        let mut writes = trace.writes_before(self.position);
+        if self.pattern == LossPattern::Reordered {
             // Each takes effect at some moment between its question and its answer.
             writes.sort_by_cached_key(|write| {
-                let until = write.answered.unwrap_or(self.place);
+                let until = write.completed.unwrap_or(self.position);
                 // Halves of an entry, so that an answer stands before the next question.
-                2 * write.asked as u64 + random.below(2 * (until - write.asked) as u64)
+                2 * write.submitted as u64 + random.below(2 * (until - write.submitted) as u64)
             });
         }
-        let loose = writes.iter().filter(|write| !is_safe(write)).count() as u64;
-        let mut fate = Fate::draw(self.shape, loose, &mut random);
+        let unflushed = writes.iter().filter(|write| !is_flushed(write)).count() as u64;
+        let mut filter = WriteFilter::random(self.pattern, unflushed, &mut random);
         let mut image = base.clone();
         for write in &writes {
-            if is_safe(write) {
+            if is_flushed(write) {
                 image.write(write.at, write.bytes);
             } else {
                 let sector = if survives_tearing(write.at, write.bytes) { 512 } else { 4096 };
-                fate.apply(write, sector, &mut image, &mut random);
+                filter.apply(write, sector, &mut image, &mut random);
             }
         }
         image
@@ -114,34 +114,39 @@ impl Cut {
 }
 
 /// What becomes of the loose writes, one after the other.
-struct Fate {
-    shape: Shape,
+struct WriteFilter {
+    pattern: LossPattern,
     /// A write, or a piece of one, is kept this many times of a hundred.
     kept_percent: u64,
     /// The one that `Prefix`, `AllButOne` and `One` speak of, by number.
-    which: u64,
+    chosen_index: u64,
     /// Number of the next one.
-    next: u64,
+    next_index: u64,
 }
 
-impl Fate {
-    fn draw(shape: Shape, loose: u64, random: &mut Rng) -> Self {
+impl WriteFilter {
+    fn random(pattern: LossPattern, unflushed: u64, random: &mut Rng) -> Self {
         let kept_percent = random.pick(&[10, 50, 90]);
-        Fate { shape, kept_percent, which: random.below(loose + 1), next: 0 }
+        WriteFilter {
+            pattern,
+            kept_percent,
+            chosen_index: random.below(unflushed + 1),
+            next_index: 0,
+        }
     }
 
     fn apply(&mut self, write: &Write<'_>, sector: u64, image: &mut Image, random: &mut Rng) {
-        let number = self.next;
-        self.next += 1;
-        let kept = match self.shape {
-            Shape::None => false,
-            Shape::All => true,
-            Shape::Prefix => number < self.which,
-            Shape::AllButOne => number != self.which,
-            Shape::One => number == self.which,
-            Shape::Any | Shape::Reordered => random.below(100) < self.kept_percent,
-            Shape::Torn512 => return self.tear(write, sector, image, random),
-            Shape::Torn4096 => return self.tear(write, 4096, image, random),
+        let number = self.next_index;
+        self.next_index += 1;
+        let kept = match self.pattern {
+            LossPattern::None => false,
+            LossPattern::All => true,
+            LossPattern::Prefix => number < self.chosen_index,
+            LossPattern::AllButOne => number != self.chosen_index,
+            LossPattern::One => number == self.chosen_index,
+            LossPattern::Any | LossPattern::Reordered => random.below(100) < self.kept_percent,
+            LossPattern::Torn512 => return self.tear(write, sector, image, random),
+            LossPattern::Torn4096 => return self.tear(write, 4096, image, random),
         };
         if kept {
             image.write(write.at, write.bytes);

@@ -13,7 +13,7 @@ use super::recorder::{Recorder, Recording};
 
 /// The UUID of every XFS here, and its bytes, which each block of its metadata has.
 const XFS_UUID: &str = "636f7265-6c6f-672d-706f-776572637574";
-const XFS_MARK: &[u8; 16] = b"corelog-powercut";
+const XFS_UUID_BYTES: &[u8; 16] = b"corelog-powercut";
 
 /// A file system that the kernel brings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -49,7 +49,9 @@ impl FileSystem {
     pub fn survives_tearing(self, at: u64, bytes: &[u8]) -> bool {
         match self {
             FileSystem::Ext4 => at >= 2048,
-            FileSystem::Xfs => !bytes.windows(XFS_MARK.len()).any(|window| window == XFS_MARK),
+            FileSystem::Xfs => {
+                !bytes.windows(XFS_UUID_BYTES.len()).any(|window| window == XFS_UUID_BYTES)
+            }
         }
     }
 
@@ -64,7 +66,7 @@ impl FileSystem {
     ///
     /// # Errors
     /// The machine cannot do it; it says what it tried.
-    pub fn make(self, work: &Path) -> Result<Image, Trouble> {
+    pub fn create_image(self, work: &Path) -> Result<Image, Trouble> {
         let device = Device::attach(Image::new(self.device_bytes()), work, 0)?;
         let mut command = Command::new(self.mkfs());
         match self {
@@ -142,12 +144,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_bears_the_mark_of_xfs_and_the_superblock_of_ext4_must_stay_whole() {
-        let hex: Vec<String> = XFS_MARK.iter().map(|byte| format!("{byte:02x}")).collect();
+    fn only_xfs_metadata_and_the_ext4_superblock_must_not_be_torn() {
+        let hex: Vec<String> = XFS_UUID_BYTES.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex.concat(), XFS_UUID.replace('-', ""));
         let mut bytes = vec![7; 8192];
         assert!(FileSystem::Xfs.survives_tearing(0, &bytes));
-        bytes[5_000..5_016].copy_from_slice(XFS_MARK);
+        bytes[5_000..5_016].copy_from_slice(XFS_UUID_BYTES);
         assert!(!FileSystem::Xfs.survives_tearing(0, &bytes));
         assert!(FileSystem::Ext4.survives_tearing(4096, &bytes));
         assert!(!FileSystem::Ext4.survives_tearing(0, &bytes));

@@ -39,7 +39,7 @@ impl Image {
 
     /// Fills `into` from position `at`; beyond the end there are zeros.
     pub fn read(&self, at: u64, into: &mut [u8]) {
-        for (block, inside, range) in pieces(at, into.len()) {
+        for (block, inside, range) in split_into_blocks(at, into.len()) {
             match self.blocks.get(&block) {
                 Some(stored) => {
                     into[range.clone()].copy_from_slice(&stored[inside..][..range.len()])
@@ -55,7 +55,7 @@ impl Image {
     /// Beyond the end of the device: the kernel never asks for that.
     pub fn write(&mut self, at: u64, bytes: &[u8]) {
         assert!(at + bytes.len() as u64 <= self.len, "{} bytes at {at}", bytes.len());
-        for (block, inside, range) in pieces(at, bytes.len()) {
+        for (block, inside, range) in split_into_blocks(at, bytes.len()) {
             let piece = &bytes[range];
             let all_zero = piece.iter().all(|byte| *byte == 0);
             if all_zero && (piece.len() == BLOCK || !self.blocks.contains_key(&block)) {
@@ -101,7 +101,10 @@ impl Image {
 
 /// `len` bytes from `at` on, block by block: the block, where in it they start, and which of the
 /// bytes they are.
-fn pieces(at: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+fn split_into_blocks(
+    at: u64,
+    len: usize,
+) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let inside = ((at + done as u64) % BLOCK as u64) as usize;
@@ -117,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_come_back_wherever_they_begin_and_end() {
+    fn reads_return_written_bytes_at_any_alignment() {
         let mut image = Image::new(16 * BLOCK as u64);
         let mut plain = vec![0u8; 16 * BLOCK];
         for (number, (at, len)) in
@@ -144,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clone_keeps_what_it_had() {
+    fn a_clone_is_unaffected_by_later_writes() {
         let mut image = Image::new(2 * BLOCK as u64);
         image.write(0, &[1; 600]);
         let before = image.clone();
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_saved_image_is_loaded_as_it_was() {
+    fn an_image_round_trips_through_a_file() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let mut image = Image::new(600 * BLOCK as u64);
         image.write(300 * BLOCK as u64 + 512, &[7; 5_000]);

@@ -30,14 +30,14 @@
 pub mod cut;
 pub mod device;
 pub mod image;
-pub mod journal;
 pub mod plan;
 pub mod recorder;
 pub mod replica;
 pub mod round;
-pub mod tally;
+pub mod stats;
+pub mod supervisor;
+pub mod trace;
 pub mod verify;
-pub mod watch;
 pub mod writer;
 
 pub use corelog_testkit::machine;

@@ -22,25 +22,25 @@ pub struct Plan {
     /// Threads that append to each partition.
     pub producers: u32,
     /// Appends that each has in flight.
-    pub window: usize,
+    pub max_in_flight: usize,
     /// How long each life lasts. All but the last end with a close in order, and so does the last
     /// if `closes`; else it is killed.
-    pub lives: Vec<Duration>,
+    pub run_durations: Vec<Duration>,
     /// The last life ends in order.
-    pub closes: bool,
+    pub ends_cleanly: bool,
     /// Of how many appends each asks for a level above `appended`, and for `durable`, of a hundred.
     pub written_percent: u64,
     /// See `written_percent`.
     pub durable_percent: u64,
     /// Beside all that, topics of a stream of their own are changed.
-    pub changes: bool,
+    pub has_operator: bool,
     /// Journals are used, and each start draws its [`Setup`] instead of using `shards`.
     pub journal: bool,
 }
 
 impl Plan {
     /// The plan of `seed`.
-    pub fn draw(seed: u64, journal: bool) -> Plan {
+    pub fn generate(seed: u64, journal: bool) -> Plan {
         let mut random = Rng::from_words(&[seed, 1]);
         let content = Content::new(seed).bytes_max(random.pick(&[4 << 10, 30 << 10, 300 << 10]));
         let content = if journal { journal_content(seed) } else { content };
@@ -48,40 +48,45 @@ impl Plan {
         // sync that is missing in one partition shows best where no other syncs.
         let topics: &[bool] = random.pick(&[&[false], &[false], &[true], &[false, true]]);
         let partitions = random.pick(if journal { &[1, 2, 4] } else { &[1, 1, 2] });
-        let lives = random.pick(&[1, 1, 2, 3]);
+        let run_count = random.pick(&[1, 1, 2, 3]);
         Plan {
             content,
             shards: random.pick(&[1, 2]),
-            topics: topics.iter().map(|sync| topic(&mut random, partitions, *sync)).collect(),
+            topics: topics
+                .iter()
+                .map(|sync| random_topic_config(&mut random, partitions, *sync))
+                .collect(),
             producers: random.pick(&[1, 1, 3]),
-            window: random.pick(&[1, 4, 16]),
-            lives: (0..lives).map(|_| Duration::from_millis(random.between(100, 500))).collect(),
-            closes: random.once_in(3),
+            max_in_flight: random.pick(&[1, 4, 16]),
+            run_durations: (0..run_count)
+                .map(|_| Duration::from_millis(random.between(100, 500)))
+                .collect(),
+            ends_cleanly: random.once_in(3),
             written_percent: random.pick(&[0, 30, 60]),
             durable_percent: random.pick(&[2, 10, 30, 90]),
             // What they sync hides what others do not.
-            changes: random.once_in(3),
+            has_operator: random.once_in(3),
             journal,
         }
     }
 
     /// How the writer opens the engine in life number `life`. The last life always has journals.
-    pub fn setup(&self, life: usize) -> Setup {
+    pub fn setup(&self, run_number: usize) -> Setup {
         if !self.journal {
             return Setup::plain(self.shards);
         }
-        let mut random = Rng::from_words(&[self.content.seed(), 4, life as u64]);
+        let mut random = Rng::from_words(&[self.content.seed(), 4, run_number as u64]);
         loop {
-            let setup = Setup::draw(&mut random);
-            if setup.journal_bytes.is_some() || life + 1 < self.lives.len() {
+            let setup = Setup::random(&mut random);
+            if setup.journal_bytes.is_some() || run_number + 1 < self.run_durations.len() {
                 return setup;
             }
         }
     }
 
     /// The writer's sync method in run number `life`: each in turn, and `None` for the engine's own choice.
-    pub fn sync_method(&self, life: usize) -> Option<SyncMethod> {
-        let turn = (self.content.seed() as usize).wrapping_add(life);
+    pub fn sync_method(&self, run_number: usize) -> Option<SyncMethod> {
+        let turn = (self.content.seed() as usize).wrapping_add(run_number);
         SyncMethod::ALL.get(turn % (SyncMethod::ALL.len() + 1)).copied()
     }
 
@@ -89,7 +94,7 @@ impl Plan {
     pub fn checker_setups(&self, image: u64) -> [Setup; 2] {
         let mut random = Rng::from_words(&[self.content.seed(), 5, image]);
         match self.journal {
-            true => [Setup::draw(&mut random), Setup::draw(&mut random)],
+            true => [Setup::random(&mut random), Setup::random(&mut random)],
             false => [Setup::plain(self.shards), Setup::plain(self.shards + 1)],
         }
     }
@@ -108,7 +113,7 @@ impl Plan {
     }
 
     /// The level that an append asks for.
-    pub fn level(&self, random: &mut Rng) -> Ack {
+    pub fn random_level(&self, random: &mut Rng) -> Ack {
         match random.below(100) {
             one if one < self.durable_percent => Ack::Durable,
             one if one < self.durable_percent + self.written_percent => Ack::Written,
@@ -118,7 +123,7 @@ impl Plan {
 }
 
 /// Options with which everything that syncs happens soon: rolls, index entries, growing files.
-fn topic(random: &mut Rng, partitions: u32, enforce_fsync: bool) -> TopicConfig {
+fn random_topic_config(random: &mut Rng, partitions: u32, enforce_fsync: bool) -> TopicConfig {
     TopicConfig {
         partitions,
         segment_bytes: 1 << 20,

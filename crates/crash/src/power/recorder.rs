@@ -12,37 +12,37 @@ use corelog_io::sim::Rng;
 use corelog_testkit::block::{Completion, Medium};
 
 use super::image::Image;
-use super::journal::{Entry, Journal};
+use super::trace::{DeviceTrace, TraceEntry};
 
 /// Answers that wait for others wait at most this long.
-const LATE_US: u64 = 400;
+const MAX_COMPLETION_DELAY_US: u64 = 400;
 
 /// What the device holds, and how it came to that.
 #[derive(Debug)]
-pub struct Record {
+pub struct DeviceState {
     /// What a read finds now.
     pub image: Image,
     /// All that has happened.
-    pub journal: Journal,
+    pub trace: DeviceTrace,
 }
 
 /// A record that is still being made.
 #[derive(Debug, Clone)]
-pub struct Recording(Arc<Mutex<Record>>);
+pub struct Recording(Arc<Mutex<DeviceState>>);
 
 impl Recording {
-    fn lock(&self) -> MutexGuard<'_, Record> {
+    fn lock(&self) -> MutexGuard<'_, DeviceState> {
         self.0.lock().expect("nothing panics while it holds the record")
     }
 
     /// Where the journal stands: the number of its entries.
-    pub fn place(&self) -> usize {
-        self.lock().journal.entries().len()
+    pub fn position(&self) -> usize {
+        self.lock().trace.entries().len()
     }
 
     /// Bytes written so far.
     pub fn bytes(&self) -> u64 {
-        self.lock().journal.bytes()
+        self.lock().trace.bytes()
     }
 
     /// What a read finds now.
@@ -51,19 +51,19 @@ impl Recording {
     }
 
     /// The journal so far.
-    pub fn journal(&self) -> Journal {
-        self.lock().journal.clone()
+    pub fn trace(&self) -> DeviceTrace {
+        self.lock().trace.clone()
     }
 }
 
 /// The medium to attach.
 pub struct Recorder {
     recording: Recording,
-    answers: Sender<Answer>,
+    completions: Sender<PendingCompletion>,
 }
 
 /// A write that was carried out and is to be answered.
-struct Answer {
+struct PendingCompletion {
     write: usize,
     completion: Completion,
 }
@@ -74,31 +74,31 @@ impl Recorder {
     /// # Errors
     /// No thread can be started.
     pub fn new(image: Image, seed: u64) -> io::Result<(Recorder, Recording)> {
-        let record = Record { image, journal: Journal::default() };
+        let record = DeviceState { image, trace: DeviceTrace::default() };
         let recording = Recording(Arc::new(Mutex::new(record)));
-        let (answers, waiting) = mpsc::channel();
-        let answering = recording.clone();
+        let (completions, waiting) = mpsc::channel();
+        let thread_recording = recording.clone();
         thread::Builder::new()
             .name("answers".to_owned())
-            .spawn(move || answer(&answering, &waiting, Rng::new(seed)))?;
-        Ok((Recorder { recording: recording.clone(), answers }, recording))
+            .spawn(move || complete_writes(&thread_recording, &waiting, Rng::new(seed)))?;
+        Ok((Recorder { recording: recording.clone(), completions }, recording))
     }
 }
 
 /// Answers writes until the file system has ended. What is still unanswered when a flush is read
 /// was not answered before that flush was asked for: the record is exact there. The other way
 /// round a flush may be credited with an answer that was given while it was on its way.
-fn answer(recording: &Recording, waiting: &Receiver<Answer>, mut random: Rng) {
+fn complete_writes(recording: &Recording, waiting: &Receiver<PendingCompletion>, mut random: Rng) {
     while let Ok(first) = waiting.recv() {
-        let mut answers = vec![first];
+        let mut completions = vec![first];
         if random.once_in(4) {
-            thread::sleep(Duration::from_micros(random.below(LATE_US)));
+            thread::sleep(Duration::from_micros(random.below(MAX_COMPLETION_DELAY_US)));
         }
-        answers.extend(waiting.try_iter());
-        while !answers.is_empty() {
-            let next = random.below(answers.len() as u64) as usize;
-            let Answer { write, completion } = answers.swap_remove(next);
-            recording.lock().journal.push(Entry::Answered { write });
+        completions.extend(waiting.try_iter());
+        while !completions.is_empty() {
+            let next = random.below(completions.len() as u64) as usize;
+            let PendingCompletion { write, completion } = completions.swap_remove(next);
+            recording.lock().trace.push(TraceEntry::Completed { write });
             completion.complete();
         }
     }
@@ -117,13 +117,13 @@ impl Medium for Recorder {
         let bytes = Bytes::copy_from_slice(data);
         let mut record = self.recording.lock();
         record.image.write(at, data);
-        let write = record.journal.push(Entry::Write { at, bytes });
+        let write = record.trace.push(TraceEntry::Write { at, bytes });
         drop(record);
         // The thread is there until the file system has ended.
-        let _ = self.answers.send(Answer { write, completion });
+        let _ = self.completions.send(PendingCompletion { write, completion });
     }
 
     fn flush(&self) {
-        self.recording.lock().journal.push(Entry::Flush);
+        self.recording.lock().trace.push(TraceEntry::Flush);
     }
 }

@@ -9,36 +9,36 @@ use std::time::Duration;
 
 use corelog_io::sim::Rng;
 
-use super::cut::{Cut, SHAPES, Shape};
+use super::cut::{LOSS_PATTERNS, LossPattern, PowerCut};
 use super::device::{Device, FileSystem};
 use super::image::Image;
-use super::journal::Journal;
 use super::machine::Trouble;
 use super::plan::Plan;
-use super::tally::{Tally, parse_verdict};
-use super::watch::{Ended, Said, Until, watch};
+use super::stats::{PowerCutStats, parse_check_stats};
+use super::supervisor::{KillLimits, ProcessOutput, ProcessResult, supervise};
+use super::trace::DeviceTrace;
+use crate::checker::CheckStats;
 use crate::history::ACKNOWLEDGED;
-use crate::judge::Verdict;
 use crate::ledger::{Event, Ledger};
 use crate::runtime;
 
 /// A process that has not ended after this long never will.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
 /// A recording ends when so much was written.
-const BYTES_MAX: u64 = 48 << 20;
+const MAX_RECORDED_BYTES: u64 = 48 << 20;
 /// Cuts of cuts of cuts of a recording.
-const DEPTH_MAX: usize = 3;
+const MAX_NESTED_CUTS: usize = 3;
 
 /// Ends the command line and the kept description of a run with journals.
-const JOURNAL_WORDS: &str = " --journal";
+const JOURNAL_SUFFIX: &str = " --journal";
 
 /// What all rounds share.
 #[derive(Debug)]
-pub struct Rig {
+pub struct Harness {
     /// This program, which also runs as [`super::writer`] and [`super::verify`].
     pub program: PathBuf,
     /// Everything temporary goes below here.
-    pub work: PathBuf,
+    pub work_dir: PathBuf,
     /// What is left of a failure goes below here.
     pub keep: PathBuf,
     /// The file system on the device.
@@ -48,16 +48,16 @@ pub struct Rig {
     /// Images of each recording.
     pub cuts: usize,
     /// The rig's canary: so many flushes before each cut did nothing.
-    pub lies: usize,
+    pub ignored_flushes: usize,
     /// The engine uses journals.
     pub journal: bool,
 }
 
 /// Why a round ended early.
 #[derive(Debug)]
-pub enum Failed {
+pub enum RoundError {
     /// The rig, or a file system, did not do its part: nothing is said about the engine.
-    Rig(Trouble),
+    Harness(Trouble),
     /// The engine broke a promise.
     Engine {
         /// What happened, and how to see it again.
@@ -65,183 +65,201 @@ pub enum Failed {
     },
 }
 
-impl From<Trouble> for Failed {
+impl From<Trouble> for RoundError {
     fn from(trouble: Trouble) -> Self {
-        Failed::Rig(trouble)
+        RoundError::Harness(trouble)
     }
 }
 
 /// A device and what it went through.
-struct Recorded {
+struct RecordedRun {
     base: Image,
-    journal: Journal,
-    said: Said,
+    trace: DeviceTrace,
+    output: ProcessOutput,
     /// The cuts that led to `base`, for reports.
-    cuts: Vec<Cut>,
+    cuts: Vec<PowerCut>,
     /// What `base` was judged by.
-    before: Ledger,
+    base_ledger: Ledger,
 }
 
-impl Rig {
+impl Harness {
     /// Runs the round of `seed` and adds to `tally`.
     ///
     /// # Errors
     /// A broken promise, or trouble with the machine.
-    pub fn round(&self, seed: u64, tally: &mut Tally) -> Result<(), Failed> {
-        let plan = Plan::draw(seed, self.journal);
+    pub fn run_round(&self, seed: u64, stats: &mut PowerCutStats) -> Result<(), RoundError> {
+        let plan = Plan::generate(seed, self.journal);
         let recorded = self.record(seed, &plan)?;
-        tally.recordings += 1;
-        tally.answers += recorded.said.promises().len() as u64;
-        for entry in &recorded.said.entries {
+        stats.recordings += 1;
+        stats.acks += recorded.output.ack_positions().len() as u64;
+        for entry in &recorded.output.entries {
             if let Event::Journaled(used) = entry.event {
-                tally.journal += used;
+                stats.journal += used;
             }
         }
         let mut random = Rng::from_words(&[seed, 3]);
         for _ in 0..self.cuts {
-            self.cut(seed, &plan, &recorded, &mut random, tally)?;
+            self.cut_and_check(seed, &plan, &recorded, &mut random, stats)?;
         }
         Ok(())
     }
 
     /// Runs the engine on a fresh file system.
-    fn record(&self, seed: u64, plan: &Plan) -> Result<Recorded, Failed> {
-        let mut device = Device::attach(self.pristine.clone(), &self.work, seed)?;
+    fn record(&self, seed: u64, plan: &Plan) -> Result<RecordedRun, RoundError> {
+        let mut device = Device::attach(self.pristine.clone(), &self.work_dir, seed)?;
         let point = device.mount(self.fs)?;
         let recording = device.recording();
-        let lasts = plan.lives[0];
-        let opened = (plan.lives.len() == 1 && !plan.closes).then_some(lasts);
-        let until = Until { patience: PATIENCE, opened, bytes: BYTES_MAX };
+        let lasts = plan.run_durations[0];
+        let time_after_open =
+            (plan.run_durations.len() == 1 && !plan.ends_cleanly).then_some(lasts);
+        let limits =
+            KillLimits { timeout: PROCESS_TIMEOUT, time_after_open, max_bytes: MAX_RECORDED_BYTES };
         let mut command = Command::new(&self.program);
         command.arg(runtime::flag()).arg("write").arg(seed.to_string()).arg(point.join("data"));
         command.args(self.journal_flag());
-        let ended = watch(&mut command, &recording, until)
+        let result = supervise(&mut command, &recording, limits)
             .map_err(|error| Trouble::new("run", &self.program, &error))?;
-        if ended.hung || ended.status.is_some_and(|status| !status.success()) {
-            let report = self.report(seed, &[], "the recorded engine", &ended);
-            return Err(Failed::Engine { report });
+        if result.hung || result.status.is_some_and(|status| !status.success()) {
+            let report = self.failure_report(seed, &[], "the recorded engine", &result);
+            return Err(RoundError::Engine { report });
         }
         device.detach()?;
-        Ok(Recorded {
+        Ok(RecordedRun {
             base: self.pristine.clone(),
-            journal: recording.journal(),
-            said: ended.said,
+            trace: recording.trace(),
+            output: result.output,
             cuts: Vec::new(),
-            before: Ledger::default(),
+            base_ledger: Ledger::default(),
         })
     }
 
     /// Cuts `recorded` once, judges what is left, and cuts that again now and then.
-    fn cut(
+    fn cut_and_check(
         &self,
         seed: u64,
         plan: &Plan,
-        recorded: &Recorded,
+        recorded: &RecordedRun,
         random: &mut Rng,
-        tally: &mut Tally,
-    ) -> Result<(), Failed> {
-        let cut = self.draw(recorded, random);
+        stats: &mut PowerCutStats,
+    ) -> Result<(), RoundError> {
+        let cut = self.random_cut(recorded, random);
         let nested = !recorded.cuts.is_empty();
         let ledger = match nested {
-            false => recorded.said.until(cut.place),
-            true => recorded.said.known_at(cut.place, &recorded.before),
+            false => recorded.output.ledger_at(cut.position),
+            true => recorded.output.checker_ledger_at(cut.position, &recorded.base_ledger),
         };
         let fs = self.fs;
         let image =
-            cut.leaves(&recorded.base, &recorded.journal, |at, b| fs.survives_tearing(at, b));
+            cut.build_image(&recorded.base, &recorded.trace, |at, b| fs.survives_tearing(at, b));
         let mut cuts = recorded.cuts.clone();
         cuts.push(cut);
-        let case = Case { seed, cuts: &cuts, image: &image, ledger: &ledger };
-        let (journal, said, verdict) = match self.judge(plan, &case) {
-            Ok(judged) => judged,
+        let case = ImageCase { seed, cuts: &cuts, image: &image, ledger: &ledger };
+        let (trace, output, check_stats) = match self.check_image(plan, &case) {
+            Ok(checked) => checked,
             // A lost flush can also corrupt a file. The self-test must find a lost acknowledgement.
-            Err(Failed::Engine { report }) if self.lies > 0 && !report.contains(ACKNOWLEDGED) => {
+            Err(RoundError::Engine { report })
+                if self.ignored_flushes > 0 && !report.contains(ACKNOWLEDGED) =>
+            {
                 return Ok(());
             }
             Err(failed) => {
                 self.keep(&case)?;
-                return Err(self.of(failed, &case));
+                return Err(self.add_image_path(failed, &case));
             }
         };
-        tally.images += 1;
-        tally.nested += u64::from(nested);
-        tally.loose += recorded.journal.loose_before(cut.place, cut.lies) as u64;
-        tally.add(&verdict);
-        if cuts.len() < DEPTH_MAX && random.once_in(3) {
-            let next = Recorded { base: image, journal, said, cuts, before: ledger };
-            self.cut(seed, plan, &next, random, tally)?;
+        stats.images += 1;
+        stats.nested_cuts += u64::from(nested);
+        stats.unflushed_writes +=
+            recorded.trace.count_unflushed_before(cut.position, cut.ignored_flushes) as u64;
+        stats.add(&check_stats);
+        if cuts.len() < MAX_NESTED_CUTS && random.once_in(3) {
+            let next = RecordedRun { base: image, trace, output, cuts, base_ledger: ledger };
+            self.cut_and_check(seed, plan, &next, random, stats)?;
         }
         Ok(())
     }
 
     /// Draws a cut: most of them right behind an answer or around a flush, where a promise is
     /// youngest, or where much is loose.
-    fn draw(&self, recorded: &Recorded, random: &mut Rng) -> Cut {
-        let end = recorded.journal.entries().len();
-        let promises = recorded.said.promises();
-        let flushes: Vec<usize> = recorded.journal.flushes_before(end).collect();
+    fn random_cut(&self, recorded: &RecordedRun, random: &mut Rng) -> PowerCut {
+        let end = recorded.trace.entries().len();
+        let ack_positions = recorded.output.ack_positions();
+        let flushes: Vec<usize> = recorded.trace.flushes_before(end).collect();
         let anywhere = |random: &mut Rng| random.below(end as u64 + 1) as usize;
-        let place = match random.below(8) {
-            0..=3 if !promises.is_empty() => random.pick(&promises),
+        let position = match random.below(8) {
+            0..=3 if !ack_positions.is_empty() => random.pick(&ack_positions),
             4 if !flushes.is_empty() => random.pick(&flushes) + random.below(2) as usize,
             5 => anywhere(random),
             _ => {
                 let some: Vec<usize> = (0..6).map(|_| anywhere(random)).collect();
-                let loose = |place: &usize| recorded.journal.loose_before(*place, self.lies);
-                some.into_iter().max_by_key(loose).unwrap_or(end)
+                let unflushed = |position: &usize| {
+                    recorded.trace.count_unflushed_before(*position, self.ignored_flushes)
+                };
+                some.into_iter().max_by_key(unflushed).unwrap_or(end)
             }
         };
-        let shape = match random.once_in(4) {
-            true => Shape::None,
-            false => random.pick(&SHAPES).0,
+        let pattern = match random.once_in(4) {
+            true => LossPattern::None,
+            false => random.pick(&LOSS_PATTERNS).0,
         };
-        Cut { place: place.min(end), shape, seed: random.next_u64(), lies: self.lies }
+        PowerCut {
+            position: position.min(end),
+            pattern,
+            seed: random.next_u64(),
+            ignored_flushes: self.ignored_flushes,
+        }
     }
 
     /// Mounts the image, opens the engine on it and holds it against the ledger.
-    fn judge(&self, plan: &Plan, case: &Case<'_>) -> Result<(Journal, Said, Verdict), Failed> {
-        let mut device = Device::attach(case.image.clone(), &self.work, case.seed)?;
+    fn check_image(
+        &self,
+        plan: &Plan,
+        case: &ImageCase<'_>,
+    ) -> Result<(DeviceTrace, ProcessOutput, CheckStats), RoundError> {
+        let mut device = Device::attach(case.image.clone(), &self.work_dir, case.seed)?;
         let point = device.mount(self.fs)?;
         let recording = device.recording();
-        let ledger = tempfile::NamedTempFile::new_in(&self.work)
+        let ledger = tempfile::NamedTempFile::new_in(&self.work_dir)
             .and_then(|file| write_ledger(case.ledger, file.path()).map(|()| file))
-            .map_err(|error| Trouble::new("write a ledger in", &self.work, &error))?;
+            .map_err(|error| Trouble::new("write a ledger in", &self.work_dir, &error))?;
         let mut command = Command::new(&self.program);
         command.arg(runtime::flag()).arg("verify").arg(plan.content.seed().to_string());
         command.arg(point.join("data")).arg(ledger.path()).args(self.journal_flag());
-        let until = Until { patience: PATIENCE, opened: None, bytes: u64::MAX };
-        let ended = watch(&mut command, &recording, until)
+        let limits =
+            KillLimits { timeout: PROCESS_TIMEOUT, time_after_open: None, max_bytes: u64::MAX };
+        let result = supervise(&mut command, &recording, limits)
             .map_err(|error| Trouble::new("run", &self.program, &error))?;
-        let verdict = ended.said.others.iter().find_map(|line| parse_verdict(line));
-        match verdict {
-            Some(verdict) if ended.status.is_some_and(|status| status.success()) => {
+        let check_stats = result.output.other_lines.iter().find_map(|line| parse_check_stats(line));
+        match check_stats {
+            Some(check_stats) if result.status.is_some_and(|status| status.success()) => {
                 device.detach()?;
-                Ok((recording.journal(), ended.said, verdict))
+                Ok((recording.trace(), result.output, check_stats))
             }
             _ => {
-                let report = self.report(case.seed, case.cuts, "the engine after the cut", &ended);
-                Err(Failed::Engine { report })
+                let report =
+                    self.failure_report(case.seed, case.cuts, "the engine after the cut", &result);
+                Err(RoundError::Engine { report })
             }
         }
     }
 
     /// A file system that does not take what a cut has left is the rig's trouble, or its own: to be
     /// looked at, like a broken promise.
-    fn of(&self, failed: Failed, case: &Case<'_>) -> Failed {
+    fn add_image_path(&self, failed: RoundError, case: &ImageCase<'_>) -> RoundError {
         match failed {
-            Failed::Rig(Trouble { doing, what }) => {
-                let (seed, kept) = (case.seed, self.kept(case.seed));
+            RoundError::Harness(Trouble { doing, what }) => {
+                let (seed, kept) = (case.seed, self.failure_dir(case.seed));
                 let what = format!("{what}\n  seed {seed}; the image is in {}", kept.display());
-                Failed::Rig(Trouble { doing, what })
+                RoundError::Harness(Trouble { doing, what })
             }
             engine => engine,
         }
     }
 
     /// Keeps what is needed to judge once more.
-    fn keep(&self, case: &Case<'_>) -> Result<(), Trouble> {
-        let dir = self.kept(case.seed);
-        let about = format!("{} {}{}\n", self.fs.name(), case.seed, self.journal_words());
+    fn keep(&self, case: &ImageCase<'_>) -> Result<(), Trouble> {
+        let dir = self.failure_dir(case.seed);
+        let about = format!("{} {}{}\n", self.fs.name(), case.seed, self.journal_suffix());
         let kept = fs::create_dir_all(&dir)
             .and_then(|()| case.image.save(&dir.join("image")))
             .and_then(|()| write_ledger(case.ledger, &dir.join("ledger")))
@@ -253,32 +271,38 @@ impl Rig {
         self.journal.then_some("--journal")
     }
 
-    fn journal_words(&self) -> &'static str {
-        if self.journal { JOURNAL_WORDS } else { "" }
+    fn journal_suffix(&self) -> &'static str {
+        if self.journal { JOURNAL_SUFFIX } else { "" }
     }
 
-    fn kept(&self, seed: u64) -> PathBuf {
+    fn failure_dir(&self, seed: u64) -> PathBuf {
         self.keep.join(format!("{}-{seed}", self.fs.name()))
     }
 
-    fn report(&self, seed: u64, cuts: &[Cut], who: &str, ended: &Ended) -> String {
-        let how = match ended.status {
-            _ if ended.hung => format!("did not end within {} s", PATIENCE.as_secs()),
+    fn failure_report(
+        &self,
+        seed: u64,
+        cuts: &[PowerCut],
+        subject: &str,
+        result: &ProcessResult,
+    ) -> String {
+        let how = match result.status {
+            _ if result.hung => format!("did not end within {} s", PROCESS_TIMEOUT.as_secs()),
             Some(status) => format!("ended with {status}"),
             None => "was killed".to_owned(),
         };
-        let cuts: Vec<String> = cuts.iter().map(Cut::to_string).collect();
+        let cuts: Vec<String> = cuts.iter().map(PowerCut::to_string).collect();
         let mut report = format!(
-            "seed {seed} on {}: {who} {how}\n{}",
+            "seed {seed} on {}: {subject} {how}\n{}",
             self.fs.name(),
-            ended.complained.trim_end()
+            result.stderr.trim_end()
         );
         if !cuts.is_empty() {
             report += &format!(
                 "\n  cut at (place:shape:seed) {}\n  replay this image: corelog-powercut replay \
                  {}",
                 cuts.join(", then "),
-                self.kept(seed).display()
+                self.failure_dir(seed).display()
             );
         }
         report += &format!(
@@ -286,7 +310,7 @@ impl Rig {
              {seed} --rounds 1 --cuts {}{}\n  (add {} to either command)",
             self.fs.name(),
             self.cuts,
-            self.journal_words(),
+            self.journal_suffix(),
             runtime::flag()
         );
         report
@@ -294,9 +318,9 @@ impl Rig {
 }
 
 /// An image, and what it is judged by.
-struct Case<'a> {
+struct ImageCase<'a> {
     seed: u64,
-    cuts: &'a [Cut],
+    cuts: &'a [PowerCut],
     image: &'a Image,
     ledger: &'a Ledger,
 }
@@ -305,11 +329,11 @@ struct Case<'a> {
 ///
 /// # Errors
 /// As then.
-pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), Failed> {
+pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
     let unreadable = |error: &dyn fmt::Display| Trouble::new("read what was kept in", dir, error);
     let about = fs::read_to_string(dir.join("about")).map_err(|error| unreadable(&error))?;
-    let journal = about.trim().ends_with(JOURNAL_WORDS);
-    let words = about.trim().trim_end_matches(JOURNAL_WORDS);
+    let journal = about.trim().ends_with(JOURNAL_SUFFIX);
+    let words = about.trim().trim_end_matches(JOURNAL_SUFFIX);
     let (fs, seed) = words.split_once(' ').ok_or_else(|| unreadable(&about))?;
     let fs = [FileSystem::Ext4, FileSystem::Xfs].into_iter().find(|known| known.name() == fs);
     let fs = fs.ok_or_else(|| unreadable(&about))?;
@@ -317,18 +341,18 @@ pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), Failed> {
     let image = Image::load(&dir.join("image")).map_err(|error| unreadable(&error))?;
     let text = fs::read_to_string(dir.join("ledger")).map_err(|error| unreadable(&error))?;
     let ledger = Ledger::parse(&text).map_err(|error| unreadable(&error))?;
-    let rig = Rig {
+    let harness = Harness {
         program: program.to_owned(),
-        work: work.to_owned(),
+        work_dir: work.to_owned(),
         keep: dir.to_owned(),
         fs,
         pristine: image.clone(),
         cuts: 1,
-        lies: 0,
+        ignored_flushes: 0,
         journal,
     };
-    let case = Case { seed, cuts: &[], image: &image, ledger: &ledger };
-    rig.judge(&Plan::draw(seed, journal), &case).map(drop)
+    let case = ImageCase { seed, cuts: &[], image: &image, ledger: &ledger };
+    harness.check_image(&Plan::generate(seed, journal), &case).map(drop)
 }
 
 fn write_ledger(ledger: &Ledger, path: &Path) -> std::io::Result<()> {

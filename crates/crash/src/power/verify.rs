@@ -8,51 +8,53 @@ use std::fs;
 use std::path::Path;
 
 use super::plan::Plan;
-use crate::history::{Broken, Crash, History};
-use crate::judge::{Checks, Verdict, judge_aloud};
+use crate::checker::{CheckOptions, CheckStats, check_directory_with_progress};
+use crate::history::{Crash, History, Violation};
 use crate::ledger::{Event, Ledger};
 
 /// Ends what was known at one moment.
-pub const KNOWN: &str = "known";
+pub const CHECKPOINT_MARKER: &str = "known";
 
 /// Judges the data directory `dir` by the ledger in the file `ledger`.
 ///
 /// # Errors
 /// The first broken promise, in words.
-pub fn verify(plan: &Plan, dir: &Path, ledger: &Path) -> Result<Verdict, String> {
+pub fn verify(plan: &Plan, dir: &Path, ledger: &Path) -> Result<CheckStats, String> {
     let text = fs::read_to_string(ledger).map_err(|error| error.to_string())?;
     let ledger = Ledger::parse(&text).map_err(|error| error.to_string())?;
-    hold(plan, dir, &ledger).map_err(|broken| broken.to_string())
+    check_against_ledger(plan, dir, &ledger).map_err(|violation| violation.to_string())
 }
 
-fn hold(plan: &Plan, dir: &Path, ledger: &Ledger) -> Result<Verdict, Broken> {
+fn check_against_ledger(plan: &Plan, dir: &Path, ledger: &Ledger) -> Result<CheckStats, Violation> {
     let mut history = History::new(plan.content, "see below");
     for (id, enforce_fsync) in plan.partitions() {
         history.add_partition(id, enforce_fsync);
     }
     history.record(ledger)?;
-    history.crashed(Crash::PowerCut);
+    history.record_crash(Crash::PowerCut);
     let created = ledger.entries.iter().any(|entry| entry.event == Event::Opened);
     let [setup, again] = plan.checker_setups(ledger.entries.len() as u64);
-    let checks = Checks { setup, append: true, reopen: Some(again) };
-    let verdict = judge_aloud(&mut history, dir, checks, &mut |history| say(history, created))?;
+    let checks = CheckOptions { setup, check_appends: true, reopen: Some(again) };
+    let stats = check_directory_with_progress(&mut history, dir, checks, &mut |history| {
+        print_checkpoint(history, created)
+    })?;
     // It appended to every partition that the engine knows.
     if created
         && let Some(id) = plan.partitions().map(|(id, _)| id).find(|id| history.known_end(*id) == 0)
     {
-        let broken =
-            history.broken("every partition whose creation was acknowledged", "an unknown one");
-        return Err(Broken { partition: Some(id), ..broken });
+        let violation =
+            history.violation("every partition whose creation was acknowledged", "an unknown one");
+        return Err(Violation { partition: Some(id), ..violation });
     }
-    Ok(verdict)
+    Ok(stats)
 }
 
-fn say(history: &History, created: bool) {
+fn print_checkpoint(history: &History, created: bool) {
     if created {
         Event::Opened.print();
     }
-    for event in history.retold() {
+    for event in history.export_events() {
         event.print();
     }
-    println!("{KNOWN}");
+    println!("{CHECKPOINT_MARKER}");
 }

@@ -13,42 +13,44 @@ use corelog::{Ack, Appended, Client, PartitionId, Poll};
 use corelog_io::sim::Rng;
 
 use super::plan::Plan;
-use crate::changes::{Operator, look};
+use crate::changes::{Operator, read_snapshot};
+use crate::checker::small_engine;
 use crate::content::BatchKey;
-use crate::judge::small_engine;
 use crate::ledger::Event;
-use crate::setup::JournalUse;
+use crate::setup::JournalStats;
 use crate::topics::create_topic;
 
 /// The operator appends so many bytes in a life.
-const CHANGED_BYTES: u64 = 4 << 20;
+const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
 
 /// Lives the lives of `plan` in the data directory `dir`, which is not there yet.
 ///
 /// # Errors
 /// The engine refuses something on a device that does nothing wrong.
 pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
-    for (life, lasts) in plan.lives.iter().enumerate() {
+    for (run_number, duration) in plan.run_durations.iter().enumerate() {
         Event::Opening.print();
-        let builder = plan.setup(life).apply(small_engine(dir, plan.shards));
-        let builder =
-            plan.sync_method(life).into_iter().fold(builder, |it, method| it.sync_method(method));
+        let builder = plan.setup(run_number).apply(small_engine(dir, plan.shards));
+        let builder = plan
+            .sync_method(run_number)
+            .into_iter()
+            .fold(builder, |it, method| it.sync_method(method));
         let engine = builder.open().map_err(|error| error.to_string())?;
         let client = engine.client();
-        if life == 0 {
+        if run_number == 0 {
             for (config, topic) in plan.topics.iter().zip(0..) {
                 let created = create_topic(&client, 0, topic, config.clone());
                 created.map_err(|error| error.to_string())?;
             }
         }
-        if plan.changes {
-            Event::Found(look(&client, plan.content)?).print();
+        if plan.has_operator {
+            Event::StreamObserved(read_snapshot(&client, plan.content)?).print();
         }
         Event::Opened.print();
-        let killed = life + 1 == plan.lives.len() && !plan.closes;
+        let killed = run_number + 1 == plan.run_durations.len() && !plan.ends_cleanly;
         // Who watches this kills it earlier.
-        let end = Instant::now() + if killed { Duration::from_secs(3600) } else { *lasts };
-        produce(plan, &client, life as u32, end)?;
+        let end = Instant::now() + if killed { Duration::from_secs(3600) } else { *duration };
+        produce(plan, &client, run_number as u32, end)?;
         drop(client);
         Event::Closing.print();
         engine.close_blocking().map_err(|error| error.to_string())?;
@@ -58,7 +60,7 @@ pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
 }
 
 /// Appends from all producers until `end`.
-fn produce(plan: &Plan, client: &Client, life: u32, end: Instant) -> Result<(), String> {
+fn produce(plan: &Plan, client: &Client, run_number: u32, end: Instant) -> Result<(), String> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let mut threads = Vec::new();
@@ -70,16 +72,16 @@ fn produce(plan: &Plan, client: &Client, life: u32, end: Instant) -> Result<(), 
                     partition,
                     enforce_fsync,
                     number,
-                    waiting: VecDeque::new(),
+                    in_flight: VecDeque::new(),
                 };
-                threads.push(scope.spawn(move || producer.run(life, end)));
+                threads.push(scope.spawn(move || producer.run(run_number, end)));
             }
         }
         if plan.journal {
-            scope.spawn(|| JournalUse::report(client, || is_over.load(Ordering::Relaxed)));
+            scope.spawn(|| JournalStats::report(client, || is_over.load(Ordering::Relaxed)));
         }
-        if plan.changes {
-            let operator = Operator::new(client, plan.content, life, CHANGED_BYTES);
+        if plan.has_operator {
+            let operator = Operator::new(client, plan.content, run_number, OPERATOR_BYTES_PER_RUN);
             threads.push(scope.spawn(move || operator.run(|| Instant::now() >= end)));
         }
         let ended =
@@ -95,13 +97,14 @@ struct Producer<'a> {
     partition: PartitionId,
     enforce_fsync: bool,
     number: u32,
-    waiting: VecDeque<(BatchKey, Ack, Call<Appended, AppendError>)>,
+    in_flight: VecDeque<(BatchKey, Ack, Call<Appended, AppendError>)>,
 }
 
 impl Producer<'_> {
-    fn run(mut self, life: u32, end: Instant) -> Result<(), String> {
+    fn run(mut self, run_number: u32, end: Instant) -> Result<(), String> {
         let partition = self.partition;
-        let words = [self.plan.content.seed(), 2, u64::from(life), u64::from(partition.topic)];
+        let words =
+            [self.plan.content.seed(), 2, u64::from(run_number), u64::from(partition.topic)];
         let mut random = Rng::from_words(&words);
         random = Rng::from_words(&[
             random.next_u64(),
@@ -112,28 +115,28 @@ impl Producer<'_> {
             if Instant::now() >= end {
                 break;
             }
-            let key = BatchKey::new(self.number, life, nth);
-            let level = self.plan.level(&mut random);
+            let key = BatchKey::new(self.number, run_number, nth);
+            let level = self.plan.random_level(&mut random);
             let batch = self.plan.content.batch(partition, key);
             Event::Offered { partition, key, level }.print();
-            self.waiting.push_back((key, level, self.client.append(partition, batch, level)));
-            while self.waiting.len() >= self.plan.window {
-                self.hear()?;
+            self.in_flight.push_back((key, level, self.client.append(partition, batch, level)));
+            while self.in_flight.len() >= self.plan.max_in_flight {
+                self.await_oldest_response()?;
             }
             thread::sleep(self.plan.pause());
             if random.once_in(50) {
-                self.look(&mut random)?;
+                self.record_watermarks(&mut random)?;
             }
         }
-        while !self.waiting.is_empty() {
-            self.hear()?;
+        while !self.in_flight.is_empty() {
+            self.await_oldest_response()?;
         }
         Ok(())
     }
 
     /// Waits for the oldest answer.
-    fn hear(&mut self) -> Result<(), String> {
-        let Some((key, level, call)) = self.waiting.pop_front() else { return Ok(()) };
+    fn await_oldest_response(&mut self) -> Result<(), String> {
+        let Some((key, level, call)) = self.in_flight.pop_front() else { return Ok(()) };
         let partition = self.partition;
         match call.wait() {
             Ok(appended) => Event::Acked { partition, key, level, appended }.print(),
@@ -144,19 +147,19 @@ impl Producer<'_> {
     }
 
     /// Flushes and asks how far the log has come, or polls its end where that is a promise.
-    fn look(&mut self, random: &mut Rng) -> Result<(), String> {
-        let said = |error: &dyn std::error::Error| format!("{}: {error}", self.partition);
+    fn record_watermarks(&mut self, random: &mut Rng) -> Result<(), String> {
+        let describe = |error: &dyn std::error::Error| format!("{}: {error}", self.partition);
         let (partition, client) = (self.partition, self.client);
         if self.enforce_fsync && random.once_in(2) {
-            let marks = client.watermarks_blocking(partition).map_err(|error| said(&error))?;
+            let marks = client.watermarks_blocking(partition).map_err(|error| describe(&error))?;
             let Some(last) = marks.durable().checked_sub(1) else { return Ok(()) };
             let records = client.poll_blocking(partition, Poll::offset(last));
-            let end = records.map_err(|error| said(&error))?.next_offset();
+            let end = records.map_err(|error| describe(&error))?.next_offset();
             Event::Served { partition, end }.print();
         } else {
             let level = random.pick(&[Ack::Written, Ack::Durable]);
-            client.flush_blocking(partition, level).map_err(|error| said(&error))?;
-            let marks = client.watermarks_blocking(partition).map_err(|error| said(&error))?;
+            client.flush_blocking(partition, level).map_err(|error| describe(&error))?;
+            let marks = client.watermarks_blocking(partition).map_err(|error| describe(&error))?;
             for (level, end) in [(Ack::Written, marks.written()), (Ack::Durable, marks.durable())] {
                 Event::Reached { partition, end, level }.print();
             }

@@ -16,54 +16,54 @@ use corelog::error::{CloseError, OpenError};
 use corelog_format::JOURNAL_DIR;
 use corelog_io::sim::Rng;
 
-use crate::setup::{JournalUse, Setup};
+use crate::setup::{JournalStats, Setup};
 
 use super::case::Case;
-use super::dumped::{Dumped, dumped};
-use super::expect::Expect;
-use super::journal_wound::{self, ACCEPT_LOSS};
-use super::judge::{self, Opening, Trial};
+use super::checker::{self, OpenResult, PartitionChecker};
+use super::corruption::{self, ENGINE_FILES};
+use super::dump::{DumpVerdict, dump_verdict};
+use super::expect::ExpectedDamage;
+use super::journal_fault::{self, ACCEPT_LOSS};
 use super::misplaced;
-use super::specimen::Specimen;
-use super::working::Working;
-use super::wound::{self, ENGINE_FILES};
+use super::reference::ReferenceDir;
+use super::working::WorkingCopy;
 
 /// A round takes some 200 ms; one that takes so long hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// One round in so many harms the engine's own files.
-const ENGINE_ROUNDS: u64 = 5;
+const ROUNDS_PER_CYCLE: u64 = 5;
 /// So many of those rounds harm a journal, if the specimen has any.
-const JOURNAL_ROUNDS: u64 = 3;
+const JOURNAL_ROUNDS_PER_CYCLE: u64 = 3;
 /// Openings of a harmed data directory, one after the other.
-const LIVES: u32 = 2;
+const RUNS_PER_ROUND: u32 = 2;
 
 /// Harms copies of a specimen until something is not as it should be.
 pub struct Campaign<'a> {
-    specimen: &'a Specimen,
-    working: Working,
+    reference: &'a ReferenceDir,
+    working_copy: WorkingCopy,
     rng: Rng,
-    outcome: Outcome,
+    summary: Summary,
     failures: Vec<Failure>,
-    failures_max: usize,
+    max_failures: usize,
 }
 
 /// What was done.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Outcome {
+pub struct Summary {
     /// Cases judged.
     pub cases: u64,
     /// Openings of the engine.
-    pub openings: u64,
+    pub startups: u64,
     /// Cases of the engine's own files that it refused to open with, naming the file.
-    pub refusals: u64,
+    pub failed_startups: u64,
     /// What the specimen's writer journaled, and what the openings replayed.
-    pub journal: JournalUse,
+    pub journal: JournalStats,
     /// Cases that harmed a journal.
     pub journal_cases: u64,
     /// Those after which lost batches were reported as corrupt.
-    pub gaps: u64,
+    pub gap_cases: u64,
     /// Those after which partitions were read-only until the loss was accepted.
-    pub doubts: u64,
+    pub read_only_cases: u64,
 }
 
 /// A case that was not as it should be.
@@ -72,12 +72,12 @@ pub struct Failure {
     /// What replays it. Cases of the same round harmed other partitions.
     pub case: String,
     /// What was wrong.
-    pub why: String,
+    pub reason: String,
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\n  replay with: --case \"{}\"", self.why, self.case)
+        write!(f, "{}\n  replay with: --case \"{}\"", self.reason, self.case)
     }
 }
 
@@ -87,20 +87,20 @@ impl<'a> Campaign<'a> {
     /// # Errors
     /// The specimen cannot be listed.
     pub fn new(
-        specimen: &'a Specimen,
+        reference: &'a ReferenceDir,
         scratch: PathBuf,
         seed: u64,
-        failures_max: usize,
+        max_failures: usize,
     ) -> io::Result<Campaign<'a>> {
-        let working = Working::of(&specimen.dir, scratch)?;
-        let outcome = Outcome { journal: specimen.journal_use, ..Outcome::default() };
+        let working_copy = WorkingCopy::new(&reference.dir, scratch)?;
+        let summary = Summary { journal: reference.journal_stats, ..Summary::default() };
         let (rng, failures) = (Rng::new(seed), Vec::new());
-        Ok(Campaign { specimen, working, rng, outcome, failures, failures_max })
+        Ok(Campaign { reference, working_copy, rng, summary, failures, max_failures })
     }
 
     /// What was done so far.
-    pub fn outcome(&self) -> Outcome {
-        self.outcome
+    pub fn summary(&self) -> Summary {
+        self.summary
     }
 
     /// What was not as it should be so far.
@@ -112,29 +112,33 @@ impl<'a> Campaign<'a> {
     ///
     /// # Errors
     /// The specimen cannot be read.
-    pub fn drawn(&mut self, rounds: u64, until: Option<Instant>) -> io::Result<()> {
+    pub fn run_random_cases(&mut self, rounds: u64, until: Option<Instant>) -> io::Result<()> {
         for round in 0..rounds {
-            if self.is_over() || until.is_some_and(|until| Instant::now() >= until) {
+            if self.has_reached_failure_limit()
+                || until.is_some_and(|until| Instant::now() >= until)
+            {
                 break;
             }
-            if !self.specimen.journals.is_empty() && round % ENGINE_ROUNDS < JOURNAL_ROUNDS {
-                let nth = self.outcome.journal_cases;
-                let case = journal_wound::drawn(self.specimen, &mut self.rng, nth);
-                self.one(case);
+            if !self.reference.journals.is_empty()
+                && round % ROUNDS_PER_CYCLE < JOURNAL_ROUNDS_PER_CYCLE
+            {
+                let nth = self.summary.journal_cases;
+                let case = journal_fault::random_case(self.reference, &mut self.rng, nth);
+                self.run_case(case);
                 continue;
             }
             let mut cases = Vec::new();
-            let of_engine = round % ENGINE_ROUNDS == ENGINE_ROUNDS - 1;
-            for _ in 0..if of_engine { 1 } else { 3 * self.specimen.partitions.len() } {
-                let (specimen, rng) = (self.specimen, &mut self.rng);
-                cases.push(match (of_engine, rng.below(4)) {
-                    (_, 0) => misplaced::drawn(specimen, rng, of_engine),
-                    (true, _) => wound::drawn_of_engine(specimen, rng)?,
-                    (false, _) => wound::drawn(specimen, rng)?,
+            let targets_engine_files = round % ROUNDS_PER_CYCLE == ROUNDS_PER_CYCLE - 1;
+            for _ in 0..if targets_engine_files { 1 } else { 3 * self.reference.partitions.len() } {
+                let (reference, rng) = (self.reference, &mut self.rng);
+                cases.push(match (targets_engine_files, rng.below(4)) {
+                    (_, 0) => misplaced::random_case(reference, rng, targets_engine_files),
+                    (true, _) => corruption::random_engine_file_case(reference, rng)?,
+                    (false, _) => corruption::random_case(reference, rng)?,
                 });
             }
             // Those that do not fit into the round are not missed.
-            self.pack(cases);
+            self.run_compatible_cases(cases);
         }
         Ok(())
     }
@@ -144,40 +148,40 @@ impl<'a> Campaign<'a> {
     ///
     /// # Errors
     /// The specimen cannot be read.
-    pub fn every(&mut self, mut progress: impl FnMut(Outcome, usize)) -> io::Result<()> {
-        let (specimen, rng) = (self.specimen, &mut self.rng);
-        let mut cases = misplaced::every(specimen, rng, false);
-        cases.extend(misplaced::every(specimen, rng, true));
-        cases.extend(journal_wound::every(specimen, rng));
-        cases.extend(wound::every_of_engine(specimen, rng)?);
-        cases.extend(wound::every(specimen)?);
-        while !cases.is_empty() && !self.is_over() {
-            cases = self.pack(cases);
-            progress(self.outcome, cases.len());
+    pub fn run_all_cases(&mut self, mut progress: impl FnMut(Summary, usize)) -> io::Result<()> {
+        let (reference, rng) = (self.reference, &mut self.rng);
+        let mut cases = misplaced::all_cases(reference, rng, false);
+        cases.extend(misplaced::all_cases(reference, rng, true));
+        cases.extend(journal_fault::all_cases(reference, rng));
+        cases.extend(corruption::all_engine_file_cases(reference, rng)?);
+        cases.extend(corruption::all_cases(reference)?);
+        while !cases.is_empty() && !self.has_reached_failure_limit() {
+            cases = self.run_compatible_cases(cases);
+            progress(self.summary, cases.len());
         }
         Ok(())
     }
 
     /// One case alone. It must [fit](Case::fits) the specimen.
-    pub fn one(&mut self, case: Case) {
-        self.pack(vec![case]);
+    pub fn run_case(&mut self, case: Case) {
+        self.run_compatible_cases(vec![case]);
     }
 
-    fn is_over(&self) -> bool {
-        self.failures.len() >= self.failures_max
+    fn has_reached_failure_limit(&self) -> bool {
+        self.failures.len() >= self.max_failures
     }
 
     /// A round of the first of `cases` and of all that go with it; hands the others back.
-    fn pack(&mut self, cases: Vec<Case>) -> Vec<Case> {
-        let mut round: Vec<(Case, Vec<(usize, Expect)>)> = Vec::new();
+    fn run_compatible_cases(&mut self, cases: Vec<Case>) -> Vec<Case> {
+        let mut round: Vec<(Case, Vec<(usize, ExpectedDamage)>)> = Vec::new();
         let (mut rest, mut alone) = (Vec::new(), None);
-        let mut taken = vec![false; self.specimen.partitions.len()];
+        let mut taken = vec![false; self.reference.partitions.len()];
         for case in cases {
             if alone.is_some() || taken.iter().all(|taken| *taken) {
                 rest.push(case);
                 continue;
             }
-            match case.expect(self.specimen) {
+            match case.expected_damage(self.reference) {
                 None if round.is_empty() => alone = Some(case),
                 Some(all) if all.iter().all(|(number, _)| !taken[*number]) => {
                     all.iter().for_each(|(number, _)| taken[*number] = true);
@@ -186,133 +190,142 @@ impl<'a> Campaign<'a> {
                 _ => rest.push(case),
             }
         }
-        self.outcome.cases += (round.len() + usize::from(alone.is_some())) as u64;
+        self.summary.cases += (round.len() + usize::from(alone.is_some())) as u64;
         let names: Vec<String> =
             alone.iter().chain(round.iter().map(|(case, _)| case)).map(Case::to_string).collect();
-        let watched = Watched::start(names.join("\n"));
-        let judged = self.round(&round, alone.as_ref());
-        self.failures.extend(judged.err());
-        drop(watched);
+        let watchdog = Watchdog::start(names.join("\n"));
+        let result = self.run_round(&round, alone.as_ref());
+        self.failures.extend(result.err());
+        drop(watchdog);
         rest
     }
 
-    fn round(
+    fn run_round(
         &mut self,
-        round: &[(Case, Vec<(usize, Expect)>)],
+        round: &[(Case, Vec<(usize, ExpectedDamage)>)],
         alone: Option<&Case>,
     ) -> Result<(), Failure> {
-        self.working.restore().map_err(|error| rig("restore", &error))?;
-        ENGINE_FILES.iter().for_each(|file| self.working.forget(file.as_ref()));
+        self.working_copy.restore().map_err(|error| harness_failure("restore", &error))?;
+        ENGINE_FILES.iter().for_each(|file| self.working_copy.mark_dirty(file.as_ref()));
         for case in round.iter().map(|(case, _)| case).chain(alone) {
-            case.touches(self.specimen).iter().for_each(|path| self.working.forget(path));
-            let applied = case.apply(self.specimen, self.working.dir());
-            applied.map_err(|error| rig(&case.to_string(), &error))?;
+            case.affected_paths(self.reference)
+                .iter()
+                .for_each(|path| self.working_copy.mark_dirty(path));
+            let applied = case.apply(self.reference, self.working_copy.dir());
+            applied.map_err(|error| harness_failure(&case.to_string(), &error))?;
         }
         // It expects something of every partition, so it has the round to itself.
-        let of_journal = round.first().and_then(|(case, _)| case.of_journal());
-        self.outcome.journal_cases += u64::from(of_journal.is_some());
+        let journal_damage = round.first().and_then(|(case, _)| case.as_journal_fault());
+        self.summary.journal_cases += u64::from(journal_damage.is_some());
         // Which case a partition's failure belongs to.
-        let mut blame: BTreeMap<usize, (String, &Expect)> = BTreeMap::new();
+        let mut blame: BTreeMap<usize, (String, &ExpectedDamage)> = BTreeMap::new();
         for (case, expects) in round {
             for (number, expect) in expects {
                 blame.insert(*number, (case.to_string(), expect));
             }
         }
-        let untouched = Expect::default();
+        let untouched = ExpectedDamage::default();
         let all: Vec<String> = round.iter().map(|(case, _)| case.to_string()).collect();
-        let of_all = alone.map_or(all.join(", "), Case::to_string);
-        let mut trials: Vec<(String, Trial<'_>)> = Vec::new();
-        for (number, partition) in self.specimen.partitions.iter().enumerate() {
+        let all_case_names = alone.map_or(all.join(", "), Case::to_string);
+        let mut checkers: Vec<(String, PartitionChecker<'_>)> = Vec::new();
+        for (number, partition) in self.reference.partitions.iter().enumerate() {
             let (case, expect) = match blame.remove(&number) {
                 Some((case, expect)) => (case, expect),
-                None => (of_all.clone(), &untouched),
+                None => (all_case_names.clone(), &untouched),
             };
-            let dumped = match of_journal {
+            let dumped = match journal_damage {
                 // The partition's own files are intact.
-                Some(_) => Dumped::Nothing,
-                None => dumped(self.working.dir(), partition),
+                Some(_) => DumpVerdict::Inconclusive,
+                None => dump_verdict(self.working_copy.dir(), partition),
             };
-            trials.push((case, Trial::new(partition, expect, dumped)));
+            checkers.push((case, PartitionChecker::new(partition, expect, dumped)));
         }
         // From the case alone, so that replaying it opens the engine in the same ways.
-        let mut setups = Rng::from_words(&of_all.bytes().map(u64::from).collect::<Vec<_>>());
-        let has_journals = !self.specimen.journals.is_empty();
-        let mut setup = || match (has_journals, of_journal) {
+        let mut setups =
+            Rng::from_words(&all_case_names.bytes().map(u64::from).collect::<Vec<_>>());
+        let has_journals = !self.reference.journals.is_empty();
+        let mut setup = || match (has_journals, journal_damage) {
             (false, _) => Setup::plain(1),
             // Damage to a partition's files is judged by the opening's report.
-            (true, None) => Setup::draw(&mut setups).eager(),
-            (true, Some(_)) => Setup::draw(&mut setups),
+            (true, None) => Setup::random(&mut setups).eager(),
+            (true, Some(_)) => Setup::random(&mut setups),
         };
-        for _ in 0..LIVES {
-            if !self.live(&mut trials, setup(), alone, &of_all)? {
+        for _ in 0..RUNS_PER_ROUND {
+            if !self.run_engine(&mut checkers, setup(), alone, &all_case_names)? {
                 break;
             }
         }
-        let Some(wound) = of_journal else { return Ok(()) };
+        let Some(fault) = journal_damage else { return Ok(()) };
         let expects = || round.iter().flat_map(|(_, all)| all).map(|(_, expect)| expect);
-        self.outcome.gaps += u64::from(expects().any(|expect| expect.has_journal_gap));
-        if expects().any(|expect| expect.is_in_doubt) {
-            self.outcome.doubts += 1;
-            let accept = self.working.dir().join(JOURNAL_DIR).join(ACCEPT_LOSS);
-            std::fs::create_dir(accept).map_err(|error| rig(&of_all, &error))?;
-            trials.iter_mut().for_each(|(_, trial)| trial.accept_loss());
-            self.live(&mut trials, setup(), alone, &of_all)?;
+        self.summary.gap_cases += u64::from(expects().any(|expect| expect.has_journal_gap));
+        if expects().any(|expect| expect.must_be_read_only) {
+            self.summary.read_only_cases += 1;
+            let accept = self.working_copy.dir().join(JOURNAL_DIR).join(ACCEPT_LOSS);
+            std::fs::create_dir(accept)
+                .map_err(|error| harness_failure(&all_case_names, &error))?;
+            checkers.iter_mut().for_each(|(_, checker)| checker.accept_loss());
+            self.run_engine(&mut checkers, setup(), alone, &all_case_names)?;
         }
-        let remains = wound.check_remains(self.specimen, self.working.dir());
-        remains.map_err(|why| Failure { case: of_all, why })
+        let remains = fault.check_final_state(self.reference, self.working_copy.dir());
+        remains.map_err(|reason| Failure { case: all_case_names, reason })
     }
 
     /// One life of all partitions; false where the engine refused to open with good reason.
-    fn live(
+    fn run_engine(
         &mut self,
-        trials: &mut [(String, Trial<'_>)],
+        checkers: &mut [(String, PartitionChecker<'_>)],
         setup: Setup,
         alone: Option<&Case>,
-        of_all: &str,
+        all_case_names: &str,
     ) -> Result<bool, Failure> {
         let failed = |case: &str, why: String| Failure {
             case: case.to_owned(),
-            why: format!("{why}\n  opened with {setup:?}"),
+            reason: format!("{why}\n  opened with {setup:?}"),
         };
         let panics = PANICS.load(Ordering::SeqCst);
-        self.outcome.openings += 1;
-        let engine = match setup.apply(judge::builder(self.working.dir())).open() {
+        self.summary.startups += 1;
+        let engine = match setup.apply(checker::builder(self.working_copy.dir())).open() {
             Ok(engine) => engine,
             Err(error) => {
-                self.outcome.refusals += 1;
+                self.summary.failed_startups += 1;
                 let is_named = alone.is_some() && names_a_file(&error);
-                let why = || failed(of_all, format!("the engine did not open: {error}"));
+                let why = || failed(all_case_names, format!("the engine did not open: {error}"));
                 return if is_named { Ok(false) } else { Err(why()) };
             }
         };
         let client = engine.client();
-        self.outcome.journal += JournalUse::at_startup(&engine);
-        for (case, trial) in &mut *trials {
-            let opening = if setup.lazy { Opening::Deferred } else { opening(&engine, trial) };
-            let life = trial.live(&client, self.working.dir(), &opening, &mut self.rng);
-            life.map_err(|why| failed(case, format!("{}: {why}", trial.id())))?;
+        self.summary.journal += JournalStats::at_startup(&engine);
+        for (case, checker) in &mut *checkers {
+            let opening =
+                if setup.lazy { OpenResult::Deferred } else { open_result(&engine, checker) };
+            let result =
+                checker.check_run(&client, self.working_copy.dir(), &opening, &mut self.rng);
+            result.map_err(|why| failed(case, format!("{}: {why}", checker.id())))?;
         }
         // A close names the partitions that are poisoned, and only those in doubt may be.
-        let is_in_doubt = |id| trials.iter().any(|(_, one)| one.id() == id && one.is_in_doubt());
+        let is_in_doubt =
+            |id| checkers.iter().any(|(_, one)| one.id() == id && one.must_be_read_only());
         match engine.close_blocking() {
             Ok(()) => {}
             Err(CloseError::Incomplete { partitions, shards, .. })
                 if shards.is_empty() && partitions.iter().all(|(id, _)| is_in_doubt(*id)) => {}
-            Err(error) => return Err(failed(of_all, format!("the close: {error}"))),
+            Err(error) => return Err(failed(all_case_names, format!("the close: {error}"))),
         }
         match PANICS.load(Ordering::SeqCst) - panics {
             0 => Ok(true),
-            _ => Err(failed(of_all, "a thread of the engine panicked, see above".to_owned())),
+            _ => {
+                Err(failed(all_case_names, "a thread of the engine panicked, see above".to_owned()))
+            }
         }
     }
 }
 
-fn opening<'e>(engine: &'e Engine, trial: &Trial<'_>) -> Opening<'e> {
-    let found = engine.opened().not_clean.iter().find(|(id, _)| *id == trial.id());
+fn open_result<'e>(engine: &'e Engine, checker: &PartitionChecker<'_>) -> OpenResult<'e> {
+    let found = engine.opened().not_clean.iter().find(|(id, _)| *id == checker.id());
     match found {
-        None => Opening::Clean,
-        Some((_, Ok(report))) => Opening::Report(report),
-        Some((_, Err(error))) => Opening::Refused(error),
+        None => OpenResult::Clean,
+        Some((_, Ok(report))) => OpenResult::Report(report),
+        Some((_, Err(error))) => OpenResult::Refused(error),
     }
 }
 
@@ -323,8 +336,8 @@ fn names_a_file(error: &OpenError) -> bool {
 }
 
 /// The rig itself failed.
-fn rig(case: &str, error: &io::Error) -> Failure {
-    Failure { case: case.to_owned(), why: format!("test harness failed: {error}") }
+fn harness_failure(case: &str, error: &io::Error) -> Failure {
+    Failure { case: case.to_owned(), reason: format!("test harness failed: {error}") }
 }
 
 /// Panics on threads of the engine. The catalog's thread contains those of the store below it.
@@ -349,24 +362,24 @@ pub(super) fn count_panics() {
 }
 
 /// Ends the process when a round does not end.
-struct Watched(Option<(mpsc::Sender<()>, thread::JoinHandle<()>)>);
+struct Watchdog(Option<(mpsc::Sender<()>, thread::JoinHandle<()>)>);
 
-impl Watched {
-    fn start(cases: String) -> Watched {
+impl Watchdog {
+    fn start(cases: String) -> Watchdog {
         count_panics();
         let (done, ended) = mpsc::channel();
         let cases = Arc::new(cases);
         let watch = thread::spawn(move || {
-            if let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(PATIENCE) {
+            if let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(ROUND_TIMEOUT) {
                 eprintln!("one of these cases hangs:\n{cases}");
                 std::process::exit(1);
             }
         });
-        Watched(Some((done, watch)))
+        Watchdog(Some((done, watch)))
     }
 }
 
-impl Drop for Watched {
+impl Drop for Watchdog {
     fn drop(&mut self) {
         if let Some((done, watch)) = self.0.take() {
             drop(done);

@@ -5,59 +5,62 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use super::expect::Expect;
-use super::journal_wound::JournalWound;
-use super::misplaced::Misplaced;
-use super::specimen::Specimen;
-use super::wound::Wound;
+use super::corruption::Corruption;
+use super::expect::ExpectedDamage;
+use super::journal_fault::JournalFault;
+use super::misplaced::FileFault;
+use super::reference::ReferenceDir;
 
 /// One thing that goes wrong with a data directory. Its text form replays it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Case(pub(super) Harm);
+pub struct Case(pub(super) Fault);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Harm {
-    Wound(Wound),
-    Misplaced(Misplaced),
-    Journal(JournalWound),
+pub(super) enum Fault {
+    Corruption(Corruption),
+    Misplaced(FileFault),
+    Journal(JournalFault),
 }
 
 impl Case {
     /// False if it damages a journal that `specimen` does not have.
-    pub fn fits(&self, specimen: &Specimen) -> bool {
-        self.of_journal().is_none_or(|wound| wound.fits(specimen))
+    pub fn applies_to(&self, reference: &ReferenceDir) -> bool {
+        self.as_journal_fault().is_none_or(|fault| fault.applies_to(reference))
     }
 
-    pub(super) fn of_journal(&self) -> Option<&JournalWound> {
+    pub(super) fn as_journal_fault(&self) -> Option<&JournalFault> {
         match &self.0 {
-            Harm::Journal(wound) => Some(wound),
-            Harm::Wound(_) | Harm::Misplaced(_) => None,
+            Fault::Journal(fault) => Some(fault),
+            Fault::Corruption(_) | Fault::Misplaced(_) => None,
         }
     }
 
-    pub(super) fn apply(&self, specimen: &Specimen, dir: &Path) -> io::Result<()> {
+    pub(super) fn apply(&self, reference: &ReferenceDir, dir: &Path) -> io::Result<()> {
         match &self.0 {
-            Harm::Wound(wound) => wound.apply(dir),
-            Harm::Misplaced(misplaced) => misplaced.apply(specimen, dir),
-            Harm::Journal(wound) => wound.apply(specimen, dir),
+            Fault::Corruption(fault) => fault.apply(dir),
+            Fault::Misplaced(misplaced) => misplaced.apply(reference, dir),
+            Fault::Journal(fault) => fault.apply(reference, dir),
         }
     }
 
     /// Files and directories, below the data directory, that the case changes.
-    pub(super) fn touches(&self, specimen: &Specimen) -> Vec<PathBuf> {
+    pub(super) fn affected_paths(&self, reference: &ReferenceDir) -> Vec<PathBuf> {
         match &self.0 {
-            Harm::Wound(wound) => vec![wound.file().to_owned()],
-            Harm::Misplaced(misplaced) => misplaced.touches(specimen),
-            Harm::Journal(wound) => vec![wound.file(specimen)],
+            Fault::Corruption(fault) => vec![fault.file().to_owned()],
+            Fault::Misplaced(misplaced) => misplaced.affected_paths(reference),
+            Fault::Journal(fault) => vec![fault.file(reference)],
         }
     }
 
     /// What may be wrong after it, by partition; `None` where it harms the engine's own files.
-    pub(super) fn expect(&self, specimen: &Specimen) -> Option<Vec<(usize, Expect)>> {
+    pub(super) fn expected_damage(
+        &self,
+        reference: &ReferenceDir,
+    ) -> Option<Vec<(usize, ExpectedDamage)>> {
         match &self.0 {
-            Harm::Wound(wound) => wound.expect(specimen).map(|one| vec![one]),
-            Harm::Misplaced(misplaced) => misplaced.expect(specimen),
-            Harm::Journal(wound) => Some(wound.expect(specimen)),
+            Fault::Corruption(fault) => fault.expected_damage(reference).map(|one| vec![one]),
+            Fault::Misplaced(misplaced) => misplaced.expected_damage(reference),
+            Fault::Journal(fault) => Some(fault.expected_damage(reference)),
         }
     }
 }
@@ -65,9 +68,9 @@ impl Case {
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Harm::Wound(wound) => wound.fmt(f),
-            Harm::Misplaced(misplaced) => misplaced.fmt(f),
-            Harm::Journal(wound) => wound.fmt(f),
+            Fault::Corruption(fault) => fault.fmt(f),
+            Fault::Misplaced(misplaced) => misplaced.fmt(f),
+            Fault::Journal(fault) => fault.fmt(f),
         }
     }
 }
@@ -76,9 +79,9 @@ impl FromStr for Case {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Case, String> {
-        let wound = Wound::parse(text).map(Harm::Wound);
-        let harm = wound.or_else(|| Misplaced::parse(text).map(Harm::Misplaced));
-        let harm = harm.or_else(|| JournalWound::parse(text).map(Harm::Journal));
-        harm.map(Case).ok_or_else(|| format!("unknown case {text:?}"))
+        let fault = Corruption::parse(text).map(Fault::Corruption);
+        let parsed = fault.or_else(|| FileFault::parse(text).map(Fault::Misplaced));
+        let parsed = parsed.or_else(|| JournalFault::parse(text).map(Fault::Journal));
+        parsed.map(Case).ok_or_else(|| format!("unknown case {text:?}"))
     }
 }

@@ -12,7 +12,7 @@ use corelog_format::{
     scan_journal,
 };
 
-use super::specimen::Partition;
+use super::reference::Partition;
 
 /// One journal, as the writer left it.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(super) struct Record {
     pub(super) batch: Range<usize>,
     /// The number of its partition, and of the batch in it.
     pub(super) partition: usize,
-    pub(super) number: usize,
+    pub(super) batch_index: usize,
 }
 
 fn path(shard: usize) -> PathBuf {
@@ -55,7 +55,7 @@ fn scan(bytes: &[u8]) -> io::Result<(JournalHead, JournalScan)> {
 }
 
 /// True if both slots of the head call every record synced, so that no damage can pass for a torn write.
-pub(super) fn is_settled(root: &Path, shard: usize) -> io::Result<bool> {
+pub(super) fn is_head_up_to_date(root: &Path, shard: usize) -> io::Result<bool> {
     let bytes = fs::read(root.join(path(shard)))?;
     let Ok((_, scan)) = scan(&bytes) else { return Ok(false) };
     let has_caught_up = |slot: &[u8]| head(slot, slot).is_ok_and(|head| head.synced == scan.end);
@@ -70,11 +70,11 @@ impl Journal {
         partitions: &mut [Partition],
     ) -> io::Result<Journal> {
         let file = path(shard);
-        let wrong = |what: &str| io::Error::other(format!("{}: {what}", file.display()));
+        let invalid = |what: &str| io::Error::other(format!("{}: {what}", file.display()));
         let bytes = Bytes::from(fs::read(root.join(&file))?);
         let (head, scan) = scan(&bytes)?;
         if !scan.lost.is_empty() || head.synced != scan.end {
-            return Err(wrong("it is damaged, or its head lags"));
+            return Err(invalid("it is damaged, or its head lags"));
         }
         let byte = |position: u64| (JOURNAL_RING_AT + position % head.size) as usize;
         let (mut records, mut group, mut end) = (Vec::new(), head.start, head.start);
@@ -88,12 +88,12 @@ impl Journal {
             let batch = header.end..header.end + record.batch.len();
             let is_owner = |partition: &Partition| partition.incarnation == record.incarnation;
             let partition = partitions.iter().position(is_owner);
-            let partition = partition.ok_or_else(|| wrong("a record of no partition"))?;
-            let number = partitions[partition].journaled(&bytes[batch.clone()])?;
+            let partition = partition.ok_or_else(|| invalid("a record of no partition"))?;
+            let batch_index = partitions[partition].add_journaled_batch(&bytes[batch.clone()])?;
             let group_header = byte(group)..byte(group) + journal_group::LEN;
-            records.push(Record { group_header, header, batch, partition, number });
+            records.push(Record { group_header, header, batch, partition, batch_index });
         }
-        let is_owned = |number: &usize| partitions[*number].id.owner(shards) == shard;
+        let is_owned = |batch_index: &usize| partitions[*batch_index].id.owner(shards) == shard;
         let partitions = (0..partitions.len()).filter(is_owned).collect();
         let next_group = (!head.is_closed).then(|| byte(scan.end));
         Ok(Journal { file, bytes, partitions, records, next_group })

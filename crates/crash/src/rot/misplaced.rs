@@ -13,26 +13,26 @@ use corelog_format::{Manifest, SLOT_LEN, Slot, segment_file_name};
 use corelog_io::sim::Rng;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use super::case::{Case, Harm};
-use super::expect::Expect;
-use super::specimen::{Partition, Specimen};
-use super::wound::ENGINE_FILES;
+use super::case::{Case, Fault};
+use super::corruption::ENGINE_FILES;
+use super::expect::ExpectedDamage;
+use super::reference::{Partition, ReferenceDir};
 
 /// What happens to which file; `place` says where in it, or which offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Misplaced {
-    what: What,
-    on: On,
+pub(super) struct FileFault {
+    kind: FaultKind,
+    target: TargetFile,
     /// Number of the partition; not looked at for the engine's own files.
     partition: usize,
     /// Number of the segment in it, or of the engine's file.
     segment: usize,
-    place: u64,
+    seed: u64,
 }
 
 /// Which file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum On {
+enum TargetFile {
     Log,
     Index,
     Manifest,
@@ -43,7 +43,7 @@ enum On {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum What {
+enum FaultKind {
     Missing,
     /// Contents exchanged with the next segment's.
     Swapped,
@@ -73,96 +73,120 @@ enum What {
     OddInside,
 }
 
-use What::*;
+use FaultKind::*;
 
-const ALL: [(What, &str, &[On]); 17] = {
-    const FILES: &[On] = &[On::Log, On::Index, On::Manifest, On::Engine];
-    const OF_PARTITION: &[On] = &[On::Log, On::Index, On::Manifest, On::Partition];
-    const LOG: &[On] = &[On::Log];
+const FAULT_KINDS: [(FaultKind, &str, &[TargetFile]); 17] = {
+    const ALL_FILES: &[TargetFile] =
+        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::Engine];
+    const PARTITION_FILES: &[TargetFile] =
+        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::Partition];
+    const LOG_ONLY: &[TargetFile] = &[TargetFile::Log];
     [
-        (Missing, "missing", &[On::Log, On::Index, On::Manifest, On::Partition, On::Engine]),
-        (Swapped, "swapped", &[On::Log, On::Index]),
-        (SwappedAcross, "swapped-across", OF_PARTITION),
-        (Foreign, "foreign", OF_PARTITION),
-        (Stale, "stale", &[On::Log, On::Manifest]),
-        (Cut, "cut", FILES),
-        (Zeros, "zeros", FILES),
-        (Garbage, "garbage", FILES),
-        (Directory, "directory", FILES),
-        (Link, "link", FILES),
-        (Fifo, "fifo", FILES),
-        (CopyInside, "copy-inside", LOG),
-        (CopyBehind, "copy-behind", LOG),
-        (EmptyInside, "empty-inside", LOG),
-        (HugeBehind, "huge-behind", LOG),
-        (Clutter, "clutter", &[On::Partition]),
-        (OddInside, "odd-inside", LOG),
+        (
+            Missing,
+            "missing",
+            &[
+                TargetFile::Log,
+                TargetFile::Index,
+                TargetFile::Manifest,
+                TargetFile::Partition,
+                TargetFile::Engine,
+            ],
+        ),
+        (Swapped, "swapped", &[TargetFile::Log, TargetFile::Index]),
+        (SwappedAcross, "swapped-across", PARTITION_FILES),
+        (Foreign, "foreign", PARTITION_FILES),
+        (Stale, "stale", &[TargetFile::Log, TargetFile::Manifest]),
+        (Cut, "cut", ALL_FILES),
+        (Zeros, "zeros", ALL_FILES),
+        (Garbage, "garbage", ALL_FILES),
+        (Directory, "directory", ALL_FILES),
+        (Link, "link", ALL_FILES),
+        (Fifo, "fifo", ALL_FILES),
+        (CopyInside, "copy-inside", LOG_ONLY),
+        (CopyBehind, "copy-behind", LOG_ONLY),
+        (EmptyInside, "empty-inside", LOG_ONLY),
+        (HugeBehind, "huge-behind", LOG_ONLY),
+        (Clutter, "clutter", &[TargetFile::Partition]),
+        (OddInside, "odd-inside", LOG_ONLY),
     ]
 };
 
-const ONS: [(On, &str); 5] = [
-    (On::Log, "log"),
-    (On::Index, "index"),
-    (On::Manifest, "manifest"),
-    (On::Partition, "partition"),
-    (On::Engine, "engine"),
+const TARGET_NAMES: [(TargetFile, &str); 5] = [
+    (TargetFile::Log, "log"),
+    (TargetFile::Index, "index"),
+    (TargetFile::Manifest, "manifest"),
+    (TargetFile::Partition, "partition"),
+    (TargetFile::Engine, "engine"),
 ];
 
 /// A drawn one, of a partition's files or of the engine's.
-pub(super) fn drawn(specimen: &Specimen, rng: &mut Rng, of_engine: bool) -> Case {
+pub(super) fn random_case(
+    reference: &ReferenceDir,
+    rng: &mut Rng,
+    targets_engine_files: bool,
+) -> Case {
     loop {
-        let (what, _, ons) = rng.pick(&ALL);
-        let on = rng.pick(ons);
+        let (kind, _, targets) = rng.pick(&FAULT_KINDS);
+        let target = rng.pick(targets);
         // To search a file as long as a log can be takes a second.
-        let is_rare = what == HugeBehind && !rng.once_in(16);
-        if (on == On::Engine) == of_engine && !is_rare {
-            let partition = rng.below(specimen.partitions.len() as u64) as usize;
-            let (segment, place) = (rng.below(3) as usize, rng.next_u64());
-            return Case(Harm::Misplaced(Misplaced { what, on, partition, segment, place }));
+        let is_rare = kind == HugeBehind && !rng.once_in(16);
+        if (target == TargetFile::Engine) == targets_engine_files && !is_rare {
+            let partition = rng.below(reference.partitions.len() as u64) as usize;
+            let (segment, seed) = (rng.below(3) as usize, rng.next_u64());
+            return Case(Fault::Misplaced(FileFault { kind, target, partition, segment, seed }));
         }
     }
 }
 
 /// All of them, once for each partition and segment.
-pub(super) fn every(specimen: &Specimen, rng: &mut Rng, of_engine: bool) -> Vec<Case> {
+pub(super) fn all_cases(
+    reference: &ReferenceDir,
+    rng: &mut Rng,
+    targets_engine_files: bool,
+) -> Vec<Case> {
     let mut cases = Vec::new();
-    for (what, _, ons) in ALL {
-        for on in ons.iter().copied().filter(|on| (*on == On::Engine) == of_engine) {
-            let partitions = if of_engine { 1 } else { specimen.partitions.len() };
+    for (kind, _, targets) in FAULT_KINDS {
+        for target in targets
+            .iter()
+            .copied()
+            .filter(|target| (*target == TargetFile::Engine) == targets_engine_files)
+        {
+            let partitions = if targets_engine_files { 1 } else { reference.partitions.len() };
             for (partition, segment) in (0..partitions).flat_map(|p| (0..3).map(move |s| (p, s))) {
-                let place = rng.next_u64();
-                let one = Misplaced { what, on, partition, segment, place };
-                cases.push(Case(Harm::Misplaced(one)));
+                let seed = rng.next_u64();
+                let one = FileFault { kind, target, partition, segment, seed };
+                cases.push(Case(Fault::Misplaced(one)));
             }
         }
     }
     cases
 }
 
-impl Misplaced {
-    pub(super) fn parse(text: &str) -> Option<Misplaced> {
+impl FileFault {
+    pub(super) fn parse(text: &str) -> Option<FileFault> {
         let words: Vec<&str> = text.split(' ').collect();
-        let [what, on, partition, segment, place] = words[..] else { return None };
-        let (what, _, ons) = *ALL.iter().find(|(_, name, _)| *name == what)?;
-        let (on, _) = *ONS.iter().find(|(_, name)| *name == on)?;
+        let [kind, target, partition, segment, seed] = words[..] else { return None };
+        let (kind, _, targets) = *FAULT_KINDS.iter().find(|(_, name, _)| *name == kind)?;
+        let (target, _) = *TARGET_NAMES.iter().find(|(_, name)| *name == target)?;
         let (partition, segment) = (partition.parse().ok()?, segment.parse().ok()?);
-        let place = place.parse().ok()?;
-        ons.contains(&on).then_some(Misplaced { what, on, partition, segment, place })
+        let seed = seed.parse().ok()?;
+        targets.contains(&target).then_some(FileFault { kind, target, partition, segment, seed })
     }
 
-    fn of<'a>(&self, specimen: &'a Specimen) -> &'a Partition {
-        &specimen.partitions[self.partition]
+    fn target_partition<'a>(&self, reference: &'a ReferenceDir) -> &'a Partition {
+        &reference.partitions[self.partition]
     }
 
     /// The next partition of the topic: batches tell partitions of different numbers apart.
-    fn other(&self, specimen: &Specimen) -> usize {
-        let id = self.of(specimen).id;
+    fn sibling_index(&self, reference: &ReferenceDir) -> usize {
+        let id = self.target_partition(reference).id;
         let same = |number: &usize| {
-            let other = specimen.partitions[*number].id;
+            let other = reference.partitions[*number].id;
             (other.stream, other.topic) == (id.stream, id.topic)
         };
         let next = self.partition + 1;
-        let all = (next..specimen.partitions.len()).chain(0..next);
+        let all = (next..reference.partitions.len()).chain(0..next);
         all.into_iter().find(same).expect("the partition itself is one")
     }
 
@@ -175,57 +199,61 @@ impl Misplaced {
     }
 
     /// The file, below the data directory; of the partition `of`.
-    fn path(&self, of: &Partition) -> PathBuf {
-        match self.on {
-            On::Log => of.log(self.segment(of)),
-            On::Index => of.index(self.segment(of)),
-            On::Manifest => of.manifest(),
-            On::Partition => of.dir.clone(),
-            On::Engine => PathBuf::from(ENGINE_FILES[self.segment % ENGINE_FILES.len()]),
+    fn path(&self, owner: &Partition) -> PathBuf {
+        match self.target {
+            TargetFile::Log => owner.log_path(self.segment(owner)),
+            TargetFile::Index => owner.index_path(self.segment(owner)),
+            TargetFile::Manifest => owner.manifest_path(),
+            TargetFile::Partition => owner.dir.clone(),
+            TargetFile::Engine => PathBuf::from(ENGINE_FILES[self.segment % ENGINE_FILES.len()]),
         }
     }
 
     /// An offset inside of the segment, where batches stand on both sides.
-    fn inside(&self, of: &Partition) -> u64 {
-        let segment = self.segment(of);
-        let batches: Vec<_> = of.batches.iter().filter(|b| b.segment == segment).collect();
+    fn offset_inside_segment(&self, owner: &Partition) -> u64 {
+        let segment = self.segment(owner);
+        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
         let (first, last) = (batches[0].base_offset, batches[batches.len() - 1].base_offset);
-        first + 1 + self.place % (last - first - 1)
+        first + 1 + self.seed % (last - first - 1)
     }
 
-    pub(super) fn touches(&self, specimen: &Specimen) -> Vec<PathBuf> {
-        match self.on {
-            On::Engine => vec![self.path(self.of(specimen))],
+    pub(super) fn affected_paths(&self, reference: &ReferenceDir) -> Vec<PathBuf> {
+        match self.target {
+            TargetFile::Engine => vec![self.path(self.target_partition(reference))],
             _ => vec![
-                self.of(specimen).dir.clone(),
-                specimen.partitions[self.other(specimen)].dir.clone(),
+                self.target_partition(reference).dir.clone(),
+                reference.partitions[self.sibling_index(reference)].dir.clone(),
             ],
         }
     }
 
-    pub(super) fn apply(&self, specimen: &Specimen, dir: &Path) -> io::Result<()> {
-        let of = self.of(specimen);
-        let path = dir.join(self.path(of));
-        let other = &specimen.partitions[self.other(specimen)];
+    pub(super) fn apply(&self, reference: &ReferenceDir, dir: &Path) -> io::Result<()> {
+        let owner = self.target_partition(reference);
+        let path = dir.join(self.path(owner));
+        let other = &reference.partitions[self.sibling_index(reference)];
         // Other partitions need not have as many segments: the one of the same number from the end.
-        let across = dir.join(match self.on {
-            On::Log | On::Index => {
-                let there = Misplaced { segment: self.segment % other.logs.len(), ..self.clone() };
+        let across = dir.join(match self.target {
+            TargetFile::Log | TargetFile::Index => {
+                let there = FileFault { segment: self.segment % other.logs.len(), ..self.clone() };
                 there.path(other)
             }
             _ => self.path(other),
         });
         let len = || -> io::Result<u64> { Ok(fs::metadata(&path)?.len()) };
-        match self.what {
-            Missing if self.on == On::Partition => fs::remove_dir_all(path),
+        match self.kind {
+            Missing if self.target == TargetFile::Partition => fs::remove_dir_all(path),
             Missing => fs::remove_file(path),
             Swapped => {
-                let next = self.next_segment(of);
-                let next = if self.on == On::Log { of.log(next) } else { of.index(next) };
+                let next = self.next_segment(owner);
+                let next = if self.target == TargetFile::Log {
+                    owner.log_path(next)
+                } else {
+                    owner.index_path(next)
+                };
                 swap(&path, &dir.join(next))
             }
             SwappedAcross => swap(&path, &across),
-            Foreign if self.on == On::Partition => {
+            Foreign if self.target == TargetFile::Partition => {
                 fs::remove_dir_all(&path)?;
                 fs::create_dir(&path)?;
                 for entry in fs::read_dir(across)? {
@@ -235,119 +263,141 @@ impl Misplaced {
                 Ok(())
             }
             Foreign => fs::copy(across, path).map(drop),
-            Stale if self.on == On::Log => truncate(&path, self.stale_end(of)),
-            Stale => stale_manifest(&path),
-            Cut => truncate(&path, self.place % len()?.max(1)),
-            Zeros => truncate(&path, len()? + 1 + self.place % 20_000),
+            Stale if self.target == TargetFile::Log => truncate(&path, self.stale_end(owner)),
+            Stale => roll_back_manifest(&path),
+            Cut => truncate(&path, self.seed % len()?.max(1)),
+            Zeros => truncate(&path, len()? + 1 + self.seed % 20_000),
             Garbage => {
-                let mut rng = Rng::new(self.place);
-                let count = 1 + self.place % 20_000;
+                let mut rng = Rng::new(self.seed);
+                let count = 1 + self.seed % 20_000;
                 let bytes: Vec<u8> = (0..count).map(|_| 1 | rng.next_u64() as u8).collect();
                 OpenOptions::new().append(true).open(path)?.write_all(&bytes)
             }
-            Directory => replaced(&path, |path| fs::create_dir(path)),
+            Directory => replace_file(&path, |path| fs::create_dir(path)),
             Link => {
                 let away = path.with_extension("elsewhere");
                 fs::rename(&path, &away)?;
                 symlink(away, path)
             }
-            Fifo => replaced(&path, fifo),
-            CopyInside => fs::copy(&path, dir.join(of.log(self.inside(of)))).map(drop),
+            Fifo => replace_file(&path, create_fifo),
+            CopyInside => {
+                fs::copy(&path, dir.join(owner.log_path(self.offset_inside_segment(owner))))
+                    .map(drop)
+            }
             CopyBehind => {
-                let behind = of.end_offset() + self.place % 1_000;
-                fs::copy(&path, dir.join(of.log(behind))).map(drop)
+                let after_end = owner.end_offset() + self.seed % 1_000;
+                fs::copy(&path, dir.join(owner.log_path(after_end))).map(drop)
             }
-            EmptyInside => fs::write(dir.join(of.log(self.inside(of))), b""),
+            EmptyInside => {
+                fs::write(dir.join(owner.log_path(self.offset_inside_segment(owner))), b"")
+            }
             HugeBehind => {
-                let behind = dir.join(of.log(of.end_offset() + self.place % 1_000));
-                fs::File::create(behind)?.set_len(64 << 30)
+                let after_end = dir.join(owner.log_path(owner.end_offset() + self.seed % 1_000));
+                fs::File::create(after_end)?.set_len(64 << 30)
             }
-            Clutter => clutter(&path, of),
+            Clutter => create_stray_files(&path, owner),
             OddInside => {
-                let odd = dir.join(of.log(self.inside(of)));
-                if self.place.is_multiple_of(2) { fifo(&odd) } else { symlink(path, odd) }
+                let odd = dir.join(owner.log_path(self.offset_inside_segment(owner)));
+                if self.seed.is_multiple_of(2) { create_fifo(&odd) } else { symlink(path, odd) }
             }
         }
     }
 
     /// Where an old copy of the log ends: behind a batch.
-    fn stale_end(&self, of: &Partition) -> u64 {
-        let segment = self.segment(of);
-        let batches: Vec<_> = of.batches.iter().filter(|b| b.segment == segment).collect();
-        batches[self.place as usize % batches.len()].position
+    fn stale_end(&self, owner: &Partition) -> u64 {
+        let segment = self.segment(owner);
+        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
+        batches[self.seed as usize % batches.len()].position
     }
 
     /// What it may do to which partition; `None` where the file is the engine's.
-    pub(super) fn expect(&self, specimen: &Specimen) -> Option<Vec<(usize, Expect)>> {
-        if self.on == On::Engine {
+    pub(super) fn expected_damage(
+        &self,
+        reference: &ReferenceDir,
+    ) -> Option<Vec<(usize, ExpectedDamage)>> {
+        if self.target == TargetFile::Engine {
             return None;
         }
-        let of = self.of(specimen);
-        let mut all = vec![(self.partition, self.expect_of(of))];
-        if self.what == SwappedAcross {
+        let owner = self.target_partition(reference);
+        let mut all = vec![(self.partition, self.expected_damage_in(owner))];
+        if self.kind == SwappedAcross {
             all.push((
-                self.other(specimen),
-                self.expect_of(&specimen.partitions[self.other(specimen)]),
+                self.sibling_index(reference),
+                self.expected_damage_in(&reference.partitions[self.sibling_index(reference)]),
             ));
         }
         Some(all)
     }
 
-    fn expect_of(&self, of: &Partition) -> Expect {
-        let mut expect = Expect { may_warn: true, ..Expect::default() };
-        let segment = self.segment(of);
-        match (self.what, self.on) {
-            (Missing, On::Partition) => {
-                expect.hurt = (0..of.batches.len()).collect();
-                expect.may_begin_again = true;
+    fn expected_damage_in(&self, owner: &Partition) -> ExpectedDamage {
+        let mut expect = ExpectedDamage { may_report_errors: true, ..ExpectedDamage::default() };
+        let segment = self.segment(owner);
+        match (self.kind, self.target) {
+            (Missing, TargetFile::Partition) => {
+                expect.damaged_batches = (0..owner.batches.len()).collect();
+                expect.may_restart_empty = true;
             }
-            (SwappedAcross | Foreign, On::Manifest | On::Partition) => expect.may_refuse = true,
-            (Directory | Link | Fifo, On::Manifest) => expect.may_refuse = true,
-            (Zeros | Garbage, _) if segment == of.active() && self.on == On::Log => {
-                expect.cut_from = Some(of.batches.len());
+            (SwappedAcross | Foreign, TargetFile::Manifest | TargetFile::Partition) => {
+                expect.may_fail_to_open = true
             }
-            (Missing | Foreign | SwappedAcross, On::Log) => expect.log(of, segment),
-            (Swapped, On::Log) => {
-                expect.log(of, segment);
-                expect.log(of, self.next_segment(of));
+            (Directory | Link | Fifo, TargetFile::Manifest) => expect.may_fail_to_open = true,
+            (Zeros | Garbage, _)
+                if segment == owner.active_segment() && self.target == TargetFile::Log =>
+            {
+                expect.may_truncate_from = Some(owner.batches.len());
             }
-            (Stale, On::Log) => expect.harm(of, segment, self.stale_end(of)..u64::MAX),
-            (Cut, On::Log) => {
-                let len = of.logs.iter().find(|(first, _)| *first == segment).map_or(1, |l| l.1);
-                expect.harm(of, segment, self.place % len.max(1)..u64::MAX);
+            (Missing | Foreign | SwappedAcross, TargetFile::Log) => {
+                expect.add_whole_segment(owner, segment)
             }
-            (Directory | Link | Fifo, On::Log) => {
-                expect.log(of, segment);
+            (Swapped, TargetFile::Log) => {
+                expect.add_whole_segment(owner, segment);
+                expect.add_whole_segment(owner, self.next_segment(owner));
+            }
+            (Stale, TargetFile::Log) => {
+                expect.add_byte_range(owner, segment, self.stale_end(owner)..u64::MAX)
+            }
+            (Cut, TargetFile::Log) => {
+                let len = owner.logs.iter().find(|(first, _)| *first == segment).map_or(1, |l| l.1);
+                expect.add_byte_range(owner, segment, self.seed % len.max(1)..u64::MAX);
+            }
+            (Directory | Link | Fifo, TargetFile::Log) => {
+                expect.add_whole_segment(owner, segment);
                 // Where the log would go on under just that name.
-                expect.may_refuse = segment == of.active();
+                expect.may_fail_to_open = segment == owner.active_segment();
             }
             (CopyInside | EmptyInside | OddInside, _) => {
-                let from = self.inside(of);
-                let hidden = of.batches.iter().enumerate();
+                let from = self.offset_inside_segment(owner);
+                let hidden = owner.batches.iter().enumerate();
                 let hidden = hidden.filter(|(_, b)| b.segment == segment && b.end_offset > from);
-                expect.hurt = hidden.map(|(number, _)| number).collect();
+                expect.damaged_batches = hidden.map(|(number, _)| number).collect();
             }
-            (Missing, On::Index | On::Manifest)
-            | (Swapped | SwappedAcross | Foreign, On::Index)
-            | (Stale, On::Manifest)
+            (Missing, TargetFile::Index | TargetFile::Manifest)
+            | (Swapped | SwappedAcross | Foreign, TargetFile::Index)
+            | (Stale, TargetFile::Manifest)
             | (
                 Cut | Zeros | Garbage | Directory | Link | Fifo | CopyBehind | HugeBehind | Clutter,
                 _,
             ) => {}
-            (what, on) => unreachable!("{what:?} of {on:?} is not drawn"),
+            (kind, target) => unreachable!("{kind:?} of {target:?} is not drawn"),
         }
         // What is gone without a trace above the mark cannot be told from what never came.
-        let is_gone = matches!(self.what, Missing | Stale | Cut | Directory | Link | Fifo);
-        expect.may_vanish = is_gone && self.on == On::Log;
+        let is_gone = matches!(self.kind, Missing | Stale | Cut | Directory | Link | Fifo);
+        expect.may_lose_silently = is_gone && self.target == TargetFile::Log;
         expect
     }
 }
 
-impl fmt::Display for Misplaced {
+impl fmt::Display for FileFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = ALL.iter().find(|(what, ..)| *what == self.what).map_or("", |(_, name, _)| name);
-        let on = ONS.iter().find(|(on, _)| *on == self.on).map_or("", |(_, name)| name);
-        write!(f, "{what} {on} {} {} {}", self.partition, self.segment, self.place)
+        let kind = FAULT_KINDS
+            .iter()
+            .find(|(kind, ..)| *kind == self.kind)
+            .map_or("", |(_, name, _)| name);
+        let target = TARGET_NAMES
+            .iter()
+            .find(|(target, _)| *target == self.target)
+            .map_or("", |(_, name)| name);
+        write!(f, "{kind} {target} {} {} {}", self.partition, self.segment, self.seed)
     }
 }
 
@@ -362,17 +412,17 @@ fn truncate(path: &Path, len: u64) -> io::Result<()> {
     OpenOptions::new().write(true).open(path)?.set_len(len)
 }
 
-fn replaced(path: &Path, with: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+fn replace_file(path: &Path, with: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     fs::remove_file(path)?;
     with(path)
 }
 
-fn fifo(path: &Path) -> io::Result<()> {
+fn create_fifo(path: &Path) -> io::Result<()> {
     Ok(mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o644), 0)?)
 }
 
 /// Both slots hold the older of the two.
-fn stale_manifest(path: &Path) -> io::Result<()> {
+fn roll_back_manifest(path: &Path) -> io::Result<()> {
     let bytes = fs::read(path)?;
     let (a, b) = bytes.split_at(SLOT_LEN);
     let newer = Manifest::pick(a, b).map_err(io::Error::other)?.map(|(_, slot)| slot);
@@ -387,8 +437,8 @@ fn stale_manifest(path: &Path) -> io::Result<()> {
     OpenOptions::new().write(true).open(path)?.write_all_at(older, at)
 }
 
-fn clutter(dir: &Path, of: &Partition) -> io::Result<()> {
-    let log = dir.join(segment_file_name(of.active()));
+fn create_stray_files(dir: &Path, owner: &Partition) -> io::Result<()> {
+    let log = dir.join(segment_file_name(owner.active_segment()));
     for ending in ["log.bak", "log~", "log.tmp", "index.old", "LOG"] {
         fs::copy(&log, log.with_extension(ending))?;
     }
@@ -396,7 +446,7 @@ fn clutter(dir: &Path, of: &Partition) -> io::Result<()> {
         fs::write(dir.join(name), b"nothing")?;
     }
     fs::write(dir.join(OsStr::from_bytes(b"\xff\xfe.log")), b"nothing")?;
-    fs::create_dir(dir.join(segment_file_name(of.end_offset() + 5)))?;
+    fs::create_dir(dir.join(segment_file_name(owner.end_offset() + 5)))?;
     fs::create_dir(dir.join("lost+found"))?;
     fs::create_dir(dir.join("quarantine"))?;
     fs::write(dir.join("quarantine/notes"), b"nothing")?;

@@ -19,16 +19,16 @@
 
 mod campaign;
 mod case;
-mod dumped;
+mod checker;
+mod corruption;
+mod dump;
 mod expect;
 mod journal;
-mod journal_wound;
-mod judge;
+mod journal_fault;
 mod misplaced;
-mod specimen;
+mod reference;
 mod working;
-mod wound;
 
-pub use campaign::{Campaign, Failure, Outcome};
+pub use campaign::{Campaign, Failure, Summary};
 pub use case::Case;
-pub use specimen::{Ending, Specimen, write_and_wait};
+pub use reference::{Ending, ReferenceDir, write_and_wait};

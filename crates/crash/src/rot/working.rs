@@ -6,38 +6,38 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-pub(super) struct Working {
+pub(super) struct WorkingCopy {
     pristine: PathBuf,
     dir: PathBuf,
     /// What the files looked like when they were copied, by their path below the directory.
-    copied: BTreeMap<PathBuf, Stamp>,
+    copied: BTreeMap<PathBuf, FileFingerprint>,
     /// Every path of the original; directories with `None`.
     original: BTreeMap<PathBuf, Option<Metadata>>,
 }
 
 /// Differs as soon as a file was touched: nothing can set the change time back.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Stamp {
+struct FileFingerprint {
     inode: u64,
     len: u64,
     mode: u32,
-    changed: (i64, i64),
+    ctime: (i64, i64),
 }
 
-impl Stamp {
-    fn of(meta: &Metadata) -> Stamp {
-        let changed = (meta.ctime(), meta.ctime_nsec());
-        Stamp { inode: meta.ino(), len: meta.len(), mode: meta.mode(), changed }
+impl FileFingerprint {
+    fn of(meta: &Metadata) -> FileFingerprint {
+        let ctime = (meta.ctime(), meta.ctime_nsec());
+        FileFingerprint { inode: meta.ino(), len: meta.len(), mode: meta.mode(), ctime }
     }
 }
 
-impl Working {
-    pub(super) fn of(pristine: &Path, dir: PathBuf) -> io::Result<Working> {
+impl WorkingCopy {
+    pub(super) fn new(pristine: &Path, dir: PathBuf) -> io::Result<WorkingCopy> {
         let mut original = BTreeMap::new();
-        list(pristine, Path::new(""), &mut original)?;
+        list_recursively(pristine, Path::new(""), &mut original)?;
         fs::create_dir_all(&dir)?;
         let pristine = pristine.to_owned();
-        Ok(Working { pristine, dir, copied: BTreeMap::new(), original })
+        Ok(WorkingCopy { pristine, dir, copied: BTreeMap::new(), original })
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -45,17 +45,19 @@ impl Working {
     }
 
     /// What is at `path` or below it is about to be changed, perhaps sooner than its stamp can show.
-    pub(super) fn forget(&mut self, path: &Path) {
+    pub(super) fn mark_dirty(&mut self, path: &Path) {
         self.copied.retain(|copied, _| !copied.starts_with(path));
     }
 
     /// Makes the copy what the original is.
     pub(super) fn restore(&mut self) -> io::Result<()> {
         let mut there = BTreeMap::new();
-        list(&self.dir, Path::new(""), &mut there)?;
+        list_recursively(&self.dir, Path::new(""), &mut there)?;
         for (path, meta) in &there {
             let is_right = match (self.original.get(path), meta) {
-                (Some(Some(_)), Some(meta)) => self.copied.get(path) == Some(&Stamp::of(meta)),
+                (Some(Some(_)), Some(meta)) => {
+                    self.copied.get(path) == Some(&FileFingerprint::of(meta))
+                }
                 (Some(None), None) => true,
                 _ => false,
             };
@@ -76,7 +78,7 @@ impl Working {
                 fs::create_dir_all(full)?;
             } else if !full.exists() || !self.copied.contains_key(path) {
                 fs::copy(self.pristine.join(path), &full)?;
-                self.copied.insert(path.clone(), Stamp::of(&full.symlink_metadata()?));
+                self.copied.insert(path.clone(), FileFingerprint::of(&full.symlink_metadata()?));
             }
         }
         Ok(())
@@ -84,7 +86,7 @@ impl Working {
 }
 
 /// Everything below `root`; links are not followed.
-fn list(
+fn list_recursively(
     root: &Path,
     below: &Path,
     all: &mut BTreeMap<PathBuf, Option<Metadata>>,
@@ -94,7 +96,7 @@ fn list(
         let meta = root.join(&path).symlink_metadata()?;
         if meta.is_dir() {
             all.insert(path.clone(), None);
-            list(root, &path, all)?;
+            list_recursively(root, &path, all)?;
         } else {
             all.insert(path, Some(meta));
         }

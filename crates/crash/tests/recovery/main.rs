@@ -1,4 +1,4 @@
 //! Recovery after repairs, and the checker that verifies it. Needs no root.
 
-mod judge;
+mod checker;
 mod repair;

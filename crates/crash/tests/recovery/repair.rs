@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use corelog::error::{PollError, storage};
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
-use corelog_crash::judge::small_limits;
+use corelog_crash::checker::small_limits;
 use corelog_crash::topics::create_topic;
 use corelog_dump::{Verdict, repair, verdicts};
 use corelog_format::segment_file_name;
@@ -14,16 +14,16 @@ use corelog_format::segment_file_name;
 const ID: PartitionId = PartitionId { stream: 0, topic: 0, partition: 0 };
 const BATCHES: u64 = 9;
 /// Messages of a batch.
-const COUNT: u64 = 3;
+const MESSAGES_PER_BATCH: u64 = 3;
 
-fn scratch(name: &str) -> PathBuf {
+fn scratch_dir(name: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("repair").join(name);
     let _ = fs::remove_dir_all(&dir);
     fs::create_dir_all(&dir).expect("the target is writable");
     dir
 }
 
-fn partition(dir: &Path) -> PathBuf {
+fn partition_dir(dir: &Path) -> PathBuf {
     dir.join("streams/0/topics/0/partitions/0")
 }
 
@@ -35,14 +35,14 @@ fn open(dir: &Path) -> Engine {
 
 fn batch(number: u64) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
-    for _ in 0..COUNT {
+    for _ in 0..MESSAGES_PER_BATCH {
         builder.push(Message::new(&[number as u8 + 1; 500])).expect("it fits");
     }
     builder.finish().expect("a batch")
 }
 
 /// An engine's partition of batches of equal length, closed. Gives the length.
-fn written(dir: &Path) -> usize {
+fn write_batches(dir: &Path) -> usize {
     let engine = open(dir);
     let client = engine.client();
     create_topic(&client, 0, 0, TopicConfig { partitions: 1, ..TopicConfig::default() })
@@ -56,10 +56,10 @@ fn written(dir: &Path) -> usize {
 
 /// Base offsets that are served, and offsets that are named as damaged: from the first, up to but not with the second.
 fn read(client: &Client) -> (Vec<u64>, Vec<(u64, u64)>) {
-    let (mut served, mut named, mut at) = (Vec::new(), Vec::new(), 0);
+    let (mut served, mut corrupt_ranges, mut at) = (Vec::new(), Vec::new(), 0);
     loop {
         match client.poll_blocking(ID, Poll::offset(at).max_bytes(1 << 20)) {
-            Ok(records) if records.is_empty() => return (served, named),
+            Ok(records) if records.is_empty() => return (served, corrupt_ranges),
             Ok(records) => {
                 for batch in records.batches() {
                     served.push(batch.expect("a batch").header().base_offset);
@@ -68,7 +68,7 @@ fn read(client: &Client) -> (Vec<u64>, Vec<(u64, u64)>) {
             }
             Err(PollError::Storage(storage::PollError::Corrupt { resume_offset, .. })) => {
                 let to = resume_offset.expect("batches follow");
-                named.push((at, to));
+                corrupt_ranges.push((at, to));
                 at = to;
             }
             Err(error) => panic!("a poll at {at}: {error}"),
@@ -76,74 +76,74 @@ fn read(client: &Client) -> (Vec<u64>, Vec<(u64, u64)>) {
     }
 }
 
-fn offsets(numbers: impl IntoIterator<Item = u64>) -> Vec<u64> {
-    numbers.into_iter().map(|number| number * COUNT).collect()
+fn base_offsets(numbers: impl IntoIterator<Item = u64>) -> Vec<u64> {
+    numbers.into_iter().map(|number| number * MESSAGES_PER_BATCH).collect()
 }
 
 /// TOOL-8.
 #[test]
-fn from_a_damaged_batch_to_a_partition_that_serves() {
-    let dir = scratch("middle");
-    let len = written(&dir);
-    let log = partition(&dir).join(segment_file_name(0));
+fn repair_removes_a_damaged_batch_and_the_partition_serves_the_rest() {
+    let dir = scratch_dir("middle");
+    let len = write_batches(&dir);
+    let log = partition_dir(&dir).join(segment_file_name(0));
     let mut bytes = fs::read(&log).expect("read");
     // The fourth batch.
     bytes[3 * len + 400] ^= 1;
     fs::write(&log, &bytes).expect("written");
 
-    let said = verdicts(&partition(&dir));
-    assert_eq!(said.files[0].verdict, Verdict::Corrupt);
-    assert_eq!(said.lost, [(9, Some(12))], "what is lost has a name");
-    let plan = repair(&partition(&dir), false).expect("nobody holds it");
+    let report = verdicts(&partition_dir(&dir));
+    assert_eq!(report.files[0].verdict, Verdict::Corrupt);
+    assert_eq!(report.lost, [(9, Some(12))], "what is lost has a name");
+    let plan = repair(&partition_dir(&dir), false).expect("nobody holds it");
     assert!(plan.needed && plan.quarantined.is_empty());
     assert_eq!(fs::read(&log).expect("read"), bytes, "a plan changes nothing");
-    let done = repair(&partition(&dir), true).expect("nobody holds it");
+    let done = repair(&partition_dir(&dir), true).expect("nobody holds it");
     assert_eq!(done.lost, [(9, Some(12))]);
     let kept = done.quarantined.iter().map(|path| fs::read(path).expect("it is there"));
     assert!(kept.into_iter().any(|kept| kept == bytes), "the original is kept: {done:?}");
 
-    for life in 0..2 {
+    for run in 0..2 {
         let engine = open(&dir);
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
         let client = engine.client();
-        let (served, named) = read(&client);
-        let stored = offsets([0, 1, 2].into_iter().chain(4..BATCHES + life));
-        assert_eq!((served, named), (stored, vec![(9, 12)]));
+        let (served, corrupt_ranges) = read(&client);
+        let stored = base_offsets([0, 1, 2].into_iter().chain(4..BATCHES + run));
+        assert_eq!((served, corrupt_ranges), (stored, vec![(9, 12)]));
         let appended = client.append_blocking(ID, batch(40), Ack::Durable).expect("appended");
-        assert_eq!(appended.base_offset, (BATCHES + life) * COUNT);
+        assert_eq!(appended.base_offset, (BATCHES + run) * MESSAGES_PER_BATCH);
         engine.close_blocking().expect("closed");
     }
-    assert!(!repair(&partition(&dir), false).expect("nobody holds it").needed);
+    assert!(!repair(&partition_dir(&dir), false).expect("nobody holds it").needed);
 }
 
 #[test]
-fn what_was_durable_and_is_gone_is_not_given_again() {
-    let dir = scratch("tail");
-    let len = written(&dir);
-    let log = partition(&dir).join(segment_file_name(0));
+fn offsets_of_lost_durable_batches_are_not_reused_after_repair() {
+    let dir = scratch_dir("tail");
+    let len = write_batches(&dir);
+    let log = partition_dir(&dir).join(segment_file_name(0));
     let mut bytes = fs::read(&log).expect("read");
     // All of the last two, which were durable.
     bytes.truncate(7 * len + 100);
     fs::write(&log, &bytes).expect("written");
-    let done = repair(&partition(&dir), true).expect("nobody holds it");
-    assert_eq!(done.lost, [(7 * COUNT, Some(9 * COUNT))]);
+    let done = repair(&partition_dir(&dir), true).expect("nobody holds it");
+    assert_eq!(done.lost, [(7 * MESSAGES_PER_BATCH, Some(9 * MESSAGES_PER_BATCH))]);
     let engine = open(&dir);
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
     let client = engine.client();
     let appended = client.append_blocking(ID, batch(40), Ack::Durable).expect("appended");
-    assert_eq!(appended.base_offset, BATCHES * COUNT);
-    let (served, named) = read(&client);
-    assert_eq!((served, named), (offsets((0..7).chain([9])), vec![(21, 27)]));
+    assert_eq!(appended.base_offset, BATCHES * MESSAGES_PER_BATCH);
+    let (served, corrupt_ranges) = read(&client);
+    assert_eq!((served, corrupt_ranges), (base_offsets((0..7).chain([9])), vec![(21, 27)]));
     engine.close_blocking().expect("closed");
 }
 
 #[test]
-fn an_engine_at_work_is_left_alone() {
-    let dir = scratch("held");
-    written(&dir);
+fn repair_refuses_a_partition_that_an_engine_has_open() {
+    let dir = scratch_dir("held");
+    write_batches(&dir);
     let engine = open(&dir);
     for apply in [false, true] {
-        let refused = repair(&partition(&dir), apply).expect_err("an engine holds it");
+        let refused = repair(&partition_dir(&dir), apply).expect_err("an engine holds it");
         assert!(refused.contains("held by another process"), "{refused}");
     }
     // Looking has taken nothing away.

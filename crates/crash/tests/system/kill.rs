@@ -23,15 +23,15 @@ fn run(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
         .args(options)
         .output()
         .expect("the program starts");
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complained = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}\n{complained}");
-    assert!(said.starts_with(&format!("{rounds} rounds\n")), "{said}");
-    said.into_owned()
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stdout}\n{stderr}");
+    assert!(stdout.starts_with(&format!("{rounds} rounds\n")), "{stdout}");
+    stdout.into_owned()
 }
 
 fn campaign(name: &str, seed: u64, options: &[&str]) {
-    let said = run(name, seed, ROUNDS, options);
+    let stdout = run(name, seed, ROUNDS, options);
     // A rig that kills nobody, or finds nothing to recover, proves nothing.
     for reached in [
         "runs ended after an acknowledgement",
@@ -42,11 +42,11 @@ fn campaign(name: &str, seed: u64, options: &[&str]) {
         "runs ended while closing",
         "runs ended with a clean shutdown",
     ] {
-        assert!(said.contains(reached), "{reached} in {said}");
+        assert!(stdout.contains(reached), "{reached} in {stdout}");
     }
-    assert!(!said.contains(" 0 catalog changes"), "{said}");
-    assert!(!said.contains(" 0 prefix truncations"), "{said}");
-    assert!(!said.contains(" 0 partitions had data above the durable mark"), "{said}");
+    assert!(!stdout.contains(" 0 catalog changes"), "{stdout}");
+    assert!(!stdout.contains(" 0 prefix truncations"), "{stdout}");
+    assert!(!stdout.contains(" 0 partitions had data above the durable mark"), "{stdout}");
 }
 
 #[test]
@@ -71,11 +71,11 @@ fn acknowledged_appends_survive_kills_on_one_shard_with_more_producers() {
 
 fn campaign_with_journals(runtime: &str, seed: u64) {
     let options = ["--journal", "--runtime", runtime];
-    let said = run(&format!("journal-{runtime}"), seed, JOURNAL_ROUNDS, &options);
-    assert!(count(&said, " batches journaled") > 1_000, "{said}");
-    assert!(count(&said, " laps") > 10, "{said}");
-    assert!(count(&said, " batches replayed") > 0, "{said}");
-    assert!(count(&said, " catalog changes") > 0, "{said}");
+    let stdout = run(&format!("journal-{runtime}"), seed, JOURNAL_ROUNDS, &options);
+    assert!(count(&stdout, " batches journaled") > 1_000, "{stdout}");
+    assert!(count(&stdout, " laps") > 10, "{stdout}");
+    assert!(count(&stdout, " batches replayed") > 0, "{stdout}");
+    assert!(count(&stdout, " catalog changes") > 0, "{stdout}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ mod power;
 mod rot;
 
 /// The number before `what` in the summary of a campaign.
-fn count(summary: &str, what: &str) -> u64 {
+fn summary_count(summary: &str, what: &str) -> u64 {
     let before = summary.split_once(what).and_then(|(text, _)| text.split_whitespace().next_back());
     before.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{what}: {summary}"))
 }

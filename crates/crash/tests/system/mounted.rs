@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use corelog_crash::hostile::Disk;
 use tempfile::TempDir;
 
-pub(crate) struct Mounted {
+pub(crate) struct MountedDisk {
     /// First, so that it is unmounted before the directories are removed.
     pub(crate) disk: Disk,
     /// The directory that holds the files.
     pub(crate) backing: PathBuf,
     /// The mount point.
-    pub(crate) point: PathBuf,
+    pub(crate) mount_point: PathBuf,
     /// A path below the mount point that does not exist yet.
     pub(crate) data: PathBuf,
     _dir: TempDir,
@@ -24,7 +24,7 @@ pub(crate) fn temp_dir() -> TempDir {
 }
 
 /// Mounts an empty disk.
-pub(crate) fn mounted() -> Mounted {
+pub(crate) fn mount_disk() -> Mounted {
     let dir = temp_dir();
     let (backing, point) = (dir.path().join("backing"), dir.path().join("point"));
     for dir in [&backing, &point] {

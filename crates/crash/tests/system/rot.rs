@@ -9,7 +9,7 @@ use corelog_testkit::campaign_size;
 use crate::count;
 
 /// Cases that found something once, or that a drawn sample may miss.
-const ALWAYS: &[&str] = &[
+const REGRESSION_CASES: &[&str] = &[
     // The index names a place behind the end of the log.
     "stale log 2 2 17814636881913057633",
     // Both partitions were begun anew, their data moved away.
@@ -37,8 +37,8 @@ fn campaign(ending: Ending, name: &str) {
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).expect("the target is writable");
     let program = Path::new(env!("CARGO_BIN_EXE_corelog-rot"));
-    let specimen = Specimen::make(&dir, ending, false, program).expect("nothing is wrong yet");
-    let mut campaign = Campaign::new(&specimen, dir.join("work"), 1, 1).expect("it can be listed");
+    let reference = Specimen::make(&dir, ending, false, program).expect("nothing is wrong yet");
+    let mut campaign = Campaign::new(&reference, dir.join("work"), 1, 1).expect("it can be listed");
     for case in ALWAYS {
         campaign.one(case.parse::<Case>().expect("it is a case's name"));
     }
@@ -48,14 +48,14 @@ fn campaign(ending: Ending, name: &str) {
     let failures: Vec<String> = campaign.failures().iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{name}: {}", failures.join("\n"));
     // A rig that judges little proves little.
-    let outcome = campaign.outcome();
-    assert!(outcome.cases > ALWAYS.len() as u64 + 5 * rounds, "{outcome:?}");
+    let summary = campaign.outcome();
+    assert!(summary.cases > ALWAYS.len() as u64 + 5 * rounds, "{summary:?}");
     let _ = std::fs::remove_dir_all(&dir);
 }
 
 /// The program, as a user runs it, briefly: a process has one runtime.
 #[test]
-fn rot_is_named_and_the_rest_works_on_the_ring_runtime() {
+fn corruption_is_reported_and_intact_data_is_served_on_the_ring_runtime() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join("ring");
     let _ = std::fs::remove_dir_all(&dir);
     let output = Command::new(env!("CARGO_BIN_EXE_corelog-rot"))
@@ -64,29 +64,29 @@ fn rot_is_named_and_the_rest_works_on_the_ring_runtime() {
         .args(["--rounds=6", "--runtime=ring"])
         .output()
         .expect("the program starts");
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complained = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}\n{complained}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stdout}\n{stderr}");
     for ending in ["clean: ", "killed: "] {
-        let cases = said.split(ending).nth(1).and_then(|rest| rest.split(' ').next());
+        let cases = stdout.split(ending).nth(1).and_then(|rest| rest.split(' ').next());
         let cases: u64 = cases.and_then(|count| count.parse().ok()).expect("a count of cases");
-        assert!(cases > 30, "a rig that judges little proves little: {said}");
+        assert!(cases > 30, "a rig that judges little proves little: {stdout}");
     }
     let _ = std::fs::remove_dir_all(&dir);
 }
 
 #[test]
-fn rot_after_a_clean_close_is_named_and_the_rest_works() {
+fn corruption_after_a_clean_shutdown_is_reported_and_intact_data_is_served() {
     campaign(Ending::Clean, "clean");
 }
 
 #[test]
-fn rot_after_a_kill_is_named_and_the_rest_works() {
+fn corruption_after_a_kill_is_reported_and_intact_data_is_served() {
     campaign(Ending::Killed, "killed");
 }
 
 /// Runs the program with journals. Three rounds in five damage a journal, each in the next of 15 ways.
-fn with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
+fn run_with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
     let name = format!("journal-{ending}-{runtime}");
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join(name);
     let output = Command::new(env!("CARGO_BIN_EXE_corelog-rot"))
@@ -95,35 +95,38 @@ fn with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
         .args(["--journal", "--ending", ending, "--runtime", runtime, "--rounds", rounds])
         .output()
         .expect("the program starts");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{said}\n{}", String::from_utf8_lossy(&output.stderr));
-    assert!(count(&said, " batches journaled") > 1_000 && count(&said, " laps") >= 5, "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        count(&stdout, " batches journaled") > 1_000 && count(&stdout, " laps") >= 5,
+        "{stdout}"
+    );
     let _ = std::fs::remove_dir_all(&dir);
-    said
+    stdout
 }
 
-fn journals_of_a_killed_writer(runtime: &str) {
-    let said = with_journals("killed", runtime, "24");
-    assert_eq!(count(&said, " journals damaged"), 15, "{said}");
-    assert!(count(&said, " batches replayed") > 100, "{said}");
-    assert!(count(&said, " with corrupt batches") >= 2, "{said}");
-    assert!(count(&said, " with read-only partitions") >= 6, "{said}");
+fn check_journal_damage_after_kill(runtime: &str) {
+    let stdout = with_journals("killed", runtime, "24");
+    assert_eq!(count(&stdout, " journals damaged"), 15, "{stdout}");
+    assert!(count(&stdout, " batches replayed") > 100, "{stdout}");
+    assert!(count(&stdout, " with corrupt batches") >= 2, "{stdout}");
+    assert!(count(&stdout, " with read-only partitions") >= 6, "{stdout}");
 }
 
 #[test]
-fn damage_to_a_journal_is_never_served_or_silent() {
+fn journal_damage_is_always_reported_and_never_served() {
     journals_of_a_killed_writer("glommio");
 }
 
 #[test]
-fn damage_to_a_journal_is_never_served_or_silent_on_the_ring_runtime() {
+fn journal_damage_is_always_reported_and_never_served_on_the_ring_runtime() {
     journals_of_a_killed_writer("ring");
 }
 
 #[test]
-fn damage_to_a_closed_journal_costs_no_batch() {
-    let said = with_journals("clean", "glommio", "4");
-    assert_eq!(count(&said, " journals damaged"), 3, "{said}");
-    assert_eq!(count(&said, " batches replayed"), 0, "{said}");
-    assert_eq!(count(&said, " with corrupt batches"), 0, "{said}");
+fn damage_to_a_closed_journal_loses_no_batch() {
+    let stdout = with_journals("clean", "glommio", "4");
+    assert_eq!(count(&stdout, " journals damaged"), 3, "{stdout}");
+    assert_eq!(count(&stdout, " batches replayed"), 0, "{stdout}");
+    assert_eq!(count(&stdout, " with corrupt batches"), 0, "{stdout}");
 }

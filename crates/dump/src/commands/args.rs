@@ -76,7 +76,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_definition_is_sound() {
+    fn the_command_line_definition_passes_claps_checks() {
         super::Args::command().debug_assert();
     }
 }

@@ -13,38 +13,38 @@ use crate::commands::diff::args::DiffArgs;
 use crate::commands::extract;
 use crate::commands::extract::args::ExtractArgs;
 use crate::commands::follow;
-use crate::commands::follow::From;
+use crate::commands::follow::StartFrom;
 use crate::commands::follow::args::FollowArgs;
 use crate::commands::hex;
 use crate::commands::hex::args::HexArgs;
-use crate::commands::hex::{Look, Target};
+use crate::commands::hex::{HexOptions, Target};
 use crate::commands::journal;
 use crate::commands::journal::args::JournalArgs;
 use crate::commands::ls;
 use crate::commands::ls::args::LsArgs;
+use crate::commands::maintenance::MaintenanceTask;
 use crate::commands::offsets;
 use crate::commands::offsets::args::OffsetsArgs;
 use crate::commands::show;
-use crate::commands::show::Rows;
+use crate::commands::show::RowPrinter;
 use crate::commands::stats;
 use crate::commands::stats::args::StatsArgs;
 use crate::commands::topic_args::TopicArgs;
-use crate::commands::upkeep::Upkeep;
 use crate::failure::Failure;
-use crate::output::rows::Shape;
+use crate::output::rows::RowFormat;
 use crate::output::style::Style;
 use crate::output::target::is_stdout;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
 use crate::session::Session;
-use crate::source::discover::{self, Accept, Found, Partition};
-use crate::source::{Access, kind};
+use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
+use crate::source::{AccessOptions, kind};
 
 /// What to do, ready to be done.
 pub(crate) struct Job {
     /// How files are opened.
-    pub(crate) access: Access,
+    pub(crate) access: AccessOptions,
     /// Colours, or none.
     pub(crate) style: Style,
     warnings: Vec<String>,
@@ -53,17 +53,17 @@ pub(crate) struct Job {
 
 enum Task {
     Ls { args: LsArgs, wide: bool },
-    Show { found: Found, rows: Rows },
-    Hex { found: Found, target: Target, look: Look },
-    Follow { path: PathBuf, topics: TopicArgs, from: From, rows: Rows },
-    Stats { found: Found, selection: Selection, output: stats::Output },
+    Show { found: Discovery, rows: RowPrinter },
+    Hex { found: Discovery, target: Target, options: HexOptions },
+    Follow { path: PathBuf, topics: TopicArgs, from: StartFrom, rows: RowPrinter },
+    Stats { found: Discovery, selection: Selection, output: stats::Output },
     Diff(DiffArgs),
     Offsets(OffsetsArgs),
-    Extract { found: Found, selection: Selection, target: extract::Target },
-    HexRecord { path: PathBuf, at: u64, look: Look },
+    Extract { found: Discovery, selection: Selection, target: extract::Target },
+    HexRecord { path: PathBuf, at: u64, options: HexOptions },
     Journal(JournalArgs),
     Bucket(BucketArgs),
-    Upkeep(Upkeep),
+    Maintenance(MaintenanceTask),
     DecodeOne { wire_type: WireType, hex: String },
     DecodeLines { wire_type: WireType },
 }
@@ -74,9 +74,11 @@ impl Task {
         match self {
             Task::Diff(_) | Task::Bucket(_) | Task::DecodeOne { .. } => true,
             Task::Journal(args) => !args.prints_messages(),
-            Task::Upkeep(upkeep) => matches!(
-                upkeep,
-                Upkeep::Verify { .. } | Upkeep::Index { .. } | Upkeep::Repair { .. }
+            Task::Maintenance(maintenance) => matches!(
+                maintenance,
+                MaintenanceTask::Verify { .. }
+                    | MaintenanceTask::Index { .. }
+                    | MaintenanceTask::Repair { .. }
             ),
             _ => false,
         }
@@ -97,12 +99,12 @@ impl Job {
         let task = match args.command {
             Command::Ls(ls) => Task::Ls { args: ls, wide: args.wide },
             Command::Show(show) => Task::Show {
-                found: show.topics.discover(&show.paths, Accept::Streams),
-                rows: Rows {
-                    shape: Shape {
+                found: show.topics.discover(&show.paths, AcceptedInputs::Streams),
+                rows: RowPrinter {
+                    format: RowFormat {
                         ndjson: show.json || show.rows.ndjson,
                         in_list: show.json,
-                        ..show.rows.shape()
+                        ..show.rows.row_format()
                     },
                     selection: Selection { last: show.tail, ..show.select.resolve(now_us()) },
                     order: if show.reverse { Order::Backwards } else { Order::Forwards },
@@ -114,21 +116,23 @@ impl Job {
             Command::Hex(hex) => hex_task(hex),
             Command::Follow(follow) => follow_task(follow),
             Command::Stats(StatsArgs { paths, topics, select, svg, json }) => Task::Stats {
-                found: topics.discover(&paths, Accept::Streams),
+                found: topics.discover(&paths, AcceptedInputs::Streams),
                 selection: select.resolve(now_us()),
                 output: stats::Output { json, svg },
             },
             Command::Diff(args) => Task::Diff(args),
             Command::Offsets(args) => Task::Offsets(args),
             Command::Extract(extract) => extract_task(extract),
-            Command::Verify(args) => Task::Upkeep(Upkeep::verify(args)),
+            Command::Verify(args) => Task::Maintenance(MaintenanceTask::verify(args)),
             Command::Journal(args) => Task::Journal(args),
             Command::Bucket(args) => Task::Bucket(args),
-            Command::Index(args) => Task::Upkeep(Upkeep::index(args.command)),
-            Command::Repair(args) => Task::Upkeep(Upkeep::repair(&args)),
-            Command::Schema(args) => Task::Upkeep(Upkeep::Schema(args.output)),
-            Command::Completions(args) => Task::Upkeep(Upkeep::Completions(args.shell)),
-            Command::Man(args) => Task::Upkeep(Upkeep::Man(args.command)),
+            Command::Index(args) => Task::Maintenance(MaintenanceTask::index(args.command)),
+            Command::Repair(args) => Task::Maintenance(MaintenanceTask::repair(&args)),
+            Command::Schema(args) => Task::Maintenance(MaintenanceTask::Schema(args.output)),
+            Command::Completions(args) => {
+                Task::Maintenance(MaintenanceTask::Completions(args.shell))
+            }
+            Command::Man(args) => Task::Maintenance(MaintenanceTask::Man(args.command)),
             Command::Decode(DecodeArgs { wire_type, hex }) if hex.is_empty() || hex == ["-"] => {
                 Task::DecodeLines { wire_type }
             }
@@ -137,75 +141,80 @@ impl Job {
             }
         };
         let progress = !matches!(task, Task::Show { .. } | Task::Follow { .. });
-        let access = Access { map: !args.no_mmap, direct: args.direct, ours: false, progress };
-        Job { access, style: Style::decide(args.color, args.wide), warnings, task }
+        let access = AccessOptions {
+            map: !args.no_mmap,
+            use_direct_io: args.direct,
+            ignore_locks: false,
+            progress,
+        };
+        Job { access, style: Style::for_stdout(args.color, args.wide), warnings, task }
     }
 
     /// Does it.
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
         if self.task.is_check() {
-            session.outlive_reader();
+            session.ignore_closed_pipe();
         }
         for warning in self.warnings {
-            session.say(warning)?;
+            session.report(warning)?;
         }
         match self.task {
             Task::Ls { args, wide } => ls::run(session, &args, wide),
             Task::Show { found, rows } => {
-                let partitions = announced(session, found)?;
+                let partitions = report_discovery(session, found)?;
                 show::run(session, &partitions, rows)
             }
-            Task::Hex { found, target, look } => {
-                let partitions = announced(session, found)?;
+            Task::Hex { found, target, options } => {
+                let partitions = report_discovery(session, found)?;
                 for partition in &partitions {
-                    Backlog::of(session, partition)?.tell_left_out(session, partition, "hex")?;
+                    Backlog::of(session, partition)?.report_omitted(session, partition, "hex")?;
                 }
                 match partitions[..] {
                     [] => Ok(()),
-                    _ => hex::run(session, &partitions, target, look),
+                    _ => hex::run(session, &partitions, target, options),
                 }
             }
             Task::Follow { path, topics, from, rows } => {
                 follow::run(session, &path, &topics, from, rows)
             }
             Task::Stats { found, selection, output } => {
-                let partitions = announced(session, found)?;
+                let partitions = report_discovery(session, found)?;
                 stats::run(session, &partitions, &selection, &output)
             }
             Task::Diff(args) => diff::run(session, &args),
             Task::Offsets(args) => offsets::run(session, &args),
             Task::Extract { found, selection, target } => {
-                let partitions = announced(session, found)?;
+                let partitions = report_discovery(session, found)?;
                 extract::run(session, &partitions, &selection, target)
             }
-            Task::HexRecord { path, at, look } => hex::record(session, &path, at, look),
+            Task::HexRecord { path, at, options } => hex::show_record(session, &path, at, options),
             Task::Journal(args) => journal::run(session, &args),
             Task::Bucket(args) => bucket::run(session, &args),
-            Task::Upkeep(upkeep) => upkeep.run(session),
-            Task::DecodeOne { wire_type, hex } => decode::one(session, wire_type, hex),
-            Task::DecodeLines { wire_type } => decode::lines(session, wire_type),
+            Task::Maintenance(maintenance) => maintenance.run(session),
+            Task::DecodeOne { wire_type, hex } => decode::decode_argument(session, wire_type, hex),
+            Task::DecodeLines { wire_type } => decode::decode_stdin(session, wire_type),
         }
     }
 }
 
 fn hex_task(hex: HexArgs) -> Task {
     let HexArgs { path, offset, at, all, json } = hex;
-    let look = Look { all, json };
+    let options = HexOptions { all, json };
     let is_records =
         kind::has_index_name(&path) || path.file_name().is_some_and(|name| name == "manifest");
     match (at, offset) {
-        (Some(at), _) if is_records => Task::HexRecord { path, at, look },
+        (Some(at), _) if is_records => Task::HexRecord { path, at, options },
         (at, offset) => {
             let target = at.map(Target::Position).or(offset.map(Target::Offset));
             let target = target.unwrap_or(Target::Position(0));
-            Task::Hex { found: discover::discover(&[path]), target, look }
+            Task::Hex { found: discover::discover(&[path]), target, options }
         }
     }
 }
 
 fn follow_task(follow: FollowArgs) -> Task {
-    let rows = Rows {
-        shape: Shape { ndjson: follow.json || follow.rows.ndjson, ..follow.rows.shape() },
+    let rows = RowPrinter {
+        format: RowFormat { ndjson: follow.json || follow.rows.ndjson, ..follow.rows.row_format() },
         selection: Selection { last: follow.tail, ..follow.select.resolve(now_us()) },
         order: Order::Forwards,
         skip: 0,
@@ -224,7 +233,7 @@ fn extract_task(extract: ExtractArgs) -> Task {
         None => extract::Target::Copy { format, payload, output },
     };
     let selection = Selection { last: tail, ..select.resolve(now_us()) };
-    Task::Extract { found: topics.discover(&paths, Accept::Streams), selection, target }
+    Task::Extract { found: topics.discover(&paths, AcceptedInputs::Streams), selection, target }
 }
 
 /// The present, in microseconds: what relative times count from.
@@ -234,13 +243,16 @@ fn now_us() -> u64 {
 }
 
 /// Says what was passed over and what does not work; gives the partitions to work on.
-pub(crate) fn announced(session: &mut Session, found: Found) -> Result<Vec<Partition>, Failure> {
+pub(crate) fn report_discovery(
+    session: &mut Session,
+    found: Discovery,
+) -> Result<Vec<Partition>, Failure> {
     for line in found.ignored {
-        session.say(line)?;
+        session.report(line)?;
     }
     for line in found.missing {
-        session.damage();
-        session.say(line)?;
+        session.damage_found();
+        session.report(line)?;
     }
     for failure in found.failures {
         session.fail(failure)?;

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::output::{guard, target};
 use crate::source::input;
 
-use Effect::{Always, Input, Output, Unless};
+use Effect::{Always, IgnoredIf, Input, Output};
 
 /// How an argument takes effect.
 enum Effect {
@@ -24,16 +24,16 @@ enum Effect {
     /// It names a file that the command creates.
     Output,
     /// If the function holds, the option is ignored, and the text completes the warning.
-    Unless(fn(&Invocation<'_>) -> bool, &'static str),
+    IgnoredIf(fn(&Invocation<'_>) -> bool, &'static str),
 }
 
 /// Commands and argument ids, each separated by commas, and their effect. All rows that match apply.
 type Row = (&'static str, &'static str, Effect);
 
-const SELECTING: &str = "show,follow,stats,extract";
+const SELECTING_COMMANDS: &str = "show,follow,stats,extract";
 /// The commands that open no segment, index or journal.
-const WITHOUT_FILES: &str = "bucket,decode,schema,completions,man";
-const NOT_APPLICABLE: Effect = Unless(|_| true, "has no effect on this command; omit it");
+const COMMANDS_WITHOUT_FILES: &str = "bucket,decode,schema,completions,man";
+const NOT_APPLICABLE: Effect = IgnoredIf(|_| true, "has no effect on this command; omit it");
 
 const TABLE: &[Row] = &[
     // Paths.
@@ -48,7 +48,7 @@ const TABLE: &[Row] = &[
     ("extract", "output", Output),
     ("stats", "svg", Output),
     // Global options. `--color never` and `--color auto` are always satisfied.
-    (WITHOUT_FILES, "no_mmap,direct", NOT_APPLICABLE),
+    (COMMANDS_WITHOUT_FILES, "no_mmap,direct", NOT_APPLICABLE),
     (
         "ls,show,follow,hex,stats,offsets,diff,extract,verify,journal,repair,index check,\
          index rebuild,index show",
@@ -59,20 +59,23 @@ const TABLE: &[Row] = &[
     (
         "ls,show,hex,stats,diff,extract,verify,journal,index check,index show",
         "direct",
-        Unless(
-            |it| it.paths(is_input).iter().any(|path| input::is_copied(path)),
+        IgnoredIf(
+            |it| it.paths(is_input).iter().any(|path| input::needs_temporary_copy(path)),
             "has no effect on pipes and compressed files, which are copied; pass a plain file",
         ),
     ),
     (
         "repair",
         "direct",
-        Unless(|_| true, "has no effect on repair; use verify --direct to check the files"),
+        IgnoredIf(|_| true, "has no effect on repair; use verify --direct to check the files"),
     ),
     (
         "index rebuild",
         "direct",
-        Unless(|it| it.has("apply"), "applies to the check, but not to the rebuilding; omit it"),
+        IgnoredIf(
+            |it| it.has_any("apply"),
+            "applies to the check, but not to the rebuilding; omit it",
+        ),
     ),
     (
         "hex,stats,offsets,diff,extract,verify,bucket,repair,index check,index rebuild,index show,\
@@ -90,30 +93,33 @@ const TABLE: &[Row] = &[
     (
         "journal",
         "wide,color",
-        Unless(|it| !it.has("messages,payload"), "applies only to messages; add --messages"),
+        IgnoredIf(|it| !it.has_any("messages,payload"), "applies only to messages; add --messages"),
     ),
     (
         "stats",
         "color",
-        Unless(
+        IgnoredIf(
             |it| it.paths(is_output).iter().any(|path| target::is_stdout(path)),
             "has no effect on SVG; omit it",
         ),
     ),
     // The selection.
     ("ls,show,follow,stats,offsets,extract,verify", "stream,topic,partition", Always),
-    (SELECTING, "id,key,grep,not_grep", Always),
+    (SELECTING_COMMANDS, "id,key,grep,not_grep", Always),
     (
-        SELECTING,
+        SELECTING_COMMANDS,
         "ignore_case",
-        Unless(|it| !it.has("grep,not_grep"), "applies only to --grep and --not-grep; add one"),
+        IgnoredIf(
+            |it| !it.has_any("grep,not_grep"),
+            "applies only to --grep and --not-grep; add one",
+        ),
     ),
     ("show,stats,extract", "offset,time", Always),
     (
         "follow",
         "offset,time",
-        Unless(
-            |it| !it.has("from,tail"),
+        IgnoredIf(
+            |it| !it.has_any("from,tail"),
             "filters only new messages, because follow starts at the end; add --from start to \
              include the stored ones",
         ),
@@ -136,8 +142,8 @@ const TABLE: &[Row] = &[
     (
         "extract",
         "payload",
-        Unless(
-            |it| !it.is("format", "ndjson"),
+        IgnoredIf(
+            |it| !it.has_value("format", "ndjson"),
             "has no effect on raw batches; add --format ndjson, or use --pipe cat for bare payloads",
         ),
     ),
@@ -145,13 +151,19 @@ const TABLE: &[Row] = &[
     (
         "extract",
         "framing",
-        Unless(|it| !it.has("pipe"), "applies only to --pipe; use --pipe cat for framed payloads"),
+        IgnoredIf(
+            |it| !it.has_any("pipe"),
+            "applies only to --pipe; use --pipe cat for framed payloads",
+        ),
     ),
     (
         "extract",
         "output",
-        Unless(
-            |it| it.is("format", "ndjson") && it.paths(is_output).iter().any(|path| path.is_dir()),
+        IgnoredIf(
+            |it| {
+                it.has_value("format", "ndjson")
+                    && it.paths(is_output).iter().any(|path| path.is_dir())
+            },
             "is a directory, so the NDJSON file is named like a segment; pass a file name",
         ),
     ),
@@ -167,7 +179,8 @@ const TABLE: &[Row] = &[
     ("man", "command", Always),
 ];
 
-const TEXT_ONLY: Effect = Unless(|it| it.has("json,ndjson"), "has no effect on JSON; omit it");
+const TEXT_ONLY: Effect =
+    IgnoredIf(|it| it.has_any("json,ndjson"), "has no effect on JSON; omit it");
 
 fn is_input(effect: &Effect) -> bool {
     matches!(effect, Input)
@@ -208,7 +221,7 @@ impl<'a> Invocation<'a> {
             misplaced.extend(guard::check_output(&output, &inputs)?);
         }
         let ignored = effects(&self.command).filter_map(|(id, effect)| match effect {
-            Unless(is_ignored, why) if self.requests(id) && is_ignored(self) => {
+            IgnoredIf(is_ignored, why) if self.is_requested(id) && is_ignored(self) => {
                 Some(format!("warning: --{} {why}", id.replace('_', "-")))
             }
             _ => None,
@@ -216,19 +229,19 @@ impl<'a> Invocation<'a> {
         Ok(ignored.chain(misplaced).chain(guard::check_stdout(&inputs)?).collect())
     }
 
-    fn requests(&self, id: &str) -> bool {
-        if id == "color" { self.is(id, "always") } else { self.has(id) }
+    fn is_requested(&self, id: &str) -> bool {
+        if id == "color" { self.has_value(id, "always") } else { self.has_any(id) }
     }
 
     /// Whether any of `ids` was typed. The command need not have them all.
-    fn has(&self, ids: &str) -> bool {
+    fn has_any(&self, ids: &str) -> bool {
         ids.split(',').any(|id| {
             self.matches.ids().any(|present| present == id)
                 && self.matches.value_source(id) == Some(ValueSource::CommandLine)
         })
     }
 
-    fn is(&self, id: &str, value: &str) -> bool {
+    fn has_value(&self, id: &str, value: &str) -> bool {
         self.matches.get_raw(id).into_iter().flatten().any(|raw| raw == value)
     }
 
@@ -248,11 +261,11 @@ mod tests {
     use crate::commands::args::Args;
 
     /// Every argument of every command below `parent`, as `command: id`.
-    fn arguments(parent: &Command, prefix: &str, all: &mut BTreeSet<String>) {
+    fn collect_arguments(parent: &Command, prefix: &str, all: &mut BTreeSet<String>) {
         for command in parent.get_subcommands().filter(|it| it.get_name() != "help") {
             let name = format!("{prefix}{}", command.get_name());
             if command.has_subcommands() {
-                arguments(command, &format!("{name} "), all);
+                collect_arguments(command, &format!("{name} "), all);
                 continue;
             }
             let ids = command.get_arguments().map(|it| it.get_id()).filter(|id| *id != "help");
@@ -264,7 +277,7 @@ mod tests {
     fn the_table_has_exactly_the_arguments_of_every_command() {
         let (mut program, mut defined) = (Args::command(), BTreeSet::new());
         program.build();
-        arguments(&program, "", &mut defined);
+        collect_arguments(&program, "", &mut defined);
         let commands = TABLE.iter().flat_map(|(commands, ..)| commands.split(','));
         let listed: BTreeSet<String> = commands
             .flat_map(|command| effects(command).map(move |(id, _)| format!("{command}: {id}")))

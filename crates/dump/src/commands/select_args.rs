@@ -6,9 +6,9 @@ use clap::Args;
 use clap::error::ErrorKind;
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::scan::moments::{self, Moments};
 use crate::scan::ranges;
 use crate::scan::select::{KeyMatch, Selection};
+use crate::scan::time_range::{self, TimeRange};
 
 /// Flags that select.
 #[derive(Debug, Args)]
@@ -19,8 +19,8 @@ pub(crate) struct SelectArgs {
     /// Select batches by server timestamp: A..B, A.., ..B or a single day. Each bound is a date or
     /// time (2026-11-29 20:22:26, in UTC unless a zone is given), a relative time (-1h30m, now,
     /// today, yesterday) or a Unix time with a unit (s, ms, us or ns; the default is us).
-    #[arg(long, value_name = "A..B", value_parser = moments::parse, allow_hyphen_values = true)]
-    time: Option<Moments>,
+    #[arg(long, value_name = "A..B", value_parser = time_range::parse, allow_hyphen_values = true)]
+    time: Option<TimeRange>,
     /// Select messages with this id: a number or a UUID. Repeat to match any of several.
     #[arg(long, value_name = "ID", value_parser = id)]
     id: Vec<[u128; 2]>,
@@ -41,7 +41,7 @@ pub(crate) struct SelectArgs {
 /// The two ids that `text` may stand for. Clients store a UUID either as a little-endian number or byte
 /// for byte, so it matches in both byte orders.
 fn id(text: &str) -> Result<[u128; 2], String> {
-    if let Some(id) = ranges::number(text) {
+    if let Some(id) = ranges::parse_number(text) {
         return Ok([id, id]);
     }
     let uuid = text.trim().trim_start_matches("urn:uuid:").trim_matches(['{', '}']);

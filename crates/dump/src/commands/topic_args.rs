@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use corelog_format::{ACCEPT_LOSS, JOURNAL_DIR, journal_file_name};
 
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::names::Names;
-use crate::scan::catalog::directory;
+use crate::scan::catalog::partition_directory;
 use crate::scan::records::{self, IncompleteBackup};
 use crate::scan::topics::{Topics, partition_key};
-use crate::source::discover::{self, Accept, Found, Partition};
+use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 
 pub(super) const CATALOG_FILE: &str = "catalog.redb";
 
@@ -35,8 +35,8 @@ type Catalogs = BTreeMap<PathBuf, Result<Topics, String>>;
 
 impl TopicArgs {
     /// Finds the selected partitions under `paths`, with their names if the catalog is readable.
-    pub(crate) fn discover(&self, paths: &[PathBuf], accept: Accept) -> Found {
-        let mut found = discover::accepting(paths, accept);
+    pub(crate) fn discover(&self, paths: &[PathBuf], accept: AcceptedInputs) -> Discovery {
+        let mut found = discover::discover_accepting(paths, accept);
         let mut catalogs = add_names(&mut found);
         if self.selects_topics() {
             self.select_by_name(&mut found, &catalogs);
@@ -55,30 +55,32 @@ impl TopicArgs {
         }
         let roots: Vec<PathBuf> = paths.iter().flat_map(|path| path.canonicalize()).collect();
         // A stream or topic may have lost all of its partitions.
-        let above: Vec<&Path> = roots.iter().filter_map(|root| home_above(root)).collect();
-        for home in &above {
-            catalogs.entry(home.into()).or_insert_with(|| Topics::read(&home.join(CATALOG_FILE)));
+        let above: Vec<&Path> = roots.iter().filter_map(|root| enclosing_data_dir(root)).collect();
+        for data_dir in &above {
+            catalogs
+                .entry(data_dir.into())
+                .or_insert_with(|| Topics::read(&data_dir.join(CATALOG_FILE)));
         }
-        for (home, topics) in &catalogs {
+        for (data_dir, topics) in &catalogs {
             // Files that were named are read alone.
-            if !found.homes.contains(home)
-                && !above.contains(&home.as_path())
-                && !found.partitions.iter().any(|it| it.whole)
+            if !found.data_dirs.contains(data_dir)
+                && !above.contains(&data_dir.as_path())
+                && !found.partitions.iter().any(|it| it.is_whole_dir)
             {
                 continue;
             }
-            found.missing.extend(IncompleteBackup::at(home).map(|it| it.to_string()));
+            found.missing.extend(IncompleteBackup::at(data_dir).map(|it| it.to_string()));
             let lost =
-                topics.as_ref().map(|it| self.lost_files(&roots, home, it)).unwrap_or_default();
+                topics.as_ref().map(|it| self.lost_files(&roots, data_dir, it)).unwrap_or_default();
             // A running engine updates its catalog before it deletes files, so that is read again.
             if !lost.is_empty()
-                && let Ok(now) = Topics::read(&home.join(CATALOG_FILE))
+                && let Ok(now) = Topics::read(&data_dir.join(CATALOG_FILE))
             {
-                for path in self.lost_files(&roots, home, &now).intersection(&lost) {
+                for path in self.lost_files(&roots, data_dir, &now).intersection(&lost) {
                     found.missing.push(format!(
                         "{}: missing, with any messages in it; restore it, or accept its loss with \
                          `corelog-broker losses`",
-                        Shown(path)
+                        EscapedPath(path)
                     ));
                 }
             }
@@ -96,21 +98,21 @@ impl TopicArgs {
 
     /// The keys of the selected topics. `--topic` is read as `STREAM/TOPIC` only if no topic has
     /// exactly that name.
-    fn selected(&self, topics: &Topics) -> BTreeSet<u32> {
+    fn selected_topics(&self, topics: &Topics) -> BTreeSet<u32> {
         let mut all: Vec<_> = topics.all().collect();
         if let Some(stream) = &self.stream {
-            all = matching(&all, Level::Stream, stream);
+            all = matching_topics(&all, Level::Stream, stream);
         }
         if let Some(topic) = &self.topic {
-            let plain = matching(&all, Level::Topic, topic);
-            all = if plain.is_empty() { qualified(&all, topic) } else { plain };
+            let plain = matching_topics(&all, Level::Topic, topic);
+            all = if plain.is_empty() { topics_by_qualified_name(&all, topic) } else { plain };
         }
         all.into_iter().map(|(key, _)| key).collect()
     }
 
     /// Tells whether the partition with a given key is selected.
     fn partition_filter(&self, topics: &Topics) -> impl Fn(u64) -> bool {
-        let selected = self.selected(topics);
+        let selected = self.selected_topics(topics);
         move |key| {
             selected.contains(&((key >> 20) as u32))
                 && self.partition.is_none_or(|id| id == key & 0xf_ffff)
@@ -119,19 +121,24 @@ impl TopicArgs {
 
     /// The selected partitions under `paths` that were not `found` because they have never been
     /// used. With a journal, those have no directory.
-    pub(crate) fn unused(&self, paths: &[PathBuf], found: &[Partition]) -> Vec<Partition> {
+    pub(crate) fn unused_partitions(
+        &self,
+        paths: &[PathBuf],
+        found: &[Partition],
+    ) -> Vec<Partition> {
         let found: BTreeSet<&PathBuf> = found.iter().map(|partition| &partition.dir).collect();
         let mut unused = Vec::new();
         for path in paths {
             let Ok(root) = path.canonicalize() else { continue };
-            let home = home_above(&root).unwrap_or(&root);
-            let Ok(topics) = Topics::read(&home.join(CATALOG_FILE)) else { continue };
+            let data_dir = enclosing_data_dir(&root).unwrap_or(&root);
+            let Ok(topics) = Topics::read(&data_dir.join(CATALOG_FILE)) else { continue };
             let is_selected = self.partition_filter(&topics);
             let selected = topics.uncreated().filter(|(key, _)| is_selected(*key));
             unused.extend(selected.filter_map(|(key, names)| {
-                let dir = path.join(home.join(directory(key)).strip_prefix(&root).ok()?);
+                let dir =
+                    path.join(data_dir.join(partition_directory(key)).strip_prefix(&root).ok()?);
                 let (id, segments, ignored) = (Some(key & 0xf_ffff), Vec::new(), Vec::new());
-                Some(Partition { dir, id, names, segments, whole: true, ignored })
+                Some(Partition { dir, id, names, segments, is_whole_dir: true, ignored })
             }));
         }
         unused.retain(|partition| !found.contains(&partition.dir));
@@ -139,42 +146,44 @@ impl TopicArgs {
     }
 
     /// The selected partition directories under `roots`, and the journals, that `home` has lost.
-    fn lost_files(&self, roots: &[PathBuf], home: &Path, topics: &Topics) -> BTreeSet<PathBuf> {
+    fn lost_files(&self, roots: &[PathBuf], data_dir: &Path, topics: &Topics) -> BTreeSet<PathBuf> {
         let is_selected = &self.partition_filter(topics);
-        let dirs = topics.catalog.directories().map(|dir| home.join(dir));
+        let dirs = topics.catalog.directories().map(|dir| data_dir.join(dir));
         let mut lost: BTreeSet<PathBuf> = dirs
             .filter(|dir| roots.iter().any(|root| dir.starts_with(root)))
             .filter(|dir| records::is_lost(dir) && partition_key(dir).is_some_and(is_selected))
             .collect();
-        let dir = home.join(JOURNAL_DIR);
+        let dir = data_dir.join(JOURNAL_DIR);
         if !dir.join(ACCEPT_LOSS).exists() {
             let files =
-                (0..topics.catalog.journals).map(|it| dir.join(journal_file_name(it.into())));
+                (0..topics.catalog.journal_count).map(|it| dir.join(journal_file_name(it.into())));
             lost.extend(files.filter(|file| file.try_exists().is_ok_and(|exists| !exists)));
         }
         lost
     }
 
-    fn select_by_name(&self, found: &mut Found, catalogs: &Catalogs) {
+    fn select_by_name(&self, found: &mut Discovery, catalogs: &Catalogs) {
         let unnamed = |path: &Path, why: &str| {
             let remedy = "omit --stream and --topic, and select by path";
-            Failure::not_ours(path, format!("{why}, so names are unknown; {remedy}"))
+            Failure::unusable_path(path, format!("{why}, so names are unknown; {remedy}"))
         };
         let selected: BTreeMap<_, _> = catalogs
             .iter()
-            .map(|(home, it)| (home, it.as_ref().map(|it| self.selected(it))))
+            .map(|(data_dir, it)| (data_dir, it.as_ref().map(|it| self.selected_topics(it))))
             .collect();
         let exists = selected.values().flatten().any(|keys| !keys.is_empty());
-        for (home, keys) in &selected {
+        for (data_dir, keys) in &selected {
             match keys {
-                Err(why) => found.failures.push(unnamed(&home.join(CATALOG_FILE), why)),
-                Ok(_) if !exists => found.failures.push(Failure::not_ours(home, self.no_match())),
+                Err(why) => found.failures.push(unnamed(&data_dir.join(CATALOG_FILE), why)),
+                Ok(_) if !exists => {
+                    found.failures.push(Failure::unusable_path(data_dir, self.no_match_message()))
+                }
                 Ok(_) => {}
             }
         }
         for partition in std::mem::take(&mut found.partitions) {
-            let (dir, own) = (&partition.dir, own_dir(&partition));
-            match records::data_dir(own).and_then(|home| selected.get(&home)) {
+            let (dir, own) = (&partition.dir, partition_dir(&partition));
+            match records::data_dir(own).and_then(|data_dir| selected.get(&data_dir)) {
                 None => found.failures.push(unnamed(dir, "is not in a data directory")),
                 Some(Ok(_)) if partition.names.is_none() => {
                     found.ignore(dir, "the catalog does not list it")
@@ -190,7 +199,7 @@ impl TopicArgs {
         }
     }
 
-    fn no_match(&self) -> String {
+    fn no_match_message(&self) -> String {
         let described = |text: &String| match text.parse::<u32>() {
             Ok(_) => format!(" with the name or id {text}"),
             Err(_) => format!(" named {text:?}"),
@@ -214,7 +223,7 @@ enum Level {
 }
 
 /// The topics whose name at `level` is `wanted` or, if there are none, whose id is.
-fn matching<'a>(all: &[Topic<'a>], level: Level, wanted: &str) -> Vec<Topic<'a>> {
+fn matching_topics<'a>(all: &[Topic<'a>], level: Level, wanted: &str) -> Vec<Topic<'a>> {
     let name_and_id = |&(key, names): &Topic<'a>| match level {
         Level::Stream => (&names.stream_name, key >> 12),
         Level::Topic => (&names.topic_name, key & 0xfff),
@@ -229,36 +238,40 @@ fn matching<'a>(all: &[Topic<'a>], level: Level, wanted: &str) -> Vec<Topic<'a>>
 
 /// The topics that `STREAM/TOPIC` denotes. The printed form quotes unusual names and is unambiguous.
 /// Without the quotes, which a shell removes, any slash may be the separator.
-fn qualified<'a>(all: &[Topic<'a>], wanted: &str) -> Vec<Topic<'a>> {
+fn topics_by_qualified_name<'a>(all: &[Topic<'a>], wanted: &str) -> Vec<Topic<'a>> {
     if let Some(printed) = all.iter().find(|(_, names)| names.to_string() == wanted) {
         return vec![*printed];
     }
     let split_at = |(at, _): (usize, &str)| {
-        matching(&matching(all, Level::Stream, &wanted[..at]), Level::Topic, &wanted[at + 1..])
+        matching_topics(
+            &matching_topics(all, Level::Stream, &wanted[..at]),
+            Level::Topic,
+            &wanted[at + 1..],
+        )
     };
     wanted.match_indices('/').flat_map(split_at).collect()
 }
 
-pub(super) fn add_names(found: &mut Found) -> Catalogs {
-    let read = |home: &PathBuf| Topics::read(&home.join(CATALOG_FILE));
-    let mut catalogs: Catalogs = found.homes.iter().map(|it| (it.clone(), read(it))).collect();
+pub(super) fn add_names(found: &mut Discovery) -> Catalogs {
+    let read = |data_dir: &PathBuf| Topics::read(&data_dir.join(CATALOG_FILE));
+    let mut catalogs: Catalogs = found.data_dirs.iter().map(|it| (it.clone(), read(it))).collect();
     for partition in &mut found.partitions {
-        if let Some(home) = records::data_dir(own_dir(partition))
-            && let Ok(topics) = catalogs.entry(home).or_insert_with_key(read)
+        if let Some(data_dir) = records::data_dir(partition_dir(partition))
+            && let Ok(topics) = catalogs.entry(data_dir).or_insert_with_key(read)
         {
-            partition.names = topics.of(own_dir(partition));
+            partition.names = topics.names_of(partition_dir(partition));
         }
     }
     catalogs
 }
 
 /// The partition's directory, also for files in its quarantine.
-fn own_dir(Partition { dir, .. }: &Partition) -> &Path {
+fn partition_dir(Partition { dir, .. }: &Partition) -> &Path {
     dir.parent().filter(|_| dir.ends_with(discover::QUARANTINE)).unwrap_or(dir)
 }
 
 /// The data directory of `dir`, if that is at a level from `streams` to `partitions`.
-fn home_above(dir: &Path) -> Option<&Path> {
-    let home = dir.ancestors().take(5).find(|it| it.ends_with("streams"))?.parent()?;
-    (dir.is_dir() && home.join(CATALOG_FILE).exists()).then_some(home)
+fn enclosing_data_dir(dir: &Path) -> Option<&Path> {
+    let data_dir = dir.ancestors().take(5).find(|it| it.ends_with("streams"))?.parent()?;
+    (dir.is_dir() && data_dir.join(CATALOG_FILE).exists()).then_some(data_dir)
 }

@@ -24,7 +24,7 @@ pub(crate) enum Part {
     /// One of many records of a file: an index entry, a manifest's slot.
     Record(u64),
     /// Bytes that belong to nothing.
-    Rest,
+    Unparsed,
 }
 
 /// Some bytes with a name.
@@ -43,7 +43,7 @@ pub(crate) struct Piece {
     /// What kind of bytes they are.
     pub(crate) colour: Colour,
     /// Which rule they break.
-    pub(crate) wrong: Option<String>,
+    pub(crate) error: Option<String>,
 }
 
 /// What is called with the pieces.
@@ -53,26 +53,26 @@ pub(crate) type OnPiece<'f> = dyn FnMut(Piece) + 'f;
 /// its length. Work is linear in `bytes`; memory is some bytes for each frame.
 pub(crate) fn batch(bytes: &[u8], on: &mut OnPiece<'_>) {
     let Some((header, body)) = bytes.split_at_checked(batch_header::LEN) else {
-        on(rest(0, bytes.len(), "batch_header", "truncated header"));
+        on(unparsed_piece(0, bytes.len(), "batch_header", "truncated header"));
         return;
     };
     let frames = Frames::walk(header, body);
     for field in batch_header::FIELDS {
-        let wrong = frames.wrong_in_header(header, body, &field);
-        match wrong {
-            Some(_) if field == batch_header::RESERVED => reserved(header, on),
-            wrong => on(fixed(header, 0, &field, Part::Batch, wrong)),
+        let error = frames.header_field_error(header, body, &field);
+        match error {
+            Some(_) if field == batch_header::RESERVED => annotate_reserved(header, on),
+            error => on(field_piece(header, 0, &field, Part::Batch, error)),
         }
     }
     for (index, range) in (0..).zip(&frames.ranges) {
-        frame(&body[range.clone()], batch_header::LEN + range.start, index, on);
+        annotate_frame(&body[range.clone()], batch_header::LEN + range.start, index, on);
     }
     if frames.end < body.len() {
-        let why = match frames.are_all_there() {
+        let why = match frames.is_complete() {
             true => "bytes after the last frame",
             false => "not a valid frame",
         };
-        on(rest(batch_header::LEN + frames.end, body.len() - frames.end, "rest", why));
+        on(unparsed_piece(batch_header::LEN + frames.end, body.len() - frames.end, "rest", why));
     }
 }
 
@@ -85,24 +85,24 @@ struct Frames {
 
 impl Frames {
     fn walk(header: &[u8], body: &[u8]) -> Frames {
-        let count = number(header, &batch_header::MESSAGE_COUNT) as u64;
+        let count = read_number(header, &batch_header::MESSAGE_COUNT) as u64;
         let mut frames = Frames { ranges: Vec::new(), end: 0, count };
         while (frames.ranges.len() as u64) < count {
             let left = &body[frames.end..];
-            let Some(len) = frame_end(left).filter(|len| *len <= left.len()) else { break };
+            let Some(len) = frame_len(left).filter(|len| *len <= left.len()) else { break };
             frames.ranges.push(frames.end..frames.end + len);
             frames.end += len;
         }
         frames
     }
 
-    fn are_all_there(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.ranges.len() as u64 == self.count
     }
 
     /// Which rule a field of the header breaks.
-    fn wrong_in_header(&self, header: &[u8], body: &[u8], field: &Field) -> Option<String> {
-        let value = || number(header, field);
+    fn header_field_error(&self, header: &[u8], body: &[u8], field: &Field) -> Option<String> {
+        let value = || read_number(header, field);
         match *field {
             batch_header::BATCH_LENGTH => {
                 let (least, have) =
@@ -117,12 +117,12 @@ impl Frames {
             }
             batch_header::MESSAGE_COUNT => match self.ranges.len() {
                 _ if self.count == 0 => Some("a batch needs at least one message".to_string()),
-                fit if !self.are_all_there() => Some(format!("found {fit} frames")),
+                fit if !self.is_complete() => Some(format!("found {fit} frames")),
                 _ => None,
             },
-            batch_header::BATCH_CHECKSUM if self.count > 0 && self.are_all_there() => {
+            batch_header::BATCH_CHECKSUM if self.count > 0 && self.is_complete() => {
                 let computed = u128::from(self.checksum(header, body));
-                (computed != value()).then(|| wrong_checksum(computed))
+                (computed != value()).then(|| checksum_error(computed))
             }
             batch_header::RESERVED => {
                 let bytes = &header[field.at..field.end()];
@@ -149,63 +149,67 @@ impl Frames {
 
 /// Reserved bytes that are not all zero: the section of newer producers by its names where it is
 /// announced, and every run of bytes between.
-fn reserved(header: &[u8], on: &mut OnPiece<'_>) {
+fn annotate_reserved(header: &[u8], on: &mut OnPiece<'_>) {
     let field = batch_header::RESERVED;
-    let announced = number(header, &producer_section::FLAG) != 0;
+    let announced = read_number(header, &producer_section::FLAG) != 0;
     let named: &[Field] = if announced { &producer_section::FIELDS } else { &[] };
     let mut at = field.at;
     let gap = |from: usize, to: usize, on: &mut OnPiece<'_>| {
         if from < to {
             let part = Field { at: from, size: to - from, ..field };
             let odd = header[from..to].iter().any(|byte| *byte != 0);
-            let wrong = odd.then(|| "reserved bytes must be zero".to_string());
-            on(fixed(header, 0, &part, Part::Batch, wrong));
+            let error = odd.then(|| "reserved bytes must be zero".to_string());
+            on(field_piece(header, 0, &part, Part::Batch, error));
         }
     };
     for known in named {
         gap(at, known.at, on);
-        let wrong = "section from a newer producer; the engine rejects it".to_string();
-        on(fixed(header, 0, known, Part::Batch, Some(wrong)));
+        let error = "section from a newer producer; the engine rejects it".to_string();
+        on(field_piece(header, 0, known, Part::Batch, Some(error)));
         at = known.end();
     }
     gap(at, field.end(), on);
 }
 
 /// The pieces of one frame, which begins at byte `at` of the batch.
-fn frame(bytes: &[u8], at: usize, index: u32, on: &mut OnPiece<'_>) {
+fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut OnPiece<'_>) {
     let part = Part::Frame(index);
     for field in frame_header::FIELDS {
-        let value = number(bytes, &field);
-        let wrong = match field {
+        let value = read_number(bytes, &field);
+        let error = match field {
             frame_header::CHECKSUM => {
                 let computed = u128::from(checksum::xxh3(&bytes[field.end()..]));
-                (computed != value).then(|| wrong_checksum(computed))
+                (computed != value).then(|| checksum_error(computed))
             }
             frame_header::RESERVED => {
                 (value != 0).then(|| "reserved bytes must be zero".to_string())
             }
             _ => None,
         };
-        on(fixed(bytes, at, &field, part, wrong));
+        on(field_piece(bytes, at, &field, part, error));
     }
-    let payload = number(bytes, &frame_header::PAYLOAD_LENGTH) as usize;
+    let payload = read_number(bytes, &frame_header::PAYLOAD_LENGTH) as usize;
     let (body, colour) = (&bytes[frame_header::LEN..], Colour::Data);
     if payload > 0 {
         let (at, value) = (at + frame_header::LEN, format!("{payload} bytes"));
-        on(Piece { at, len: payload, part, name: "payload", value, colour, wrong: None });
+        on(Piece { at, len: payload, part, name: "payload", value, colour, error: None });
     }
-    user_headers(&body[payload..], at + frame_header::LEN + payload, part, on);
+    annotate_user_headers(&body[payload..], at + frame_header::LEN + payload, part, on);
 }
 
 /// Length of the frame that `bytes` begins with, by its header.
-pub(crate) fn frame_end(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn frame_len(bytes: &[u8]) -> Option<usize> {
     let header = bytes.get(..frame_header::LEN)?;
-    let payload = number(header, &frame_header::PAYLOAD_LENGTH) as usize;
-    Some(frame_header::LEN + payload + number(header, &frame_header::USER_HEADERS_LENGTH) as usize)
+    let payload = read_number(header, &frame_header::PAYLOAD_LENGTH) as usize;
+    Some(
+        frame_header::LEN
+            + payload
+            + read_number(header, &frame_header::USER_HEADERS_LENGTH) as usize,
+    )
 }
 
 /// The pieces of a block of user headers, which begins at byte `at` of the batch.
-fn user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'_>) {
+fn annotate_user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'_>) {
     const NAMES: [[&str; 3]; 2] =
         [["key kind", "key length", "key"], ["value kind", "value length", "value"]];
     let mut from = 0;
@@ -216,12 +220,12 @@ fn user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'_>) {
         }
         let length = match left.len() {
             0..tagged_field::LEN => 0,
-            _ => number(left, &tagged_field::LENGTH) as usize,
+            _ => read_number(left, &tagged_field::LENGTH) as usize,
         };
         let end = tagged_field::LEN + length;
         if !(1..=255).contains(&length) || end > left.len() || left[0] == 0 {
             let why = "expected a non-zero kind, a length of 1 to 255, and that many bytes";
-            on(Piece { part, ..rest(at + from, left.len(), "user_headers", why) });
+            on(Piece { part, ..unparsed_piece(at + from, left.len(), "user_headers", why) });
             return;
         }
         let (kind, data) = (left[0], &left[tagged_field::LEN..end]);
@@ -239,7 +243,7 @@ fn user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'_>) {
         ];
         for (field, name, value, colour) in pieces {
             let at = at + from + field.at;
-            on(Piece { at, len: field.size, part, name, value, colour, wrong: None });
+            on(Piece { at, len: field.size, part, name, value, colour, error: None });
         }
         from += end;
     }
@@ -250,21 +254,27 @@ pub(crate) fn records(bytes: &[u8], fields: &[Field], len: usize, on: &mut OnPie
     for (record, which) in bytes.chunks(len).zip(0..) {
         let at = which as usize * len;
         if record.len() < len {
-            on(rest(at, record.len(), "rest", "truncated record"));
+            on(unparsed_piece(at, record.len(), "rest", "truncated record"));
             return;
         }
         for field in fields {
-            on(fixed(record, at, field, Part::Record(which), None));
+            on(field_piece(record, at, field, Part::Record(which), None));
         }
     }
 }
 
 /// A field of a fixed record that begins at byte `base`.
-fn fixed(record: &[u8], base: usize, field: &Field, part: Part, wrong: Option<String>) -> Piece {
+fn field_piece(
+    record: &[u8],
+    base: usize,
+    field: &Field,
+    part: Part,
+    error: Option<String>,
+) -> Piece {
     let name = field.name;
     let (value, colour) = match (name, field.kind) {
         (name, _) if name.ends_with("checksum") => {
-            (format!("{:#018x}", number(record, field)), Colour::Sum)
+            (format!("{:#018x}", read_number(record, field)), Colour::Checksum)
         }
         (_, "bytes") => {
             let zeros = record[field.at..field.end()].iter().all(|byte| *byte == 0);
@@ -272,27 +282,29 @@ fn fixed(record: &[u8], base: usize, field: &Field, part: Part, wrong: Option<St
             (value, Colour::Dim)
         }
         (name, _) if name.ends_with("timestamp") || name == "ceiling_us" => {
-            let value = number(record, field) as u64;
-            (format!("{value} {}", Utc(value)), Colour::Stamped)
+            let value = read_number(record, field) as u64;
+            (format!("{value} {}", Utc(value)), Colour::ServerAssigned)
         }
-        ("base_offset" | "partition_id", _) => (number(record, field).to_string(), Colour::Stamped),
-        ("reserved", _) => (number(record, field).to_string(), Colour::Dim),
-        _ => (number(record, field).to_string(), Colour::Size),
+        ("base_offset" | "partition_id", _) => {
+            (read_number(record, field).to_string(), Colour::ServerAssigned)
+        }
+        ("reserved", _) => (read_number(record, field).to_string(), Colour::Dim),
+        _ => (read_number(record, field).to_string(), Colour::Size),
     };
-    Piece { at: base + field.at, len: field.size, part, name, value, colour, wrong }
+    Piece { at: base + field.at, len: field.size, part, name, value, colour, error }
 }
 
-fn rest(at: usize, len: usize, name: &'static str, why: &str) -> Piece {
-    let (value, wrong) = (format!("{len} bytes"), Some(why.to_string()));
-    Piece { at, len, part: Part::Rest, name, value, colour: Colour::Dim, wrong }
+fn unparsed_piece(at: usize, len: usize, name: &'static str, why: &str) -> Piece {
+    let (value, error) = (format!("{len} bytes"), Some(why.to_string()));
+    Piece { at, len, part: Part::Unparsed, name, value, colour: Colour::Dim, error }
 }
 
-fn wrong_checksum(computed: u128) -> String {
+fn checksum_error(computed: u128) -> String {
     format!("computed checksum is {computed:#018x}")
 }
 
 /// The little-endian number in a field; zero where it is wider than any number.
-fn number(record: &[u8], field: &Field) -> u128 {
+fn read_number(record: &[u8], field: &Field) -> u128 {
     let bytes = &record[field.at..field.end()];
     if bytes.len() > 16 {
         return 0;
@@ -305,7 +317,7 @@ mod tests {
     use super::*;
     use corelog_format::{BatchBuilder, Message};
 
-    fn example() -> Vec<u8> {
+    fn example_batch() -> Vec<u8> {
         let mut builder = BatchBuilder::new();
         let headers = [("k", HeaderValue::Uint8(7)), ("text", HeaderValue::String("x"))];
         builder.push(Message::new(b"four").headers(&headers)).expect("fits");
@@ -320,7 +332,7 @@ mod tests {
     }
 
     /// Sound or not, and however short: each byte is in one piece, in order.
-    fn tiled(bytes: &[u8]) -> Vec<Piece> {
+    fn checked_pieces(bytes: &[u8]) -> Vec<Piece> {
         let pieces = pieces(bytes);
         let end = pieces.iter().fold(0, |at, piece| {
             assert_eq!(piece.at, at, "{piece:?}");
@@ -331,9 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_batch_has_nothing_wrong() {
-        let pieces = tiled(&example());
-        assert!(pieces.iter().all(|piece| piece.wrong.is_none()), "{pieces:#?}");
+    fn a_valid_batch_has_no_invalid_pieces() {
+        let pieces = checked_pieces(&example_batch());
+        assert!(pieces.iter().all(|piece| piece.error.is_none()), "{pieces:#?}");
         let value = |name: &str| {
             pieces.iter().filter(|p| p.name == name).map(|p| p.value.clone()).collect::<Vec<_>>()
         };
@@ -345,30 +357,33 @@ mod tests {
 
     /// Every bit of a batch is covered by a rule that says where it is broken.
     #[test]
-    fn every_flipped_bit_is_marked() {
-        let good = example();
+    fn every_flipped_bit_is_marked_as_invalid() {
+        let good = example_batch();
         for at in 0..good.len() {
             for bit in 0..8 {
                 let mut bytes = good.clone();
                 bytes[at] ^= 1 << bit;
-                let wrong = tiled(&bytes).into_iter().any(|piece| piece.wrong.is_some());
-                assert!(wrong, "byte {at}, bit {bit}");
+                let error = checked_pieces(&bytes).into_iter().any(|piece| piece.error.is_some());
+                assert!(error, "byte {at}, bit {bit}");
             }
         }
         for len in 0..good.len() {
-            assert!(tiled(&good[..len]).iter().any(|p| p.wrong.is_some()) || len == 0, "{len}");
+            assert!(
+                checked_pieces(&good[..len]).iter().any(|p| p.error.is_some()) || len == 0,
+                "{len}"
+            );
         }
     }
 
     #[test]
-    fn a_newer_producers_section_is_named() {
-        let mut bytes = example();
+    fn the_producer_section_is_annotated_only_if_its_flag_is_set() {
+        let mut bytes = example_batch();
         bytes[52] = 1;
         bytes[56] = 9;
-        let pieces = tiled(&bytes);
+        let pieces = checked_pieces(&bytes);
         let id = pieces.iter().find(|piece| piece.name == "producer_id").expect("named");
-        assert!(id.value == "9" && id.wrong.is_some());
+        assert!(id.value == "9" && id.error.is_some());
         bytes[52] = 0;
-        assert!(tiled(&bytes).iter().all(|piece| piece.name != "producer_id"));
+        assert!(checked_pieces(&bytes).iter().all(|piece| piece.name != "producer_id"));
     }
 }

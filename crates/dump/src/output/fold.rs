@@ -10,11 +10,11 @@ const INDENT: usize = 10;
 
 /// Prints as `subject: details`. If that is too wide, the details go on indented lines of their own.
 /// The subject is never split, so that a path in it can be copied.
-pub(crate) struct Folded(pub(crate) String, pub(crate) String);
+pub(crate) struct WrappedLine(pub(crate) String, pub(crate) String);
 
-impl Display for Folded {
+impl Display for WrappedLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Folded(subject, details) = self;
+        let WrappedLine(subject, details) = self;
         let line = format!("{subject}: {details}");
         if line.chars().count() <= COLUMNS {
             return f.write_str(&line);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::tier::OWNER_FILE;
 use corelog_format::{INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, parse_file_name};
 
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::target::is_stdout;
 use crate::source::discover::{self, INCOMPLETE_RESTORE_FILE};
 use crate::source::input::is_stdin;
@@ -24,14 +24,17 @@ const DATA_DIR_FILES: [&str; 4] =
 pub(crate) fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
     let (dir, is_stored_name) = match fs::metadata(output) {
         _ if is_stdout(output) => return Ok(None),
-        Ok(about) if about.is_dir() => (output, true),
+        Ok(metadata) if metadata.is_dir() => (output, true),
         Ok(_) => return Ok(None),
-        Err(_) => (parent(output), discover::has_stored_name(output)),
+        Err(_) => (parent(output), discover::has_reserved_name(output)),
     };
-    match protection(dir, is_stored_name, inputs) {
-        Some(place) if is_stored_name => Err(refusal(output, &format!("into {place}"))),
-        place => Ok(place.map(|place| {
-            format!("warning: {} is in {place}; write it to another directory", Shown(output))
+    match protected_location(dir, is_stored_name, inputs) {
+        Some(location) if is_stored_name => Err(refusal(output, &format!("into {location}"))),
+        location => Ok(location.map(|location| {
+            format!(
+                "warning: {} is in {location}; write it to another directory",
+                EscapedPath(output)
+            )
         })),
     }
 }
@@ -42,35 +45,38 @@ pub(crate) fn check_stdout(inputs: &[PathBuf]) -> Result<Option<String>, Failure
     let link = Path::new("/proc/self/fd/1");
     let Some(file) = fs::metadata(link).ok().filter(Metadata::is_file) else { return Ok(None) };
     let name = Path::new("standard output");
-    if let Some(input) = inputs.iter().find_map(|input| alias(input, &file)) {
-        return Err(refusal(name, &format!("to the input {}", Shown(&input))));
+    if let Some(input) = inputs.iter().find_map(|input| find_same_file(input, &file)) {
+        return Err(refusal(name, &format!("to the input {}", EscapedPath(&input))));
     }
     let Ok(path) = link.canonicalize() else { return Ok(None) };
-    let is_stored_name = discover::has_stored_name(&path);
-    match protection(parent(&path), is_stored_name, inputs) {
-        Some(place) if is_stored_name => {
+    let is_stored_name = discover::has_reserved_name(&path);
+    match protected_location(parent(&path), is_stored_name, inputs) {
+        Some(location) if is_stored_name => {
             let note = match file.len() {
                 0 => " (the shell has created or emptied that file; if it is new, delete it)",
                 _ => "",
             };
-            Err(refusal(name, &format!("to {} in {place}{note}", Shown(&path))))
+            Err(refusal(name, &format!("to {} in {location}{note}", EscapedPath(&path))))
         }
-        Some(place) => Ok(Some(format!(
-            "warning: standard output is a file in {place}; redirect it to another directory"
+        Some(location) => Ok(Some(format!(
+            "warning: standard output is a file in {location}; redirect it to another directory"
         ))),
         None => Ok(None),
     }
 }
 
-fn refusal(output: &Path, place: &str) -> Failure {
-    Failure::not_ours(output, format!("refusing to write {place}; choose another directory"))
+fn refusal(output: &Path, location: &str) -> Failure {
+    Failure::unusable_path(
+        output,
+        format!("refusing to write {location}; choose another directory"),
+    )
 }
 
 /// Describes what a new file in `dir` would become a part of, if that is protected.
-fn protection(dir: &Path, is_stored_name: bool, inputs: &[PathBuf]) -> Option<String> {
+fn protected_location(dir: &Path, is_stored_name: bool, inputs: &[PathBuf]) -> Option<String> {
     let real = dir.canonicalize().ok()?;
     let enclosing = enclosing_dirs(dir);
-    let described = |what: &str, dir: &Path| Some(format!("the {what} {}", Shown(dir)));
+    let described = |what: &str, dir: &Path| Some(format!("the {what} {}", EscapedPath(dir)));
     if let Some(dir) = enclosing.iter().find(|dir| is_partition(dir)) {
         return described("partition", dir);
     }
@@ -86,7 +92,7 @@ fn protection(dir: &Path, is_stored_name: bool, inputs: &[PathBuf]) -> Option<St
         // These parts of a data directory may be links to other disks.
         let parts = [input.clone(), input.join(JOURNAL_DIR), input.join("streams")];
         let mut parts = parts.iter().filter_map(|part| fs::metadata(part).ok());
-        if parts.any(|part| enclosing.iter().any(|dir| is_same(dir, &part))) {
+        if parts.any(|part| enclosing.iter().any(|dir| is_same_file(dir, &part))) {
             return described("input directory", input);
         }
     }
@@ -133,8 +139,8 @@ fn has_streams(dir: &Path) -> bool {
 }
 
 /// The path under which `input`, or a file in it, is the same as `file`.
-fn alias(input: &Path, file: &Metadata) -> Option<PathBuf> {
-    if is_same(if is_stdin(input) { Path::new("/proc/self/fd/0") } else { input }, file) {
+fn find_same_file(input: &Path, file: &Metadata) -> Option<PathBuf> {
+    if is_same_file(if is_stdin(input) { Path::new("/proc/self/fd/0") } else { input }, file) {
         return Some(input.to_owned());
     }
     // A file with a single name is identified by its path, without a search.
@@ -143,10 +149,10 @@ fn alias(input: &Path, file: &Metadata) -> Option<PathBuf> {
     while let Some(dir) = dirs.pop() {
         for (entry, _) in discover::list(&dir).unwrap_or_default() {
             let path = entry.path();
-            let Ok(about) = fs::metadata(&path) else { continue };
-            if about.is_dir() && visited.insert(identity(&about)) {
+            let Ok(metadata) = fs::metadata(&path) else { continue };
+            if metadata.is_dir() && visited.insert(file_id(&metadata)) {
                 dirs.push(path);
-            } else if identity(&about) == identity(file) && discover::has_stored_name(&path) {
+            } else if file_id(&metadata) == file_id(file) && discover::has_reserved_name(&path) {
                 return Some(path);
             }
         }
@@ -163,12 +169,12 @@ fn has_entry(dir: &Path, is_wanted: impl Fn(&Path) -> bool) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| is_wanted(&entry.path()))
 }
 
-fn identity(about: &Metadata) -> (u64, u64) {
-    (about.dev(), about.ino())
+fn file_id(metadata: &Metadata) -> (u64, u64) {
+    (metadata.dev(), metadata.ino())
 }
 
-fn is_same(path: &Path, other: &Metadata) -> bool {
-    fs::metadata(path).is_ok_and(|about| identity(&about) == identity(other))
+fn is_same_file(path: &Path, other: &Metadata) -> bool {
+    fs::metadata(path).is_ok_and(|metadata| file_id(&metadata) == file_id(other))
 }
 
 fn parent(path: &Path) -> &Path {

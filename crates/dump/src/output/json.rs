@@ -72,9 +72,9 @@ pub(crate) fn line(out: Out<'_>, value: &impl Serialize) -> io::Result<()> {
 
 /// Serialises a value's `Display` text as a string, such as a number too wide for JSON readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Text<T>(pub(crate) T);
+pub(crate) struct DisplayString<T>(pub(crate) T);
 
-impl<T: Display> Serialize for Text<T> {
+impl<T: Display> Serialize for DisplayString<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&self.0)
     }
@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    fn written(value: impl Serialize) -> String {
+    fn to_json(value: impl Serialize) -> String {
         let mut out = Vec::new();
         write(&mut out, &value).expect("a Vec takes everything");
         String::from_utf8(out).expect("JSON is UTF-8")
@@ -144,25 +144,25 @@ mod tests {
     fn objects_keep_their_key_order_and_nest() {
         let list = json!(["x\"\n", Hex(&[0, 0xAB])]);
         assert_eq!(
-            written(json!({"z": 1, "b": null, "c": list, "d": Text(u128::MAX)})),
+            to_json(json!({"z": 1, "b": null, "c": list, "d": DisplayString(u128::MAX)})),
             r#"{"z":1,"b":null,"c":["x\"\n","00ab"],"d":"340282366920938463463374607431768211455"}"#
         );
-        assert_eq!(written(Seq(|| 1..4)), "[1,2,3]");
+        assert_eq!(to_json(Seq(|| 1..4)), "[1,2,3]");
     }
 
     #[test]
-    fn floats_that_json_lacks_are_strings() {
-        assert_eq!(written(Float(f64::NAN)), "\"NaN\"");
-        assert_eq!(written(Float(f64::INFINITY)), "\"Infinity\"");
-        assert_eq!(written(Float(f64::NEG_INFINITY)), "\"-Infinity\"");
-        assert_eq!(written(Float(-0.0)), "-0.0");
-        assert_eq!(written(Float(f64::from(0.1_f32))), "0.10000000149011612");
+    fn non_finite_floats_are_written_as_strings() {
+        assert_eq!(to_json(Float(f64::NAN)), "\"NaN\"");
+        assert_eq!(to_json(Float(f64::INFINITY)), "\"Infinity\"");
+        assert_eq!(to_json(Float(f64::NEG_INFINITY)), "\"-Infinity\"");
+        assert_eq!(to_json(Float(-0.0)), "-0.0");
+        assert_eq!(to_json(Float(f64::from(0.1_f32))), "0.10000000149011612");
     }
 
     #[test]
-    fn hex_of_more_than_a_chunk() {
+    fn hex_encodes_input_longer_than_one_chunk() {
         let bytes: Vec<u8> = (0..=255).chain(0..=3).collect();
         let expected: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
-        assert_eq!(written(Hex(&bytes)), format!("\"{expected}\""));
+        assert_eq!(to_json(Hex(&bytes)), format!("\"{expected}\""));
     }
 }

@@ -11,7 +11,7 @@ use corelog_format::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::output::json::{Float, Hex, Seq, Text};
+use crate::output::json::{DisplayString, Float, Hex, Seq};
 
 /// `{"kind": "numeric" | "string", "value": ..}`
 pub(crate) fn identifier(id: &Identifier<'_>) -> Value {
@@ -60,10 +60,10 @@ enum Entry<'a> {
     Pair {
         key: Key<'a>,
         #[serde(flatten)]
-        value: Typed<'a>,
+        value: TypedValue<'a>,
     },
     Malformed {
-        error: Text<FormatError>,
+        error: DisplayString<FormatError>,
         block: Hex<'a>,
     },
 }
@@ -72,11 +72,11 @@ enum Entry<'a> {
 #[serde(untagged)]
 enum Key<'a> {
     String(&'a str),
-    Other(Typed<'a>),
+    Other(TypedValue<'a>),
 }
 
 #[derive(Serialize)]
-struct Typed<'a> {
+struct TypedValue<'a> {
     kind: &'static str,
     /// Only for a kind that has no name.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -96,12 +96,12 @@ enum Scalar<'a> {
     Bool(bool),
     Int(i64),
     Uint(u64),
-    WideInt(Text<i128>),
-    WideUint(Text<u128>),
+    WideInt(DisplayString<i128>),
+    WideUint(DisplayString<u128>),
     Float(Float),
 }
 
-fn typed(of: HeaderValue<'_>) -> Typed<'_> {
+fn typed_value(of: HeaderValue<'_>) -> TypedValue<'_> {
     let scalar = Some(match of {
         HeaderValue::Raw(bytes)
         | HeaderValue::Unknown { bytes, .. }
@@ -116,20 +116,20 @@ fn typed(of: HeaderValue<'_>) -> Typed<'_> {
         HeaderValue::Uint16(value) => Scalar::Uint(value.into()),
         HeaderValue::Uint32(value) => Scalar::Uint(value.into()),
         HeaderValue::Uint64(value) => Scalar::Uint(value),
-        HeaderValue::Int128(value) => Scalar::WideInt(Text(value)),
-        HeaderValue::Uint128(value) => Scalar::WideUint(Text(value)),
+        HeaderValue::Int128(value) => Scalar::WideInt(DisplayString(value)),
+        HeaderValue::Uint128(value) => Scalar::WideUint(DisplayString(value)),
         HeaderValue::Float32(value) => Scalar::Float(Float(value.into())),
         HeaderValue::Float64(value) => Scalar::Float(Float(value)),
     });
     let is_invalid = matches!(of, HeaderValue::Invalid { .. });
     let (value, invalid) = if is_invalid { (None, scalar) } else { (scalar, None) };
     let kind = of.kind().map_or("unknown", |kind| kind.name());
-    Typed { kind, code: of.kind().is_none().then(|| of.code()), value, invalid }
+    TypedValue { kind, code: of.kind().is_none().then(|| of.code()), value, invalid }
 }
 
 /// One `{"key", "kind", "value"}`.
 pub(crate) fn header<'a>(key: &'a str, value: HeaderValue<'a>) -> impl Serialize {
-    Entry::Pair { key: Key::String(key), value: typed(value) }
+    Entry::Pair { key: Key::String(key), value: typed_value(value) }
 }
 
 /// The user headers of a stored message as a list. Nothing is omitted: a key that is not a string is
@@ -138,10 +138,14 @@ pub(crate) fn stored_headers(headers: UserHeaders<'_>) -> impl Serialize {
     Seq(move || {
         headers.untyped().map(move |pair| match pair {
             Ok((HeaderValue::String(key), value)) => {
-                Entry::Pair { key: Key::String(key), value: typed(value) }
+                Entry::Pair { key: Key::String(key), value: typed_value(value) }
             }
-            Ok((key, value)) => Entry::Pair { key: Key::Other(typed(key)), value: typed(value) },
-            Err(error) => Entry::Malformed { error: Text(error), block: Hex(headers.bytes()) },
+            Ok((key, value)) => {
+                Entry::Pair { key: Key::Other(typed_value(key)), value: typed_value(value) }
+            }
+            Err(error) => {
+                Entry::Malformed { error: DisplayString(error), block: Hex(headers.bytes()) }
+            }
         })
     })
 }
@@ -154,7 +158,7 @@ pub(crate) struct BatchFields {
     base_timestamp: u64,
     origin_timestamp: u64,
     batch_length: u64,
-    batch_checksum: Text<u64>,
+    batch_checksum: DisplayString<u64>,
     message_count: u32,
 }
 
@@ -166,7 +170,7 @@ impl From<&BatchHeader> for BatchFields {
             base_timestamp: header.base_timestamp,
             origin_timestamp: header.origin_timestamp,
             batch_length: header.batch_length,
-            batch_checksum: Text(header.batch_checksum),
+            batch_checksum: DisplayString(header.batch_checksum),
             message_count: header.message_count,
         }
     }
@@ -176,16 +180,16 @@ impl From<&BatchHeader> for BatchFields {
 pub(crate) fn message<'a>(header: &BatchHeader, frame: &Frame<'a>) -> impl Serialize + use<'a> {
     #[derive(Serialize)]
     struct Message<H> {
-        id: Text<u128>,
+        id: DisplayString<u128>,
         offset: u64,
         origin_timestamp: u64,
         payload_length: usize,
         user_headers: H,
     }
     Message {
-        id: Text(frame.id()),
+        id: DisplayString(frame.id()),
         offset: offset(header, frame),
-        origin_timestamp: origin(header, frame),
+        origin_timestamp: origin_timestamp(header, frame),
         payload_length: frame.payload().len(),
         user_headers: stored_headers(frame.user_headers()),
     }
@@ -197,7 +201,7 @@ pub(crate) fn offset(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
 }
 
 /// The producer's time of a message, in microseconds; saturates likewise.
-pub(crate) fn origin(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
+pub(crate) fn origin_timestamp(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
     header.origin_timestamp.saturating_add(u64::from(frame.timestamp_delta()))
 }
 

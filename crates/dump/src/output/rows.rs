@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use corelog_format::{BatchHeader, Frame};
 use serde::Serialize;
 
-use crate::output::json::{self, Hex, Out, Text};
+use crate::output::json::{self, DisplayString, Hex, Out};
 use crate::output::names::Names;
 use crate::output::render::{self, BatchFields, HumanHeaders};
 use crate::output::style::{Colour, Style};
@@ -22,11 +22,11 @@ const SCHEMA: u64 = 1;
 
 /// What a line looks like.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Shape<'a> {
+pub(crate) struct RowFormat<'a> {
     /// A line for each message, not for each batch.
     pub(crate) messages: bool,
     /// A message's line of text names its partition.
-    pub(crate) partition: bool,
+    pub(crate) show_partition: bool,
     /// JSON objects, not text.
     pub(crate) ndjson: bool,
     /// The objects are items of a list, so no newline follows them.
@@ -45,22 +45,22 @@ struct InJournal {
     incarnation: u64,
 }
 
-impl Shape<'_> {
+impl RowFormat<'_> {
     fn in_journal(self) -> Option<InJournal> {
         self.journal.map(|incarnation| InJournal { incarnation })
     }
 
     /// Begins a line of text.
-    fn label(self, out: Out<'_>, style: Style) -> io::Result<()> {
+    fn write_journal_label(self, out: Out<'_>, style: Style) -> io::Result<()> {
         self.journal.map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
     }
 
-    fn topic(self, out: Out<'_>, style: Style) -> io::Result<()> {
+    fn write_topic(self, out: Out<'_>, style: Style) -> io::Result<()> {
         let Some(names) = self.names else { return Ok(()) };
         write!(out, " {} {names}", style.paint(Colour::Name, "topic"))
     }
 
-    fn object(self, out: Out<'_>, row: &impl Serialize) -> io::Result<()> {
+    fn write_json(self, out: Out<'_>, row: &impl Serialize) -> io::Result<()> {
         if self.in_list { json::write(out, row) } else { json::line(out, row) }
     }
 }
@@ -104,21 +104,21 @@ struct MessageRow<'a, M> {
     #[serde(flatten)]
     message: M,
     #[serde(flatten)]
-    payload: Option<Encoded<'a>>,
+    payload: Option<EncodedPayload<'a>>,
     /// The stored bytes, if `payload` is text in which some were replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_base64: Option<Base64<'a>>,
 }
 
-type Base64<'a> = Text<Base64Display<'a, 'static, GeneralPurpose>>;
+type Base64<'a> = DisplayString<Base64Display<'a, 'static, GeneralPurpose>>;
 
 fn base64(bytes: &[u8]) -> Base64<'_> {
-    Text(Base64Display::new(bytes, &STANDARD))
+    DisplayString(Base64Display::new(bytes, &STANDARD))
 }
 
 /// Whether the row of a message needs a warning. Pass it to `Session::note_row`.
 #[must_use]
-pub(crate) enum Printed {
+pub(crate) enum RowStatus {
     AsRequested,
     /// The row is JSON, and bytes were replaced in its `payload`.
     Lossy {
@@ -128,17 +128,17 @@ pub(crate) enum Printed {
 
 #[derive(Serialize)]
 #[serde(tag = "payload_encoding", content = "payload", rename_all = "lowercase")]
-enum Encoded<'a> {
+enum EncodedPayload<'a> {
     Text(Cow<'a, str>),
     Hex(Hex<'a>),
     Base64(Base64<'a>),
 }
 
-fn encode(payload: &[u8], shape: Payload) -> Option<Encoded<'_>> {
+fn encode(payload: &[u8], shape: Payload) -> Option<EncodedPayload<'_>> {
     match shape {
-        Payload::Text => Some(Encoded::Text(String::from_utf8_lossy(payload))),
-        Payload::Hex => Some(Encoded::Hex(Hex(payload))),
-        Payload::Base64 => Some(Encoded::Base64(base64(payload))),
+        Payload::Text => Some(EncodedPayload::Text(String::from_utf8_lossy(payload))),
+        Payload::Hex => Some(EncodedPayload::Hex(Hex(payload))),
+        Payload::Base64 => Some(EncodedPayload::Base64(base64(payload))),
         Payload::None => None,
     }
 }
@@ -149,16 +149,16 @@ pub(crate) fn batch(
     path: &Path,
     at: u64,
     header: &BatchHeader,
-    shape: Shape<'_>,
+    shape: RowFormat<'_>,
     style: Style,
 ) -> io::Result<()> {
     if shape.ndjson {
         let (path, journal, header) = (path.to_string_lossy(), shape.in_journal(), header.into());
         let names = shape.names;
         let row = BatchRow { schema: SCHEMA, path, position: at, journal, names, header };
-        return shape.object(out, &row);
+        return shape.write_json(out, &row);
     }
-    shape.label(out, style)?;
+    shape.write_journal_label(out, style)?;
     let name = |name| style.paint(Colour::Name, name);
     write!(
         out,
@@ -167,7 +167,7 @@ pub(crate) fn batch(
         header.base_offset,
         header.base_offset.saturating_add(u64::from(header.message_count)),
         name("time"),
-        style.paint(Colour::Stamped, Utc(header.base_timestamp)),
+        style.paint(Colour::ServerAssigned, Utc(header.base_timestamp)),
         name("messages"),
         header.message_count,
         name("bytes"),
@@ -177,10 +177,10 @@ pub(crate) fn batch(
     )?;
     if !style.is_brief {
         let sum = format_args!("{:#018x}", header.batch_checksum);
-        let (origin, sum) = (Utc(header.origin_timestamp), style.paint(Colour::Sum, sum));
+        let (origin, sum) = (Utc(header.origin_timestamp), style.paint(Colour::Checksum, sum));
         write!(out, " {} {origin} {} {sum}", name("origin"), name("sum"))?;
     }
-    shape.topic(out, style)?;
+    shape.write_topic(out, style)?;
     out.write_all(b"\n")
 }
 
@@ -190,12 +190,12 @@ pub(crate) fn message(
     at: u64,
     header: &BatchHeader,
     frame: &Frame<'_>,
-    shape: Shape<'_>,
+    shape: RowFormat<'_>,
     style: Style,
-) -> io::Result<Printed> {
+) -> io::Result<RowStatus> {
     if shape.ndjson {
         let payload = encode(frame.payload(), shape.payload);
-        let is_lossy = matches!(payload, Some(Encoded::Text(Cow::Owned(_))));
+        let is_lossy = matches!(payload, Some(EncodedPayload::Text(Cow::Owned(_))));
         let row = MessageRow {
             schema: SCHEMA,
             partition_id: header.partition_id,
@@ -207,11 +207,11 @@ pub(crate) fn message(
             payload,
             payload_base64: is_lossy.then(|| base64(frame.payload())),
         };
-        shape.object(out, &row)?;
+        shape.write_json(out, &row)?;
         let offset = render::offset(header, frame);
-        return Ok(if is_lossy { Printed::Lossy { offset } } else { Printed::AsRequested });
+        return Ok(if is_lossy { RowStatus::Lossy { offset } } else { RowStatus::AsRequested });
     }
-    shape.label(out, style)?;
+    shape.write_journal_label(out, style)?;
     let name = |name| style.paint(Colour::Name, name);
     write!(
         out,
@@ -219,14 +219,14 @@ pub(crate) fn message(
         name("offset"),
         render::offset(header, frame),
         name("time"),
-        style.paint(Colour::Stamped, Utc(header.base_timestamp)),
+        style.paint(Colour::ServerAssigned, Utc(header.base_timestamp)),
     )?;
     if !style.is_brief {
-        let origin = Utc(render::origin(header, frame));
+        let origin = Utc(render::origin_timestamp(header, frame));
         write!(out, " {} {origin} {} {}", name("origin"), name("id"), frame.id())?;
     }
-    shape.topic(out, style)?;
-    if shape.partition {
+    shape.write_topic(out, style)?;
+    if shape.show_partition {
         write!(out, " {} {}", name("partition"), header.partition_id)?;
     }
     write!(out, " {} {}", name("payload"), style.paint(Colour::Size, frame.payload().len()))?;
@@ -234,18 +234,18 @@ pub(crate) fn message(
         write!(out, " {} {}", name("headers"), HumanHeaders(frame.user_headers()))?;
     }
     human_payload(out, frame.payload(), shape.payload, style)?;
-    out.write_all(b"\n").map(|()| Printed::AsRequested)
+    out.write_all(b"\n").map(|()| RowStatus::AsRequested)
 }
 
 fn human_payload(out: Out<'_>, payload: &[u8], shape: Payload, style: Style) -> io::Result<()> {
     match encode(payload, shape) {
         None => Ok(()),
         // Debug escapes what could drive a terminal.
-        Some(Encoded::Text(text)) => {
+        Some(EncodedPayload::Text(text)) => {
             write!(out, " {}", style.paint(Colour::Data, format_args!("{text:?}")))
         }
-        Some(Encoded::Hex(hex)) => write!(out, " {hex}"),
-        Some(Encoded::Base64(Text(base64))) => write!(out, " {base64}"),
+        Some(EncodedPayload::Hex(hex)) => write!(out, " {hex}"),
+        Some(EncodedPayload::Base64(DisplayString(base64))) => write!(out, " {base64}"),
     }
 }
 

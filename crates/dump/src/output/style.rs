@@ -21,7 +21,7 @@ pub(crate) enum When {
 /// Whether to use colours and short lines, decided once.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Style {
-    on: bool,
+    use_colour: bool,
     /// Batches and messages omit their origin time, checksum and id. A script always gets them.
     pub(crate) is_brief: bool,
 }
@@ -30,15 +30,15 @@ pub(crate) struct Style {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Colour {
     /// Wrong.
-    Bad,
+    Error,
     /// A title.
     Title,
     /// Names of fields.
     Name,
     /// Checksums.
-    Sum,
+    Checksum,
     /// Numbers that a server stamps.
-    Stamped,
+    ServerAssigned,
     /// Lengths and counts.
     Size,
     /// Bytes of messages.
@@ -49,14 +49,18 @@ pub(crate) enum Colour {
 
 impl Style {
     /// The style for standard output, given `--color` and `--wide`.
-    pub(crate) fn decide(when: When, is_wide: bool) -> Style {
+    pub(crate) fn for_stdout(when: When, is_wide: bool) -> Style {
         let is_terminal = std::io::stdout().is_terminal();
-        let colours = Style::of(when, is_terminal, |name| std::env::var_os(name));
+        let colours = Style::from_environment(when, is_terminal, |name| std::env::var_os(name));
         Style { is_brief: is_terminal && !is_wide, ..colours }
     }
 
-    fn of(when: When, is_terminal: bool, env: impl Fn(&str) -> Option<OsString>) -> Style {
-        let on = match when {
+    fn from_environment(
+        when: When,
+        is_terminal: bool,
+        env: impl Fn(&str) -> Option<OsString>,
+    ) -> Style {
+        let use_colour = match when {
             When::Always => true,
             When::Never => false,
             When::Auto => {
@@ -65,23 +69,23 @@ impl Style {
                 is_terminal && !unwanted && !is_dumb
             }
         };
-        Style { on, is_brief: false }
+        Style { use_colour, is_brief: false }
     }
 
     /// `what` in a colour.
-    pub(crate) fn paint<T: Display>(self, colour: Colour, what: T) -> Painted<T> {
-        Painted { code: self.on.then_some(colour.code()), what }
+    pub(crate) fn paint<T: Display>(self, colour: Colour, value: T) -> Painted<T> {
+        Painted { code: self.use_colour.then_some(colour.code()), value }
     }
 }
 
 impl Colour {
     const fn code(self) -> &'static str {
         match self {
-            Colour::Bad => "1;31",
+            Colour::Error => "1;31",
             Colour::Title => "1",
             Colour::Name => "36",
-            Colour::Sum => "35",
-            Colour::Stamped => "33",
+            Colour::Checksum => "35",
+            Colour::ServerAssigned => "33",
             Colour::Size => "34",
             Colour::Data => "32",
             Colour::Dim => "2",
@@ -92,14 +96,14 @@ impl Colour {
 /// Something with its colour, padded like the thing itself.
 pub(crate) struct Painted<T> {
     code: Option<&'static str>,
-    what: T,
+    value: T,
 }
 
 impl<T: Display> Display for Painted<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(code) = self.code else { return self.what.fmt(f) };
+        let Some(code) = self.code else { return self.value.fmt(f) };
         write!(f, "\x1b[{code}m")?;
-        self.what.fmt(f)?;
+        self.value.fmt(f)?;
         f.write_str("\x1b[0m")
     }
 }
@@ -109,9 +113,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_are_for_terminals_that_have_them_and_users_who_want_them() {
+    fn colours_depend_on_the_flag_the_terminal_and_the_environment() {
         let on = |when, is_terminal, name: &'static str, value: &'static str| {
-            Style::of(when, is_terminal, |asked| (asked == name).then(|| value.into())).on
+            Style::from_environment(when, is_terminal, |variable| {
+                (variable == name).then(|| value.into())
+            })
+            .use_colour
         };
         assert!(on(When::Auto, true, "TERM", "xterm"));
         assert!(on(When::Auto, true, "NO_COLOR", ""), "empty is as not set");
@@ -124,8 +131,8 @@ mod tests {
 
     #[test]
     fn painted_text_keeps_its_width() {
-        let (plain, on) = (Style::default(), Style { on: true, is_brief: false });
-        assert_eq!(format!("{:>4}|", plain.paint(Colour::Bad, 7)), "   7|");
-        assert_eq!(format!("{:>4}|", on.paint(Colour::Bad, 7)), "\x1b[1;31m   7\x1b[0m|");
+        let (plain, on) = (Style::default(), Style { use_colour: true, is_brief: false });
+        assert_eq!(format!("{:>4}|", plain.paint(Colour::Error, 7)), "   7|");
+        assert_eq!(format!("{:>4}|", on.paint(Colour::Error, 7)), "\x1b[1;31m   7\x1b[0m|");
     }
 }

@@ -25,7 +25,7 @@ const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0 / US_PER_SECOND;
-        let (year, month, day) = civil(seconds / SECONDS_PER_DAY);
+        let (year, month, day) = civil_date(seconds / SECONDS_PER_DAY);
         let of_day = seconds % SECONDS_PER_DAY;
         let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
         let us = self.0 % US_PER_SECOND;
@@ -37,7 +37,7 @@ impl fmt::Display for Utc {
 
 /// Year, month and day of a day counted from 1970-01-01. jiff stops at the year 9999, so whole eras
 /// are added separately.
-fn civil(days: u64) -> (u64, u64, u64) {
+fn civil_date(days: u64) -> (u64, u64, u64) {
     let date = EPOCH + SignedDuration::from_hours(24 * (days % DAYS_PER_ERA) as i64);
     (days / DAYS_PER_ERA * 400 + date.year() as u64, date.month() as u64, date.day() as u64)
 }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_is_parsed() {
+    fn printed_times_and_other_valid_forms_are_parsed() {
         for us in [0, 951_782_399_999_999, 951_782_400_000_000, 1_795_982_544_844_316] {
             assert_eq!(parse(&Utc(us).to_string()), Some(us));
         }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn known_instants() {
+    fn known_timestamps_are_formatted_correctly() {
         assert_eq!(Utc(0).to_string(), "1970-01-01T00:00:00.000000Z");
         assert_eq!(Utc(951_782_399_999_999).to_string(), "2000-02-28T23:59:59.999999Z");
         assert_eq!(Utc(951_782_400_000_000).to_string(), "2000-02-29T00:00:00.000000Z");
@@ -137,7 +137,7 @@ mod tests {
             |y: u64| y.is_multiple_of(4) && (!y.is_multiple_of(100) || y.is_multiple_of(400));
         let (mut year, mut month, mut day) = (1970, 1, 1);
         for days in 0..2 * DAYS_PER_ERA {
-            assert_eq!(civil(days), (year, month, day), "day {days}");
+            assert_eq!(civil_date(days), (year, month, day), "day {days}");
             let length = match month {
                 2 => 28 + u64::from(leap(year)),
                 4 | 6 | 9 | 11 => 30,

@@ -10,7 +10,9 @@ impl fmt::Display for Bytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self.0 {
             bytes @ 0..1000 => format!("{bytes} B"),
-            bytes => scaled(bytes as f64 / 1000.0, &["kB", "MB", "GB", "TB", "PB", "EB"], 1000.0),
+            bytes => {
+                format_scaled(bytes as f64 / 1000.0, &["kB", "MB", "GB", "TB", "PB", "EB"], 1000.0)
+            }
         };
         f.pad(&text)
     }
@@ -39,27 +41,27 @@ impl fmt::Display for Micros {
         let us = self.0 as f64;
         let text = match self.0 {
             us @ 0..1000 => format!("{us} us"),
-            1000..60_000_000 => scaled(us / 1000.0, &["ms", "s"], 1000.0),
-            60_000_000..3_600_000_000 => digits(us / SECOND / 60.0, "min"),
-            3_600_000_000..86_400_000_000 => digits(us / SECOND / 3600.0, "h"),
-            _ => digits(us / SECOND / 86_400.0, "d"),
+            1000..60_000_000 => format_scaled(us / 1000.0, &["ms", "s"], 1000.0),
+            60_000_000..3_600_000_000 => format_three_digits(us / SECOND / 60.0, "min"),
+            3_600_000_000..86_400_000_000 => format_three_digits(us / SECOND / 3600.0, "h"),
+            _ => format_three_digits(us / SECOND / 86_400.0, "d"),
         };
         f.pad(&text)
     }
 }
 
-fn scaled(mut value: f64, units: &[&str], factor: f64) -> String {
+fn format_scaled(mut value: f64, units: &[&str], factor: f64) -> String {
     let mut unit = 0;
     // 999.95 would print as 1000.0.
     while value >= factor - 0.05 && unit + 1 < units.len() {
         value /= factor;
         unit += 1;
     }
-    digits(value, units[unit])
+    format_three_digits(value, units[unit])
 }
 
 /// Three digits.
-fn digits(value: f64, unit: &str) -> String {
+fn format_three_digits(value: f64, unit: &str) -> String {
     match value {
         v if v < 9.995 => format!("{v:.2} {unit}"),
         v if v < 99.95 => format!("{v:.1} {unit}"),
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_digits_everywhere() {
+    fn sizes_and_durations_have_three_significant_digits() {
         let bytes = [
             (0, "0 B"),
             (999, "999 B"),

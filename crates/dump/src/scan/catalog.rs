@@ -11,7 +11,7 @@ use redb::{
     TableError,
 };
 
-use crate::scan::records::content;
+use crate::scan::records::read_small_file;
 
 /// A million partitions take about a fifth of this.
 const BYTES_MAX: u64 = 512 << 20;
@@ -26,7 +26,7 @@ const VERSIONS: RangeInclusive<u64> = 2..=5;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Catalog {
     /// The number of journals that it lists.
-    pub(crate) journals: u16,
+    pub(crate) journal_count: u16,
     /// No partition has this incarnation or a later one.
     pub(crate) next_incarnation: Option<u64>,
     /// Its version, if the engine of this release does not open it.
@@ -38,7 +38,7 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// The partition directories that must exist, relative to the data directory.
     pub(crate) fn directories(&self) -> impl Iterator<Item = String> {
-        self.created.iter().copied().map(directory)
+        self.created.iter().copied().map(partition_directory)
     }
 
     /// False if the partition with this key gets its directory on first use.
@@ -48,7 +48,7 @@ impl Catalog {
 }
 
 /// The directory of the partition with this key, relative to the data directory.
-pub(crate) fn directory(key: u64) -> String {
+pub(crate) fn partition_directory(key: u64) -> String {
     let (stream, topic, partition) = (key >> 32, (key >> 20) & 0xfff, key & 0xf_ffff);
     format!("streams/{stream}/topics/{topic}/partitions/{partition}")
 }
@@ -56,16 +56,16 @@ pub(crate) fn directory(key: u64) -> String {
 /// The catalog at `path`, or what is wrong with it. The copy of one
 /// that `is_live` may be inconsistent, so only its signature is checked, and it lists nothing.
 pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
-    let bytes = copy(path)?;
+    let bytes = read_bytes(path)?;
     if is_live { Ok(Catalog::default()) } else { query(bytes, check) }
 }
 
 /// The bytes of a catalog that may be in use. Two equal copies show that no engine wrote in between,
 /// so the copy is what a crash would leave, and it opens at its last commit.
 pub(super) fn stable_copy(path: &Path) -> Result<Vec<u8>, String> {
-    let mut bytes = copy(path)?;
+    let mut bytes = read_bytes(path)?;
     for _ in 1..READS_MAX {
-        if std::mem::replace(&mut bytes, copy(path)?) == bytes {
+        if std::mem::replace(&mut bytes, read_bytes(path)?) == bytes {
             return Ok(bytes);
         }
     }
@@ -73,8 +73,8 @@ pub(super) fn stable_copy(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// The bytes of the catalog at `path`.
-fn copy(path: &Path) -> Result<Vec<u8>, String> {
-    match content(path, BYTES_MAX) {
+fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
+    match read_small_file(path, BYTES_MAX) {
         Ok(Some(bytes)) if bytes.starts_with(b"redb") => Ok(bytes),
         Ok(Some(_)) => Err("is not a catalog".to_owned()),
         Ok(None) => Err("is missing".to_owned()),
@@ -111,10 +111,10 @@ pub(super) fn check(read: &ReadTransaction) -> Result<Catalog, Box<dyn Error>> {
         return Ok(Catalog { unknown_version: Some(version), ..Catalog::default() });
     }
     let next_incarnation = meta.get("next_incarnation")?.map(|next| next.value());
-    let journals = meta.get("journals")?.map_or(0, |count| count.value());
-    let journals = u16::try_from(journals).map_err(|_| "it has too many journals")?;
+    let journal_count = meta.get("journals")?.map_or(0, |count| count.value());
+    let journal_count = u16::try_from(journal_count).map_err(|_| "it has too many journals")?;
     let created = created(read, meta.get("created_below")?.map_or(0, |below| below.value()))?;
-    Ok(Catalog { journals, next_incarnation, unknown_version: None, created })
+    Ok(Catalog { journal_count, next_incarnation, unknown_version: None, created })
 }
 
 /// The keys of the partitions with an incarnation `below`, except those that get a directory on first use.

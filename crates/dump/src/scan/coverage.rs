@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::{BatchHeader, parse_gap_file_name};
 
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
@@ -19,7 +19,7 @@ const EVICTED: &str = "were moved to the bucket before they could be read";
 
 /// One end of a gap.
 #[derive(Clone, Copy)]
-struct Edge {
+struct GapEdge {
     offset: u64,
     /// The timestamp of the adjacent batch, if it bounds the timestamps in the gap.
     time: Option<u64>,
@@ -42,10 +42,10 @@ pub(crate) struct Coverage {
     /// Requested offsets before the start of the log, until they are reported.
     trimmed: Range<u64>,
     /// How far the pass has come; `None` if that is unknown.
-    reached: Option<Edge>,
+    reached: Option<GapEdge>,
     /// How far it must come.
-    goal: Edge,
-    accepted: OnceCell<AcceptedLosses>,
+    goal: GapEdge,
+    accepted_losses: OnceCell<AcceptedLosses>,
 }
 
 impl Coverage {
@@ -60,23 +60,23 @@ impl Coverage {
         let last = last_base(partition);
         let start = manifest.map_or(first_base(partition), |it| it.log_start);
         let ordered_from = manifest.map_or(u64::MAX, |it| it.local.adopted_end);
-        let has_rolled = || discover::relisted(dir).is_some_and(|now| last_base(&now) > last);
-        let mut end = Edge { offset: last.unwrap_or(0), time: None };
+        let has_rolled = || discover::relist(dir).is_some_and(|now| last_base(&now) > last);
+        let mut end = GapEdge { offset: last.unwrap_or(0), time: None };
         if let Some(mark) = manifest.map(|it| it.local.mark)
             && mark.next_offset >= end.offset
             && (Some(mark.segment) <= last || !has_rolled())
         {
             let time = mark.last_timestamp.checked_add(1).filter(|_| ordered_from <= start);
-            end = Edge { offset: mark.next_offset, time };
+            end = GapEdge { offset: mark.next_offset, time };
         }
         // Files that were named are a deliberate selection, unless they are all of them, as with `*.log`.
         let bases = |of: &Partition| Vec::from_iter(of.segments.iter().map(|it| it.named_offset));
-        let is_whole = partition.whole
+        let is_whole = partition.is_whole_dir
             || manifest.is_some()
                 && segments.len() > 1
-                && discover::relisted(dir).is_some_and(|all| bases(&all) == bases(partition));
+                && discover::relist(dir).is_some_and(|all| bases(&all) == bases(partition));
         let trimmed = if is_whole && selection.is_range_explicit { 0..start } else { 0..0 };
-        let start = Edge { offset: start, time: None };
+        let start = GapEdge { offset: start, time: None };
         let (reached, goal) = if order == Order::Forwards { (start, end) } else { (end, start) };
         Coverage {
             dir: dir.clone(),
@@ -90,34 +90,34 @@ impl Coverage {
             trimmed: overlap(&trimmed, &selection.offsets),
             reached: Some(reached),
             goal,
-            accepted: OnceCell::new(),
+            accepted_losses: OnceCell::new(),
         }
     }
 
     /// Declares, before the pass, that the partition had at least `offsets` when the command began. If
     /// they or later ones are deleted before they are read, the output is incomplete. Without this call,
     /// deleted offsets are ignored, which suits a command that describes the files that are left.
-    pub(crate) fn expect(&mut self, offsets: Range<u64>) {
+    pub(crate) fn expect_offsets(&mut self, offsets: Range<u64>) {
         self.expected_from = offsets.start;
         self.trimmed.end = self.trimmed.end.min(offsets.start);
         let (low, high) = self.edges();
         low.offset = low.offset.min(offsets.start);
         if high.offset < offsets.end {
-            *high = Edge { offset: offsets.end, time: None };
+            *high = GapEdge { offset: offsets.end, time: None };
         }
     }
 
     /// Records that the last listed segment was deleted. It may have reached beyond the durable mark.
     pub(crate) fn last_segment_deleted(&mut self, session: &mut Session) -> Result<(), Failure> {
-        let now = discover::relisted(&self.dir).filter(|_| !self.is_replaced());
+        let now = discover::relist(&self.dir).filter(|_| !self.is_replaced());
         let (_, high) = self.edges();
         let known = high.offset;
         match now.map(|now| first_base(&now)) {
-            Some(offset) if offset >= known => *high = Edge { offset, time: None },
+            Some(offset) if offset >= known => *high = GapEdge { offset, time: None },
             _ if known < self.offsets.end => {
-                session.gap(&self.dir, &(known..self.offsets.end));
-                let dir = Shown(&self.dir);
-                session.say(format_args!("{dir}: any offsets from {known} on {DELETED}"))?;
+                session.record_gap(&self.dir, &(known..self.offsets.end));
+                let dir = EscapedPath(&self.dir);
+                session.report(format_args!("{dir}: any offsets from {known} on {DELETED}"))?;
             }
             _ => {}
         }
@@ -125,7 +125,7 @@ impl Coverage {
     }
 
     /// The lower and the upper end of what the pass still has to read.
-    fn edges(&mut self) -> (&mut Edge, &mut Edge) {
+    fn edges(&mut self) -> (&mut GapEdge, &mut GapEdge) {
         let reached = self.reached.get_or_insert(self.goal);
         match self.order {
             Order::Forwards => (reached, &mut self.goal),
@@ -139,7 +139,7 @@ impl Coverage {
     }
 
     /// Records a batch that was read, whether or not it is selected.
-    pub(crate) fn batch(
+    pub(crate) fn record_batch(
         &mut self,
         session: &mut Session,
         header: &BatchHeader,
@@ -149,7 +149,7 @@ impl Coverage {
     }
 
     /// Records a segment in a forward pass, with its number of messages if they could be counted.
-    pub(crate) fn segment(
+    pub(crate) fn record_segment(
         &mut self,
         session: &mut Session,
         segment: &Segment,
@@ -168,7 +168,7 @@ impl Coverage {
 
     /// Records that there is nothing more to read.
     pub(crate) fn finish(&mut self, session: &mut Session) -> Result<(), Failure> {
-        let Edge { offset, time } = self.goal;
+        let GapEdge { offset, time } = self.goal;
         self.advance(session, offset..offset, time)
     }
 
@@ -190,9 +190,10 @@ impl Coverage {
     ) -> Result<(), Failure> {
         if !self.trimmed.is_empty() {
             let trimmed = std::mem::take(&mut self.trimmed);
-            session.say(format_args!("{} are no longer retained", self.describe(&trimmed)))?;
+            session.report(format_args!("{} are no longer retained", self.describe(&trimmed)))?;
         }
-        let (start, end) = (Edge { offset: read.start, time }, Edge { offset: read.end, time });
+        let (start, end) =
+            (GapEdge { offset: read.start, time }, GapEdge { offset: read.end, time });
         let (low, high, offset) = match self.order {
             Order::Forwards => {
                 let low = self.reached.unwrap_or(start);
@@ -203,32 +204,32 @@ impl Coverage {
                 (end, high, high.offset.min(read.start))
             }
         };
-        self.reached = Some(Edge { offset, time });
+        self.reached = Some(GapEdge { offset, time });
         let gap = overlap(&(low.offset..high.offset), &self.offsets);
         let is_selected = !gap.is_empty()
             && low.time.is_none_or(|time| time.saturating_add(1) < self.times.end)
             && high.time.is_none_or(|time| time > self.times.start);
-        if is_selected { self.report(session, &gap) } else { Ok(()) }
+        if is_selected { self.report_gap(session, &gap) } else { Ok(()) }
     }
 
     fn describe(&self, range: &Range<u64>) -> String {
-        format!("{}: offsets {} to {}", Shown(&self.dir), range.start, range.end - 1)
+        format!("{}: offsets {} to {}", EscapedPath(&self.dir), range.start, range.end - 1)
     }
 
-    fn report(&self, session: &mut Session, gap: &Range<u64>) -> Result<(), Failure> {
+    fn report_gap(&self, session: &mut Session, gap: &Range<u64>) -> Result<(), Failure> {
         // Retention and eviction store the new start before they delete a file, so it is read again.
         let evicted = match local_manifest(&self.dir) {
             _ if self.is_replaced() => u64::MAX..u64::MAX,
             Some(now) => now.log_start..now.local.first_offset,
             None => {
-                let start = discover::relisted(&self.dir).map_or(0, |now| first_base(&now));
+                let start = discover::relist(&self.dir).map_or(0, |now| first_base(&now));
                 start..start
             }
         };
         let remote = overlap(gap, &(evicted.start..evicted.end.min(self.expected_from)));
         if !remote.is_empty() {
             let remote = self.describe(&remote);
-            session.say(format_args!("{remote} are only in the bucket and were not read"))?;
+            session.report(format_args!("{remote} are only in the bucket and were not read"))?;
         }
         let expected = gap.start.max(self.expected_from)..gap.end;
         let local = gap.start.max(evicted.end)..gap.end;
@@ -236,19 +237,19 @@ impl Coverage {
             for (removed, how) in [(&(0..evicted.start), DELETED), (&evicted, EVICTED)] {
                 let unread = overlap(&overlap(&expected, removed), &outside_journal);
                 if !unread.is_empty() {
-                    session.gap(&self.dir, &unread);
-                    session.say(format_args!("{} {how}", self.describe(&unread)))?;
+                    session.record_gap(&self.dir, &unread);
+                    session.report(format_args!("{} {how}", self.describe(&unread)))?;
                 }
             }
             let lost = overlap(&local, &outside_journal);
             if !lost.is_empty() {
-                let accepted = self.accepted.get_or_init(|| AcceptedLosses::read(&self.dir));
+                let accepted = self.accepted_losses.get_or_init(|| AcceptedLosses::read(&self.dir));
                 let note = match accepted.contains(&lost) {
                     true => " (accepted loss)",
                     false => " or unreadable; run corelog-dump verify on this directory",
                 };
-                session.gap(&self.dir, &lost);
-                session.say(format_args!("{} are missing{note}", self.describe(&lost)))?;
+                session.record_gap(&self.dir, &lost);
+                session.report(format_args!("{} are missing{note}", self.describe(&lost)))?;
             }
         }
         Ok(())

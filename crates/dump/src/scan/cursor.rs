@@ -14,13 +14,13 @@ use crate::scan::select::Selection;
 use crate::scan::visit::{Order, each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
-use crate::source::Links;
+use crate::source::SymlinkPolicy;
 use crate::source::discover::{Partition, Segment};
 
 /// Entries that all cursors hold together, at about 100 bytes each.
 const ENTRIES_MAX: usize = 1 << 19;
 /// The factor by which each pass is longer than the one before.
-const GROWTH: usize = 16;
+const PASS_GROWTH_FACTOR: usize = 16;
 
 /// A verified batch and where it is stored.
 pub(crate) struct Entry {
@@ -99,7 +99,7 @@ impl<'a> Cursor<'a> {
                 Order::Forwards => (header.base_offset, position),
                 Order::Backwards => (u64::MAX - header.base_timestamp, u64::MAX - position),
             };
-            if Some(rank) > last_rank && selection.takes_some_of(&batch) {
+            if Some(rank) > last_rank && selection.matches_any_message(&batch) {
                 ranked.insert(
                     rank,
                     Entry { file: Rc::clone(&file), position, journal: None, header },
@@ -123,12 +123,12 @@ impl<'a> Cursor<'a> {
         let selection = Selection { offsets: self.remaining.clone(), ..self.selection.clone() };
         let (entries, one) = (&mut self.entries, std::slice::from_ref(partition));
         each_batch(session, one, &selection, order, &mut |_, at, batch| {
-            if selection.takes_some_of(&batch) {
+            if selection.matches_any_message(&batch) {
                 let file = match entries.back() {
                     Some(last) if last.file.path == at.path => Rc::clone(&last.file),
                     _ => Rc::new(match partition.segments.iter().find(|it| it.path == at.path) {
                         Some(segment) => segment.clone(),
-                        None => Segment::unnamed(at.path.to_owned(), Links::Refuse),
+                        None => Segment::unnamed(at.path.to_owned(), SymlinkPolicy::Refuse),
                     }),
                 };
                 let (position, journal, header) = (at.position, at.journal, *batch.header());
@@ -141,7 +141,7 @@ impl<'a> Cursor<'a> {
             (Some(last), Order::Backwards) => self.remaining.end = last.offsets().start,
             (None, _) => self.remaining = 0..0,
         }
-        self.pass_len = (pass_len * GROWTH).min(self.pass_len_max);
+        self.pass_len = (pass_len * PASS_GROWTH_FACTOR).min(self.pass_len_max);
         Ok(())
     }
 }

@@ -5,40 +5,40 @@ use std::path::Path;
 
 use corelog_format::{Manifest, Mark, SLOT_LEN, SlotError};
 
-use crate::failure::{Failure, Shown};
-use crate::scan::walk::Known;
+use crate::failure::{EscapedPath, Failure};
+use crate::scan::walk::SegmentFacts;
 use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
-use crate::source::{Access, Links, Source};
+use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// The durable mark of one partition, if it has a readable one.
 #[derive(Debug)]
-pub(crate) struct Durable {
+pub(crate) struct DurableState {
     manifest: Option<Manifest>,
 }
 
 /// What to say about a manifest that gives no mark although it is there.
 #[derive(Debug)]
-pub(crate) enum Doubt {
+pub(crate) enum ManifestProblem {
     /// Damaged in both slots: recovery treats the partition like one that has none.
     Damaged(String),
     /// Of a version that this program does not know; the segments may be newer as well.
     UnknownVersion(String),
 }
 
-impl Durable {
+impl DurableState {
     /// Nothing is known to be durable.
-    pub(crate) const fn nothing() -> Durable {
-        Durable { manifest: None }
+    pub(crate) const fn unknown() -> DurableState {
+        DurableState { manifest: None }
     }
 
     /// Reads `{dir}/manifest`. Read it before the segments: the mark only moves forward, so a live
     /// partition's files are never shorter than a mark that was read first.
-    pub(crate) fn read(dir: &Path) -> Result<(Durable, Option<Doubt>), Failure> {
-        let none = Durable::nothing();
+    pub(crate) fn read(dir: &Path) -> Result<(DurableState, Option<ManifestProblem>), Failure> {
+        let none = DurableState::unknown();
         // Never mapped: an engine rewrites the slots in place.
-        let access = Access::default();
-        let mut source = match Source::open(&dir.join("manifest"), Links::Refuse, access) {
+        let access = AccessOptions::default();
+        let mut source = match Source::open(&dir.join("manifest"), SymlinkPolicy::Refuse, access) {
             Ok(source) => source,
             Err(failure) if failure.is_not_found() => return Ok((none, None)),
             Err(failure) => return Err(failure),
@@ -48,19 +48,19 @@ impl Durable {
         let (slot_a, rest) = bytes.split_at(split);
         let slot_b = &rest[..rest.len().min(SLOT_LEN)];
         Ok(match Manifest::pick(slot_a, slot_b) {
-            Ok(Some((manifest, _))) => (Durable { manifest: Some(manifest) }, None),
+            Ok(Some((manifest, _))) => (DurableState { manifest: Some(manifest) }, None),
             Ok(None) => (none, None),
             Err(why @ SlotError::UnknownVersion { .. }) => {
-                (none, Some(Doubt::UnknownVersion(why.to_string())))
+                (none, Some(ManifestProblem::UnknownVersion(why.to_string())))
             }
-            Err(why) => (none, Some(Doubt::Damaged(why.to_string()))),
+            Err(why) => (none, Some(ManifestProblem::Damaged(why.to_string()))),
         })
     }
 
     /// Everything of `segment` below this file position was synced: all of it in the segments
     /// before the mark's (`u64::MAX`: however long they are), nothing in those behind it.
-    pub(crate) fn below(&self, segment: &Segment) -> u64 {
-        match self.beside_mark(segment) {
+    pub(crate) fn durable_len(&self, segment: &Segment) -> u64 {
+        match self.compare_with_mark(segment) {
             Some((Ordering::Less, _)) => u64::MAX,
             Some((Ordering::Equal, mark)) => mark.position,
             Some((Ordering::Greater, _)) | None => 0,
@@ -69,8 +69,8 @@ impl Durable {
 
     /// Everything of `segment` from this file position on was written by an engine, not adopted
     /// from the reference server; none of it where this is `u64::MAX`.
-    pub(crate) fn ours_from(&self, segment: &Segment) -> u64 {
-        match self.beside_mark(segment) {
+    pub(crate) fn engine_written_from(&self, segment: &Segment) -> u64 {
+        match self.compare_with_mark(segment) {
             Some((Ordering::Greater, _)) => 0,
             Some((Ordering::Equal, mark)) => mark.position,
             Some((Ordering::Less, _)) | None => u64::MAX,
@@ -79,13 +79,13 @@ impl Durable {
 
     /// Whether an engine stamped every batch of `segment`, so that their times rise from one to the
     /// next. The reference server's may go back, and without a manifest nobody knows.
-    pub(crate) fn times_rise_in(&self, segment: &Segment) -> bool {
+    pub(crate) fn has_increasing_timestamps(&self, segment: &Segment) -> bool {
         let adopted_end = self.manifest.as_ref().map(|manifest| manifest.adopted_end);
         adopted_end.is_some_and(|end| segment.named_offset.is_some_and(|first| first >= end))
     }
 
     /// Where `segment` stands beside the mark's.
-    fn beside_mark(&self, segment: &Segment) -> Option<(Ordering, Mark)> {
+    fn compare_with_mark(&self, segment: &Segment) -> Option<(Ordering, Mark)> {
         let mark = self.manifest?.mark;
         Some((segment.named_offset?.cmp(&mark.segment), mark))
     }
@@ -112,44 +112,54 @@ impl Durable {
 }
 
 /// What is known about a segment from its name, its place and the manifest.
-pub(crate) fn known(partition: &Partition, segment: &Segment, durable: &Durable) -> Known {
-    Known {
+pub(crate) fn segment_facts(
+    partition: &Partition,
+    segment: &Segment,
+    durable: &DurableState,
+) -> SegmentFacts {
+    SegmentFacts {
         partition_id: partition.id,
         first_offset: segment.named_offset,
-        durable_to: durable.below(segment),
-        time_rises_from: durable.ours_from(segment),
+        durable_to: durable.durable_len(segment),
+        time_rises_from: durable.engine_written_from(segment),
         is_export: segment.is_export,
     }
 }
 
 /// Reads the partition's manifest and says what is wrong with it. A partition without one is fine:
 /// the reference server writes none.
-pub(crate) fn load(session: &mut Session, dir: &Path) -> Result<Durable, Failure> {
+pub(crate) fn load(session: &mut Session, dir: &Path) -> Result<DurableState, Failure> {
     let path = dir.join("manifest");
-    match Durable::read(dir) {
-        Ok((durable, doubt)) => {
-            if let Some(doubt) = doubt {
-                tell_doubt(session, &path, &doubt)?;
+    match DurableState::read(dir) {
+        Ok((durable, problem)) => {
+            if let Some(problem) = problem {
+                report_manifest_problem(session, &path, &problem)?;
             }
             Ok(durable)
         }
         Err(failure) => {
             session.fail(failure)?;
-            Ok(Durable::nothing())
+            Ok(DurableState::unknown())
         }
     }
 }
 
 /// Reports why the manifest at `path` has no usable mark.
-pub(crate) fn tell_doubt(session: &mut Session, path: &Path, doubt: &Doubt) -> Result<(), Failure> {
-    match doubt {
-        Doubt::Damaged(why) => {
-            let path = Shown(path);
-            session.say(format_args!(
+pub(crate) fn report_manifest_problem(
+    session: &mut Session,
+    path: &Path,
+    problem: &ManifestProblem,
+) -> Result<(), Failure> {
+    match problem {
+        ManifestProblem::Damaged(why) => {
+            let path = EscapedPath(path);
+            session.report(format_args!(
                 "{path}: {why}; without a durable mark, damage at the end of a file is reported \
                  as a torn tail"
             ))
         }
-        Doubt::UnknownVersion(why) => session.fail(Failure::not_ours(path, why.clone())),
+        ManifestProblem::UnknownVersion(why) => {
+            session.fail(Failure::unusable_path(path, why.clone()))
+        }
     }
 }

@@ -10,38 +10,41 @@ use crate::source::Source;
 
 /// Where the headers end, and why.
 #[derive(Debug)]
-pub(crate) struct Hopped {
+pub(crate) struct HeaderScanEnd {
     /// File position behind the last batch.
     pub(crate) end: u64,
     /// What is there instead of a batch, unless it is the end of the file or zeros up to it.
-    pub(crate) broken: Option<FormatError>,
+    pub(crate) format_error: Option<FormatError>,
 }
 
 /// Calls `on` with each header and its file position.
 pub(crate) fn each_header(
     source: &mut Source,
     mut on: impl FnMut(u64, &BatchHeader),
-) -> Result<Hopped, Failure> {
+) -> Result<HeaderScanEnd, Failure> {
     let mut at = 0;
     while at < source.len() {
         let left = source.len() - at;
-        match whole_batch(source.window(at, BATCH_HEADER_LEN as u64)?, left) {
+        match parse_complete_batch_header(source.window(at, BATCH_HEADER_LEN as u64)?, left) {
             Ok(header) => {
                 on(at, &header);
                 at += header.batch_length;
             }
             Err(why) => {
                 refuse_newer_format(source, at)?;
-                let zeros = source.zeros_to_end(at)?;
-                if !zeros && source.was_in_motion()? {
+                let zeros = source.is_zero_to_end(at)?;
+                if !zeros && source.wait_if_being_written()? {
                     continue;
                 }
-                source.intact()?;
-                return Ok(Hopped { end: at, broken: (!zeros).then(|| why.inside(at)) });
+                source.check_not_truncated()?;
+                return Ok(HeaderScanEnd {
+                    end: at,
+                    format_error: (!zeros).then(|| why.inside(at)),
+                });
             }
         }
     }
-    Ok(Hopped { end: at, broken: None })
+    Ok(HeaderScanEnd { end: at, format_error: None })
 }
 
 /// Fails if the batch at `at` has a newer format. Only its checksums distinguish that from damage.
@@ -52,14 +55,14 @@ fn refuse_newer_format(source: &mut Source, at: u64) -> Result<(), Failure> {
     let mut scan = Scan::new(at, source.len(), 0, Expect::default());
     match scan.next(source.window(at, header.batch_length)?) {
         Step::Torn { why, .. } if why.is_newer_format() => {
-            Err(Failure::not_ours(source.path(), why.to_string()))
+            Err(Failure::unusable_path(source.path(), why.to_string()))
         }
         _ => Ok(()),
     }
 }
 
 /// The header at the front of `window`, if `left` bytes of the file are enough for its batch.
-fn whole_batch(window: &[u8], left: u64) -> Result<BatchHeader, FormatError> {
+fn parse_complete_batch_header(window: &[u8], left: u64) -> Result<BatchHeader, FormatError> {
     let header = BatchHeader::parse(window)?;
     if header.batch_length > left {
         let kind = FormatErrorKind::Truncated { needed: header.batch_length, have: left };

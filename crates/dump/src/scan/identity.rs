@@ -32,7 +32,7 @@ struct Record {
 /// The identities in one catalog.
 pub(super) struct Identities {
     /// The first incarnation that the catalog issued. Its copies have the same.
-    origin: u64,
+    first_incarnation: u64,
     /// By partition key.
     partitions: BTreeMap<u64, Record>,
     /// The keys and incarnations of deleted or purged partitions whose files may remain.
@@ -46,7 +46,8 @@ impl Identities {
 
     fn from_tables(read: &ReadTransaction) -> Result<Identities, Box<dyn Error>> {
         let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
-        let origin = meta.get("first_incarnation")?.ok_or("no first incarnation")?.value();
+        let first_incarnation =
+            meta.get("first_incarnation")?.ok_or("no first incarnation")?.value();
         let topics = read.open_table(TableDefinition::<u32, &[u8]>::new("topics"))?;
         let mut partitions = BTreeMap::new();
         for row in read.open_table(TableDefinition::<u64, &[u8]>::new("partitions"))?.iter()? {
@@ -54,9 +55,9 @@ impl Identities {
             let topic =
                 topics.get((key.value() >> 20) as u32)?.ok_or("a partition has no topic")?;
             let record = Record {
-                incarnation: number(record.value(), 8)?,
-                created_us: number(record.value(), 16)?,
-                topic_created_us: number(topic.value(), 8)?,
+                incarnation: read_u64(record.value(), 8)?,
+                created_us: read_u64(record.value(), 16)?,
+                topic_created_us: read_u64(topic.value(), 8)?,
             };
             partitions.insert(key.value(), record);
         }
@@ -69,7 +70,7 @@ impl Identities {
                 }
             }
         }
-        Ok(Identities { origin, partitions, tombstones })
+        Ok(Identities { first_incarnation, partitions, tombstones })
     }
 
     /// Whether this incarnation of the partition with `key` is being deleted.
@@ -89,7 +90,7 @@ impl Identities {
         let (ours, theirs) = (self.partitions.get(&key)?, other.partitions.get(&key)?);
         if [ours.incarnation, theirs.incarnation] != incarnations {
             None
-        } else if self.origin != other.origin {
+        } else if self.first_incarnation != other.first_incarnation {
             self.shares_a_partition_with(other).then_some(Replacement::Unspecified)
         } else if ours.topic_created_us != theirs.topic_created_us {
             Some(Replacement::Topic)
@@ -107,6 +108,6 @@ impl Identities {
     }
 }
 
-fn number(record: &[u8], at: usize) -> Result<u64, Box<dyn Error>> {
+fn read_u64(record: &[u8], at: usize) -> Result<u64, Box<dyn Error>> {
     Ok(u64::from_le_bytes(record.get(at..at + 8).ok_or("a record is too short")?.try_into()?))
 }

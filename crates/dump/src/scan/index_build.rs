@@ -6,8 +6,8 @@ use std::path::Path;
 use corelog_format::{BatchHeader, IndexEntry};
 
 use crate::failure::Failure;
-use crate::scan::walk::{Event, Flow, Known, walk};
-use crate::source::{Access, Links, Source};
+use crate::scan::walk::{Flow, SegmentFacts, WalkEvent, walk};
+use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// Bytes of log between two entries, as the engine has it by default.
 pub(crate) const STEP_BYTES: u64 = 64 << 10;
@@ -20,7 +20,7 @@ pub(crate) struct IndexBuilder {
 
 impl IndexBuilder {
     /// The batch at file position `at`.
-    pub(crate) fn batch(&mut self, at: u64, header: &BatchHeader) {
+    pub(crate) fn add_batch(&mut self, at: u64, header: &BatchHeader) {
         let last = self.entries.last();
         if last.is_none_or(|last| at / STEP_BYTES > last.position / STEP_BYTES) {
             self.entries.push(IndexEntry {
@@ -38,13 +38,13 @@ impl IndexBuilder {
 }
 
 /// The index of the log at `path`, whose lock is ours: of every batch in it that verifies, also behind damage.
-pub(crate) fn of_log(path: &Path, known: Known) -> Result<IndexBuilder, Failure> {
-    let access = Access { ours: true, ..Access::default() };
-    let mut source = Source::open_whole(path, Links::Refuse, access)?;
+pub(crate) fn build_for_log(path: &Path, known: SegmentFacts) -> Result<IndexBuilder, Failure> {
+    let access = AccessOptions { ignore_locks: true, ..AccessOptions::default() };
+    let mut source = Source::open_whole(path, SymlinkPolicy::Refuse, access)?;
     let mut index = IndexBuilder::default();
     walk(&mut source, known, &mut |event| {
-        if let Event::Batch { at, batch, .. } = event {
-            index.batch(at, batch.header());
+        if let WalkEvent::Batch { at, batch, .. } = event {
+            index.add_batch(at, batch.header());
         }
         Ok(Flow::Continue)
     })?;

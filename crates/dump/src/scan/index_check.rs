@@ -7,11 +7,11 @@ use corelog_format::{BatchHeader, INDEX_ENTRY_LEN, IndexEntry, first_nonzero};
 use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::scan::durable::Durable;
+use crate::scan::durable::DurableState;
 use crate::source::discover::Segment;
-use crate::source::{Access, Source};
+use crate::source::{AccessOptions, Source};
 
-const ENTRY: u64 = INDEX_ENTRY_LEN as u64;
+const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
 /// What an index is worth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(crate) enum IndexState {
 
 impl IndexState {
     /// The word in text output.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             IndexState::Ok => "ok",
             IndexState::Missing => "missing",
@@ -47,7 +47,7 @@ impl IndexState {
     }
 
     /// The state of the file itself, whether or not that state is normal.
-    pub(crate) const fn of_file(self) -> IndexState {
+    pub(crate) const fn file_state(self) -> IndexState {
         match self {
             IndexState::Pending { has_file: true } => IndexState::Stale,
             IndexState::Pending { has_file: false } => IndexState::Missing,
@@ -57,7 +57,7 @@ impl IndexState {
 
     /// Adds `index_pending` to a JSON object if the index is pending. The key `index` always
     /// describes [the file](IndexState::of_file).
-    pub(crate) fn flag(self, mut object: Value) -> Value {
+    pub(crate) fn add_pending_flag(self, mut object: Value) -> Value {
         if let IndexState::Pending { .. } = self {
             object["index_pending"] = true.into();
         }
@@ -70,9 +70,9 @@ impl IndexState {
 /// The engine keeps the active segment's index in memory, stores it from time to time and completes
 /// it at startup. The file is final only once the durable mark has moved to a later segment, so
 /// `durable` must have been read before the index. Retention deletes an index before its log.
-pub(crate) fn may_be_unfinished(segment: &Segment, durable: &Durable) -> bool {
+pub(crate) fn may_be_unfinished(segment: &Segment, durable: &DurableState) -> bool {
     let Some((base, mark)) = segment.named_offset.zip(durable.mark()) else { return false };
-    let start_now = || Durable::read(segment.path.parent()?).ok()?.0.first_retained();
+    let start_now = || DurableState::read(segment.path.parent()?).ok()?.0.first_retained();
     base >= mark.segment || start_now() > Some(base)
 }
 
@@ -81,50 +81,54 @@ pub(crate) fn may_be_unfinished(segment: &Segment, durable: &Durable) -> bool {
 #[derive(Debug)]
 pub(crate) struct IndexCheck<'a> {
     segment: &'a Segment,
-    durable: &'a Durable,
+    durable: &'a DurableState,
     source: Option<Source>,
     /// File position of the first entry not yet compared.
-    next: u64,
+    next_entry_position: u64,
     batches: u64,
     next_offset: u64,
     /// Entries at or behind this log position, before the next batch, point into damage: nothing
     /// can be said about them.
     damaged_from: Option<u64>,
     state: IndexState,
-    unreadable: Option<Failure>,
+    read_error: Option<Failure>,
 }
 
 impl<'a> IndexCheck<'a> {
     /// Opens the index of `segment`. An absent or unreadable file is a state, not an error. Call
     /// this before opening the log, so that a growing index does not appear to be ahead of it.
-    pub(crate) fn open(segment: &'a Segment, durable: &'a Durable, access: Access) -> Self {
-        let opened = Source::open(&beside(&segment.path), segment.links, access);
-        let (source, state, unreadable) = match opened {
+    pub(crate) fn open(
+        segment: &'a Segment,
+        durable: &'a DurableState,
+        access: AccessOptions,
+    ) -> Self {
+        let opened = Source::open(&index_path_of(&segment.path), segment.links, access);
+        let (source, state, read_error) = match opened {
             Ok(source) => (Some(source), IndexState::Ok, None),
             Err(failure) if failure.is_not_found() => (None, IndexState::Missing, None),
             Err(failure) => (None, IndexState::Bad, Some(failure)),
         };
-        let (next, batches, next_offset, damaged_from) = (0, 0, 0, None);
+        let (next_entry_position, batches, next_offset, damaged_from) = (0, 0, 0, None);
         IndexCheck {
             segment,
             durable,
             source,
-            next,
+            next_entry_position,
             batches,
             next_offset,
             damaged_from,
             state,
-            unreadable,
+            read_error,
         }
     }
 
     /// The next batch of the log.
-    pub(crate) fn batch(&mut self, at: u64, header: &BatchHeader) {
+    pub(crate) fn check_batch(&mut self, at: u64, header: &BatchHeader) {
         self.batches += 1;
         self.next_offset = header.end_offset().unwrap_or(u64::MAX);
         let damaged_from = self.damaged_from.take();
         let mut named = false;
-        while let Some(entry) = self.entry() {
+        while let Some(entry) = self.peek_entry() {
             if entry.position > at {
                 return;
             }
@@ -135,33 +139,33 @@ impl<'a> IndexCheck<'a> {
                 entry.position < at && damaged_from.is_some_and(|from| from <= entry.position);
             // Each batch once: an entry that stands twice was written by mistake.
             if !(is_this && !named || in_damage) {
-                self.state = self.contradicted(&entry);
+                self.state = self.classify_mismatch(&entry);
                 return;
             }
             named |= is_this;
-            self.next += ENTRY;
+            self.next_entry_position += ENTRY_BYTES;
         }
     }
 
     /// The state of an index whose next entry is not true: zeros up to the end are padding that
     /// nobody filled in, anything else is a lie.
-    fn contradicted(&mut self, entry: &IndexEntry) -> IndexState {
+    fn classify_mismatch(&mut self, entry: &IndexEntry) -> IndexState {
         let Some(source) = &mut self.source else { return self.state };
         if first_nonzero(&entry.encode()).is_some() {
             return IndexState::Bad;
         }
-        match source.zeros_to_end(self.next) {
+        match source.is_zero_to_end(self.next_entry_position) {
             Ok(true) => IndexState::Stale,
             Ok(false) => IndexState::Bad,
             Err(failure) => {
-                self.unreadable = Some(failure);
+                self.read_error = Some(failure);
                 IndexState::Bad
             }
         }
     }
 
     /// Damage at log position `at`.
-    pub(crate) fn damage(&mut self, at: u64) {
+    pub(crate) fn record_damage(&mut self, at: u64) {
         self.damaged_from = Some(at);
     }
 
@@ -169,15 +173,15 @@ impl<'a> IndexCheck<'a> {
     /// the index could not be read.
     pub(crate) fn finish(mut self, end: u64) -> (IndexState, Option<Failure>) {
         if let (Some(len), IndexState::Ok) = (self.source.as_ref().map(Source::len), self.state) {
-            self.state = match self.entry() {
+            self.state = match self.peek_entry() {
                 // Ahead of the log, as a crash leaves it, if both its fields say so.
                 Some(e) if e.position >= end && e.base_offset >= self.next_offset => {
                     IndexState::Stale
                 }
-                Some(entry) => self.contradicted(&entry),
+                Some(entry) => self.classify_mismatch(&entry),
                 // Empty beside batches it helps nobody; beside an empty log it is as it should be.
-                None if len < ENTRY && (len > 0 || self.batches > 0) => IndexState::Stale,
-                None if !len.is_multiple_of(ENTRY) => IndexState::Stale,
+                None if len < ENTRY_BYTES && (len > 0 || self.batches > 0) => IndexState::Stale,
+                None if !len.is_multiple_of(ENTRY_BYTES) => IndexState::Stale,
                 // Reading the entry may just have failed.
                 None => self.state,
             };
@@ -188,24 +192,24 @@ impl<'a> IndexCheck<'a> {
                 IndexState::Pending { has_file: false }
             }
             // If the log has lost durable batches, the index is stale for that reason.
-            IndexState::Stale if end >= self.durable.below(self.segment) && is_expected() => {
+            IndexState::Stale if end >= self.durable.durable_len(self.segment) && is_expected() => {
                 IndexState::Pending { has_file: true }
             }
             state => state,
         };
-        (state, self.unreadable)
+        (state, self.read_error)
     }
 
     /// The next entry, while there is one and comparing makes sense.
-    fn entry(&mut self) -> Option<IndexEntry> {
+    fn peek_entry(&mut self) -> Option<IndexEntry> {
         let (Some(source), IndexState::Ok) = (&mut self.source, self.state) else {
             return None;
         };
-        match source.window(self.next, ENTRY) {
+        match source.window(self.next_entry_position, ENTRY_BYTES) {
             Ok(window) => window.first_chunk().map(IndexEntry::decode),
             Err(failure) => {
                 self.state = IndexState::Bad;
-                self.unreadable = Some(failure);
+                self.read_error = Some(failure);
                 None
             }
         }
@@ -213,6 +217,6 @@ impl<'a> IndexCheck<'a> {
 }
 
 /// The path of the index that belongs to a log.
-pub(crate) fn beside(log: &Path) -> PathBuf {
+pub(crate) fn index_path_of(log: &Path) -> PathBuf {
     log.with_extension("index")
 }

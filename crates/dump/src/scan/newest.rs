@@ -8,12 +8,12 @@ use corelog_format::{Batch, UnverifiedBatch};
 use crate::failure::Failure;
 use crate::scan::cursor::{Cursor, Entry};
 use crate::scan::select::Selection;
-use crate::scan::visit::{At, OnBatch, Order, each_batch};
+use crate::scan::visit::{BatchLocation, OnBatch, Order, each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
 use crate::source::map::Pattern;
-use crate::source::{Access, Source};
+use crate::source::{AccessOptions, Source};
 
 const OPEN_FILES_MAX: usize = 128;
 /// An open file keeps a buffer for its largest batch, so all are closed after reading this much.
@@ -40,7 +40,12 @@ pub(crate) fn newest_first(
     let (mut files, mut retried) = (OpenFiles::default(), None);
     while let Some(((_, log), entry)) = heads.pop_last() {
         let Entry { ref file, position, journal, .. } = entry;
-        let at = At { path: &file.path, position, journal, names: logs[log].names.as_deref() };
+        let at = BatchLocation {
+            path: &file.path,
+            position,
+            journal,
+            names: logs[log].names.as_deref(),
+        };
         match files.read(&entry, session.access) {
             Ok(batch) => {
                 if on(session, at, batch)? == Flow::Stop {
@@ -48,7 +53,7 @@ pub(crate) fn newest_first(
                 }
             }
             Err(failure) if file.is_export || retried == Some((log, entry.offsets())) => {
-                session.fail_of(file, failure)?
+                session.fail_segment(file, failure)?
             }
             // An engine may have moved the batch out of the journal, or deleted its segment.
             Err(_) => {
@@ -79,21 +84,22 @@ struct OpenFiles {
 
 impl OpenFiles {
     /// Reads and verifies the batch of `entry` again.
-    fn read(&mut self, entry: &Entry, access: Access) -> Result<Batch<'_>, Failure> {
+    fn read(&mut self, entry: &Entry, access: AccessOptions) -> Result<Batch<'_>, Failure> {
         let Entry { file, position, header, .. } = entry;
         if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > READ_BYTES_MAX {
             *self = OpenFiles::default();
         }
         self.read_bytes += header.batch_length;
         if !self.sources.contains_key(&file.path) {
-            self.sources.insert(file.path.clone(), file.open(Access { map: false, ..access })?);
+            self.sources
+                .insert(file.path.clone(), file.open(AccessOptions { map: false, ..access })?);
         }
         let source = self.sources.get_mut(&file.path).expect("inserted above");
-        source.expect(Pattern::Sparse);
+        source.set_pattern(Pattern::Sparse);
         let bytes = source.window(*position, header.batch_length)?;
         match UnverifiedBatch::split_first(bytes).and_then(|(batch, _)| batch.verify_stored()) {
             Ok(batch) if batch.header() == header => Ok(batch),
-            _ => Err(Failure::not_ours(
+            _ => Err(Failure::unusable_path(
                 &file.path,
                 "changed while being read; run the command again",
             )),

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 /// A decimal number, or a hexadecimal one after `0x`. Underscores may group the digits.
-pub(crate) fn number(text: &str) -> Option<u128> {
+pub(crate) fn parse_number(text: &str) -> Option<u128> {
     let digits = text.trim().replace('_', "").to_ascii_lowercase();
     match digits.strip_prefix("0x") {
         Some(hex) => u128::from_str_radix(hex, 16).ok(),
@@ -11,20 +11,20 @@ pub(crate) fn number(text: &str) -> Option<u128> {
     }
 }
 
-fn number_u64(text: &str, what: &str) -> Result<u64, String> {
-    let number = number(text).and_then(|number| u64::try_from(number).ok());
+fn parse_u64(text: &str, what: &str) -> Result<u64, String> {
+    let number = parse_number(text).and_then(|number| u64::try_from(number).ok());
     number
         .ok_or_else(|| format!("{text:?} is not {what}; use a 64-bit number such as 256 or 0x100"))
 }
 
 /// One offset.
 pub(crate) fn offset(text: &str) -> Result<u64, String> {
-    number_u64(text, "an offset")
+    parse_u64(text, "an offset")
 }
 
 /// A byte position, with or without the `@` that `show` prints before it.
 pub(crate) fn position(text: &str) -> Result<u64, String> {
-    number_u64(text.strip_prefix('@').unwrap_or(text), "a byte position")
+    parse_u64(text.strip_prefix('@').unwrap_or(text), "a byte position")
 }
 
 /// Offsets from `start` up to, not including, `end`. `u64::MAX` as the end leaves nothing out: no
@@ -35,16 +35,16 @@ pub(crate) fn offsets(text: &str) -> Result<Range<u64>, String> {
             let one = offset(text)?;
             Ok(one..one.saturating_add(1))
         }
-        Some((start, end)) => ordered(open(start, 0)?..open(end, u64::MAX)?),
+        Some((start, end)) => check_order(parse_bound(start, 0)?..parse_bound(end, u64::MAX)?),
     }
 }
 
 /// One end of a range, which may be left open.
-fn open(text: &str, open: u64) -> Result<u64, String> {
-    if text.trim().is_empty() { Ok(open) } else { offset(text) }
+fn parse_bound(text: &str, default: u64) -> Result<u64, String> {
+    if text.trim().is_empty() { Ok(default) } else { offset(text) }
 }
 
-fn ordered(range: Range<u64>) -> Result<Range<u64>, String> {
+fn check_order(range: Range<u64>) -> Result<Range<u64>, String> {
     if range.start > range.end {
         return Err(format!("the range start {} is after its end {}", range.start, range.end));
     }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_of_offsets() {
+    fn offset_ranges_are_parsed_and_invalid_ones_rejected() {
         assert_eq!(offsets("3..7"), Ok(3..7));
         assert_eq!(offsets("3.."), Ok(3..u64::MAX));
         assert_eq!(offsets("..7"), Ok(0..7));

@@ -11,10 +11,10 @@ use corelog_format::{
     OFFSET_RECORD_LEN, OffsetEntry, OffsetRecord, OffsetTable, SLOT_LEN, SlotError,
 };
 
-use crate::failure::{Shown, is_missing};
+use crate::failure::{EscapedPath, is_missing};
 use crate::scan::catalog::{self, Catalog};
 use crate::source::discover::INCOMPLETE_RESTORE_FILE;
-use crate::source::live::{self, Held};
+use crate::source::live::{self, FlockStatus};
 
 /// No offset table is longer: two slots of 16 MiB.
 const TABLE_BYTES_MAX: u64 = 32 << 20;
@@ -23,7 +23,7 @@ const OFFSET_FILES_MAX: usize = 100_000;
 
 /// How one slot of a record is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum SlotIs {
+pub(crate) enum SlotState {
     /// Never written.
     Empty,
     /// Valid, with this sequence.
@@ -34,38 +34,38 @@ pub(crate) enum SlotIs {
 
 /// A record of two slots: what is there, and the value that counts.
 #[derive(Debug)]
-pub(crate) enum Stored<T> {
+pub(crate) enum StoredRecord<T> {
     /// There is no such file.
     Missing,
     /// The file cannot be read, in words.
     Unreadable(String),
     /// There is one: slots A and B.
-    Slots([SlotIs; 2], Option<T>),
+    Slots([SlotState; 2], Option<T>),
 }
 
-impl<T> Stored<T> {
+impl<T> StoredRecord<T> {
     /// The word in every output.
-    pub(crate) fn word(&self) -> &'static str {
+    pub(crate) fn state_name(&self) -> &'static str {
         match self {
-            Stored::Missing => "missing",
-            Stored::Unreadable(_) => "unreadable",
-            Stored::Slots(_, Some(_)) => "ok",
-            Stored::Slots([SlotIs::Empty, SlotIs::Empty], None) => "empty",
-            Stored::Slots(_, None) => "damaged",
+            StoredRecord::Missing => "missing",
+            StoredRecord::Unreadable(_) => "unreadable",
+            StoredRecord::Slots(_, Some(_)) => "ok",
+            StoredRecord::Slots([SlotState::Empty, SlotState::Empty], None) => "empty",
+            StoredRecord::Slots(_, None) => "damaged",
         }
     }
 
     /// What is wrong with it, in words.
-    pub(crate) fn troubles(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         match self {
-            Stored::Missing => Vec::new(),
-            Stored::Unreadable(why) => vec![why.clone()],
-            Stored::Slots(slots, _) => {
+            StoredRecord::Missing => Vec::new(),
+            StoredRecord::Unreadable(why) => vec![why.clone()],
+            StoredRecord::Slots(slots, _) => {
                 let slots = slots.iter().zip(["A", "B"]);
                 slots
                     .filter_map(|(slot, name)| match slot {
-                        SlotIs::Damaged(why) => Some(format!("slot {name}: {why}")),
-                        SlotIs::Empty | SlotIs::Valid(_) => None,
+                        SlotState::Damaged(why) => Some(format!("slot {name}: {why}")),
+                        SlotState::Empty | SlotState::Valid(_) => None,
                     })
                     .collect()
             }
@@ -74,12 +74,12 @@ impl<T> Stored<T> {
 
     /// True if the file holds something and no slot of it can be used.
     pub(crate) fn is_lost(&self) -> bool {
-        self.value().is_none() && !self.troubles().is_empty()
+        self.value().is_none() && !self.problems().is_empty()
     }
 
     pub(crate) fn value(&self) -> Option<&T> {
         match self {
-            Stored::Slots(_, value) => value.as_ref(),
+            StoredRecord::Slots(_, value) => value.as_ref(),
             _ => None,
         }
     }
@@ -92,34 +92,39 @@ impl<T> Stored<T> {
         half: impl Fn(usize) -> usize,
         pick: impl Fn(&[u8], &[u8]) -> Result<Option<T>, SlotError>,
         sequence: impl Fn(&T) -> u64,
-    ) -> Stored<T> {
-        let bytes = match content(path, len_max) {
+    ) -> StoredRecord<T> {
+        let bytes = match read_small_file(path, len_max) {
             Ok(Some(bytes)) => bytes,
-            Ok(None) => return Stored::Missing,
-            Err(error) => return Stored::Unreadable(format!("cannot be read: {error}")),
+            Ok(None) => return StoredRecord::Missing,
+            Err(error) => return StoredRecord::Unreadable(format!("cannot be read: {error}")),
         };
         let (a, b) = bytes.split_at(half(bytes.len()).min(bytes.len()));
         let b = &b[..b.len().min(a.len())];
         let zeros = |len| vec![0; len];
         let alone = |picked: Result<Option<T>, SlotError>, of: usize| match picked {
-            Ok(None) => SlotIs::Empty,
-            Ok(Some(record)) => SlotIs::Valid(sequence(&record)),
-            Err(SlotError::BothDamaged { faults, .. }) => SlotIs::Damaged(faults[of].to_string()),
-            Err(other) => SlotIs::Damaged(other.to_string()),
+            Ok(None) => SlotState::Empty,
+            Ok(Some(record)) => SlotState::Valid(sequence(&record)),
+            Err(SlotError::BothDamaged { faults, .. }) => {
+                SlotState::Damaged(faults[of].to_string())
+            }
+            Err(other) => SlotState::Damaged(other.to_string()),
         };
         let slots = [alone(pick(a, &zeros(a.len())), 0), alone(pick(&zeros(b.len()), b), 1)];
-        Stored::Slots(slots, pick(a, b).ok().flatten())
+        StoredRecord::Slots(slots, pick(a, b).ok().flatten())
     }
 }
 
 /// The content of a small regular file; `None` where there is none. Links are not followed.
-pub(crate) fn content(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_small_file(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
     match fs::symlink_metadata(path) {
         Err(error) if is_missing(&error) => return Ok(None),
         Err(error) => return Err(error),
-        Ok(about) if !about.is_file() => return Err(io::Error::other("not a regular file")),
-        Ok(about) if about.len() > len_max => {
-            return Err(io::Error::other(format!("{} bytes, too long for a record", about.len())));
+        Ok(metadata) if !metadata.is_file() => return Err(io::Error::other("not a regular file")),
+        Ok(metadata) if metadata.len() > len_max => {
+            return Err(io::Error::other(format!(
+                "{} bytes, too long for a record",
+                metadata.len()
+            )));
         }
         Ok(_) => {}
     }
@@ -129,13 +134,19 @@ pub(crate) fn content(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> 
 }
 
 /// The manifest of the partition in `dir`.
-pub(crate) fn manifest(dir: &Path) -> Stored<Manifest> {
+pub(crate) fn read_manifest(dir: &Path) -> StoredRecord<Manifest> {
     let pick = |a: &[u8], b: &[u8]| Ok(Manifest::pick(a, b)?.map(|(manifest, _)| manifest));
-    Stored::read(&dir.join("manifest"), 1 << 20, |_| SLOT_LEN, pick, |manifest| manifest.sequence)
+    StoredRecord::read(
+        &dir.join("manifest"),
+        1 << 20,
+        |_| SLOT_LEN,
+        pick,
+        |manifest| manifest.sequence,
+    )
 }
 
 /// What consumers have stored in the partition in `dir`.
-pub(crate) fn offset_table(dir: &Path) -> Stored<OffsetTable> {
+pub(crate) fn read_offset_table(dir: &Path) -> StoredRecord<OffsetTable> {
     // Judged together the slots have one length, which alone only the file's half tells.
     let pick = |a: &[u8], b: &[u8]| {
         let len = a.len().max(b.len());
@@ -144,7 +155,7 @@ pub(crate) fn offset_table(dir: &Path) -> Stored<OffsetTable> {
         Ok(OffsetTable::pick(&file)?.map(|(table, ..)| table))
     };
     let path = dir.join("consumer_offsets");
-    Stored::read(&path, TABLE_BYTES_MAX, |len| len / 2, pick, |table| table.sequence)
+    StoredRecord::read(&path, TABLE_BYTES_MAX, |len| len / 2, pick, |table| table.sequence)
 }
 
 /// The reference server's files of stored offsets in `dir`: how many can be read, how far they
@@ -155,11 +166,11 @@ pub(crate) struct ReferenceOffsets {
     pub(crate) highest: Option<u64>,
     /// Those whose file is named by an id.
     pub(crate) entries: Vec<OffsetEntry>,
-    pub(crate) troubles: Vec<String>,
+    pub(crate) problems: Vec<String>,
 }
 
 /// Reads `offsets/consumers` and `offsets/groups`.
-pub(crate) fn reference_offsets(dir: &Path) -> ReferenceOffsets {
+pub(crate) fn read_reference_offsets(dir: &Path) -> ReferenceOffsets {
     let mut found = ReferenceOffsets::default();
     for (kind, owner) in
         [("consumers", ConsumerKind::Consumer), ("groups", ConsumerKind::ConsumerGroup)]
@@ -171,8 +182,9 @@ pub(crate) fn reference_offsets(dir: &Path) -> ReferenceOffsets {
         paths.sort();
         for path in paths {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let mut trouble = |why: String| found.troubles.push(format!("{kind}/{name}: {why}"));
-            match content(&path, 2 * OFFSET_RECORD_LEN as u64) {
+            let mut add_problem =
+                |why: String| found.problems.push(format!("{kind}/{name}: {why}"));
+            match read_small_file(&path, 2 * OFFSET_RECORD_LEN as u64) {
                 Ok(Some(bytes)) => match OffsetRecord::decode(&bytes) {
                     Ok(record) => {
                         found.files += 1;
@@ -180,10 +192,10 @@ pub(crate) fn reference_offsets(dir: &Path) -> ReferenceOffsets {
                         found.entries.extend(name.parse().map(entry));
                         found.highest = found.highest.max(Some(record.offset));
                     }
-                    Err(why) => trouble(why.to_string()),
+                    Err(why) => add_problem(why.to_string()),
                 },
                 Ok(None) => {}
-                Err(error) => trouble(format!("cannot be read: {error}")),
+                Err(error) => add_problem(format!("cannot be read: {error}")),
             }
         }
     }
@@ -202,10 +214,10 @@ pub(crate) fn is_lost(dir: &Path) -> bool {
 
 /// The files of a data directory beside its streams.
 #[derive(Debug)]
-pub(crate) struct Home {
+pub(crate) struct DataDirFiles {
     pub(crate) path: PathBuf,
-    pub(crate) lock: Lock,
-    pub(crate) clock: Stored<ClockRecord>,
+    pub(crate) lock: LockFileState,
+    pub(crate) clock: StoredRecord<ClockRecord>,
     /// Bytes of the catalog; `None` where there is none.
     pub(crate) catalog_bytes: Option<u64>,
     /// What is wrong with the catalog.
@@ -221,27 +233,27 @@ pub(crate) struct Home {
 #[error(
     "{}: incomplete backup (it contains {}); unless the backup is still running, delete it and \
      take a new one",
-    Shown(.0),
+    EscapedPath(.0),
     INCOMPLETE_BACKUP_FILE
 )]
 pub(crate) struct IncompleteBackup(PathBuf);
 
 impl IncompleteBackup {
     /// The data directory `home`, if it is one.
-    pub(crate) fn at(home: &Path) -> Option<IncompleteBackup> {
-        let is_marked = fs::symlink_metadata(home.join(INCOMPLETE_BACKUP_FILE)).is_ok();
-        is_marked.then(|| IncompleteBackup(home.to_path_buf()))
+    pub(crate) fn at(dir: &Path) -> Option<IncompleteBackup> {
+        let is_marked = fs::symlink_metadata(dir.join(INCOMPLETE_BACKUP_FILE)).is_ok();
+        is_marked.then(|| IncompleteBackup(dir.to_path_buf()))
     }
 }
 
 /// The incomplete backup that the partition in `dir` belongs to, if any.
-pub(crate) fn incomplete_backup_around(dir: &Path) -> Option<IncompleteBackup> {
+pub(crate) fn enclosing_incomplete_backup(dir: &Path) -> Option<IncompleteBackup> {
     IncompleteBackup::at(&data_dir(dir)?)
 }
 
 /// The lock file of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lock {
+pub(crate) enum LockFileState {
     /// No engine was ever here.
     Missing,
     /// No engine that this process may see has it open.
@@ -250,13 +262,13 @@ pub(crate) enum Lock {
     Held,
 }
 
-impl Lock {
+impl LockFileState {
     /// The word in every output.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
-            Lock::Missing => "missing",
-            Lock::Free => "free",
-            Lock::Held => "held",
+            LockFileState::Missing => "missing",
+            LockFileState::Free => "free",
+            LockFileState::Held => "held",
         }
     }
 }
@@ -265,10 +277,11 @@ impl Lock {
 pub(crate) fn data_dir(dir: &Path) -> Option<PathBuf> {
     // A partition that is a link to another disk shows its place only in the path as given.
     let spellings = [std::path::absolute(dir), fs::canonicalize(dir)];
-    fs::canonicalize(spellings.into_iter().flatten().find_map(|dir| six_above(&dir))?).ok()
+    fs::canonicalize(spellings.into_iter().flatten().find_map(|dir| data_dir_from_layout(&dir))?)
+        .ok()
 }
 
-fn six_above(dir: &Path) -> Option<PathBuf> {
+fn data_dir_from_layout(dir: &Path) -> Option<PathBuf> {
     let mut names = dir.ancestors().skip(1).step_by(2);
     let levels = ["partitions", "topics", "streams"];
     let fits = levels
@@ -278,33 +291,40 @@ fn six_above(dir: &Path) -> Option<PathBuf> {
 }
 
 /// What stands in the data directory at `path`; `None` where it has none of an engine's files.
-pub(crate) fn home(path: &Path) -> Option<Home> {
+pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
     let about = |name: &str| fs::symlink_metadata(path.join(name)).ok();
     let lock = match about("LOCK") {
-        None => Lock::Missing,
-        Some(_) if live::held_at(&path.join("LOCK")) == Held::Yes => Lock::Held,
-        Some(_) => Lock::Free,
+        None => LockFileState::Missing,
+        Some(_) if live::flock_status_at(&path.join("LOCK")) == FlockStatus::Locked => {
+            LockFileState::Held
+        }
+        Some(_) => LockFileState::Free,
     };
     let pick = |a: &[u8], b: &[u8]| Ok(ClockRecord::pick(a, b)?.map(|(clock, _)| clock));
-    let clock =
-        Stored::read(&path.join("clock"), 1 << 20, |_| SLOT_LEN, pick, |clock| clock.sequence);
+    let clock = StoredRecord::read(
+        &path.join("clock"),
+        1 << 20,
+        |_| SLOT_LEN,
+        pick,
+        |clock| clock.sequence,
+    );
     let catalog_bytes = about("catalog.redb").map(|about| about.len());
     let is_restoring = about(INCOMPLETE_RESTORE_FILE).is_some();
-    let is_engines = lock != Lock::Missing
+    let is_engines = lock != LockFileState::Missing
         || catalog_bytes.is_some()
         || about(JOURNAL_DIR).is_some()
         || about(OWNER_FILE).is_some()
         || is_restoring
-        || !matches!(clock, Stored::Missing);
+        || !matches!(clock, StoredRecord::Missing);
     let incomplete = IncompleteBackup::at(path);
     (is_engines || incomplete.is_some()).then(|| {
         // A backup or restore gets its catalog last, so a missing one is no separate finding.
         let listed = match incomplete.is_some() || is_restoring {
             true => Ok(Catalog::default()),
-            false => catalog::read(&path.join("catalog.redb"), lock == Lock::Held),
+            false => catalog::read(&path.join("catalog.redb"), lock == LockFileState::Held),
         };
         let (catalog, catalog_damage) = (listed.clone().unwrap_or_default(), listed.err());
-        Home {
+        DataDirFiles {
             path: path.to_path_buf(),
             lock,
             clock,
@@ -321,17 +341,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_knows_its_data_directory() {
+    fn the_data_directory_is_found_from_a_partition_path() {
         let root = std::env::temp_dir().join(format!("corelog-dump-home-{}", std::process::id()));
         let dir = root.join("streams/1/topics/2/partitions/3");
         fs::create_dir_all(&dir).expect("directories");
         let root = fs::canonicalize(&root).expect("it is there");
         assert_eq!(data_dir(&dir).as_deref(), Some(&*root));
         assert_eq!(data_dir(dir.parent().expect("a parent")), None);
-        assert!(home(&root).is_none(), "nothing of an engine is there");
+        assert!(read_data_dir_files(&root).is_none(), "nothing of an engine is there");
         fs::write(root.join("LOCK"), b"").expect("written");
-        let home = home(&root).expect("an engine was there");
-        assert_eq!((home.lock, home.clock.word()), (Lock::Free, "missing"));
+        let home = read_data_dir_files(&root).expect("an engine was there");
+        assert_eq!((home.lock, home.clock.state_name()), (LockFileState::Free, "missing"));
         fs::remove_dir_all(&root).expect("removed");
     }
 }

@@ -8,14 +8,14 @@ use corelog_format::{
 use crate::failure::Failure;
 use crate::source::Source;
 
-const HEADER: u64 = BATCH_HEADER_LEN as u64;
-const FRAME: u64 = FRAME_HEADER_LEN as u64;
+const HEADER_BYTES: u64 = BATCH_HEADER_LEN as u64;
+const FRAME_HEADER_BYTES: u64 = FRAME_HEADER_LEN as u64;
 
 /// The answer of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum ResyncResult {
     /// A batch that verifies and goes on from the anchor begins here.
-    At(u64),
+    FoundAt(u64),
     /// There is none up to the end of the file.
     None,
     /// The work allowed for this file is used up. Nothing at or behind this position was looked at.
@@ -24,17 +24,20 @@ pub(crate) enum Next {
 
 /// The work that the searches in one file may spend.
 #[derive(Debug)]
-pub(crate) struct Effort {
+pub(crate) struct ResyncBudget {
     /// On what turns out to be no batch.
-    misses: SearchBudget,
+    false_candidates: SearchBudget,
     /// On what is a batch and may not be the log's. Where it is used up the first one counts.
-    doubts: SearchBudget,
+    ambiguous_candidates: SearchBudget,
 }
 
-impl Effort {
+impl ResyncBudget {
     /// That of a file of `len` bytes.
-    pub(crate) fn of_file(len: u64) -> Effort {
-        Effort { misses: SearchBudget::of_file(len), doubts: SearchBudget::of_file(len) }
+    pub(crate) fn of_file(len: u64) -> ResyncBudget {
+        ResyncBudget {
+            false_candidates: SearchBudget::of_file(len),
+            ambiguous_candidates: SearchBudget::of_file(len),
+        }
     }
 }
 
@@ -56,145 +59,161 @@ impl Effort {
 ///    were is in none of its payloads. Of the rest what has not the offset that the lost bytes leave
 ///    to it counts where batches lead from it to the end of the file, and otherwise only if nothing
 ///    better comes.
-pub(crate) fn find(
+pub(crate) fn find_next_batch(
     source: &mut Source,
     mut from: u64,
     anchor: Option<Anchor>,
-    effort: &mut Effort,
-) -> Result<Next, Failure> {
-    let misses = &mut effort.misses;
+    budget: &mut ResyncBudget,
+) -> Result<ResyncResult, Failure> {
+    let misses = &mut budget.false_candidates;
     loop {
-        let here = whole_batch(source, from, misses)?;
-        if here.is_some_and(|header| goes_on(&header, anchor)) {
-            return Ok(Next::At(from));
+        let here = verified_batch(source, from, misses)?;
+        if here.is_some_and(|header| may_follow_anchor(&header, anchor)) {
+            return Ok(ResyncResult::FoundAt(from));
         }
         match here {
             Some(elsewhere) => from += elsewhere.batch_length,
             None => break,
         }
     }
-    let there = header_at(source, from, anchor)?;
-    if let Some(there) = there {
-        let (next, due) = (from + there.batch_length, anchor.map(|anchor| anchor.next_offset));
-        let follower = verifies(source, next, anchor, misses)?.map(|header| header.base_offset);
-        if follower.is_some() && (follower == there.end_offset() || follower == due) {
-            return Ok(Next::At(next));
+    let damaged_header = header_at(source, from, anchor)?;
+    if let Some(damaged_header) = damaged_header {
+        let (next, expected_offset) =
+            (from + damaged_header.batch_length, anchor.map(|anchor| anchor.next_offset));
+        let follower =
+            verified_successor(source, next, anchor, misses)?.map(|header| header.base_offset);
+        if follower.is_some()
+            && (follower == damaged_header.end_offset() || follower == expected_offset)
+        {
+            return Ok(ResyncResult::FoundAt(next));
         }
     }
     // It speaks for what follows it only where it states this place.
-    let is_due = |header: &BatchHeader| anchor.is_none_or(|a| a.next_offset == header.base_offset);
-    let header = there.filter(is_due);
-    let frames_end = behind_frames(source, from, header, misses)?;
-    if frames_end > from && verifies(source, frames_end, anchor, misses)?.is_some() {
-        return Ok(Next::At(frames_end));
+    let has_expected_offset =
+        |header: &BatchHeader| anchor.is_none_or(|a| a.next_offset == header.base_offset);
+    let header = damaged_header.filter(has_expected_offset);
+    let frames_end = end_of_frames(source, from, header, misses)?;
+    if frames_end > from && verified_successor(source, frames_end, anchor, misses)?.is_some() {
+        return Ok(ResyncResult::FoundAt(frames_end));
     }
     // A length that leads out of the file says nothing: then the frames have to.
     let stated_end = header.map(|header| from + header.batch_length);
-    let next_begins = stated_end.filter(|end| *end <= source.len()).unwrap_or(from);
-    let damaged = Damaged { from, own_end: frames_end.max(next_begins), next_begins };
-    search(source, damaged, anchor, effort)
+    let next_batch_at = stated_end.filter(|end| *end <= source.len()).unwrap_or(from);
+    let damaged = DamagedBatch { from, known_end: frames_end.max(next_batch_at), next_batch_at };
+    search_bytewise(source, damaged, anchor, budget)
 }
 
 /// A damaged batch, as far as its bytes are known.
 #[derive(Debug, Clone, Copy)]
-struct Damaged {
+struct DamagedBatch {
     from: u64,
     /// Up to here everything is a part of it.
-    own_end: u64,
+    known_end: u64,
     /// Where the next one begins, if its header says so; else its own first byte.
-    next_begins: u64,
+    next_batch_at: u64,
 }
 
 /// The first batch behind the first byte of the damaged one.
-fn search(
+fn search_bytewise(
     source: &mut Source,
-    damaged: Damaged,
+    damaged: DamagedBatch,
     anchor: Option<Anchor>,
-    effort: &mut Effort,
-) -> Result<Next, Failure> {
+    budget: &mut ResyncBudget,
+) -> Result<ResyncResult, Failure> {
     let from = damaged.from;
     let mut at = from.saturating_add(1);
-    let mut doubtful = None;
+    let mut first_ambiguous = None;
     loop {
         at = source.next_data(at);
         let begun = at;
-        if source.len().saturating_sub(at) < HEADER {
-            return Ok(doubtful.map_or(Next::None, Next::At));
+        if source.len().saturating_sub(at) < HEADER_BYTES {
+            return Ok(first_ambiguous.map_or(ResyncResult::None, ResyncResult::FoundAt));
         }
-        let window = source.window(at, HEADER)?;
+        let window = source.window(at, HEADER_BYTES)?;
         match next_any_header(window) {
-            None => at += window.len() as u64 - (HEADER - 1),
+            None => at += window.len() as u64 - (HEADER_BYTES - 1),
             Some((candidate, _)) => {
                 at += candidate as u64;
-                let header = verifies(source, at, anchor, &mut effort.misses)?;
+                let header = verified_successor(source, at, anchor, &mut budget.false_candidates)?;
                 let found = header.map(|header| Candidate { damaged, at, header });
-                at = match found.map(|found| found.is(source, anchor, effort)).transpose()? {
+                at = match found.map(|found| found.classify(source, anchor, budget)).transpose()? {
                     None => at + 1,
-                    Some(Is::TheLogs) => return Ok(Next::At(at)),
-                    Some(Is::Carried { end }) => end,
-                    Some(Is::Doubtful { end }) => {
-                        doubtful.get_or_insert(at);
+                    Some(CandidateKind::LogBatch) => return Ok(ResyncResult::FoundAt(at)),
+                    Some(CandidateKind::Embedded { end }) => end,
+                    Some(CandidateKind::Ambiguous { end }) => {
+                        first_ambiguous.get_or_insert(at);
                         end
                     }
                 };
             }
         }
-        if let Some(first) = doubtful {
-            effort.doubts.charge(at - begun);
+        if let Some(first) = first_ambiguous {
+            budget.ambiguous_candidates.charge(at - begun);
             // No batch is longer: what carries others has ended by then.
-            if effort.doubts.is_used_up() || at - from > BATCH_BYTES_MAX {
-                return Ok(Next::At(first));
+            if budget.ambiguous_candidates.is_used_up() || at - from > BATCH_BYTES_MAX {
+                return Ok(ResyncResult::FoundAt(first));
             }
         }
-        if effort.misses.is_used_up() {
-            return Ok(doubtful.map_or(Next::GaveUp(at), Next::At));
+        if budget.false_candidates.is_used_up() {
+            return Ok(first_ambiguous.map_or(ResyncResult::GaveUp(at), ResyncResult::FoundAt));
         }
     }
 }
 
 /// A batch at `at` that verifies, behind a damaged one.
 struct Candidate {
-    damaged: Damaged,
+    damaged: DamagedBatch,
     at: u64,
     header: BatchHeader,
 }
 
 /// What a batch behind damage is.
-enum Is {
+enum CandidateKind {
     /// One of the log: its offset is one that the lost bytes leave to it, batches lead from it to
     /// the end of the file, or out of what it would be a part of, or no payload can begin there.
-    TheLogs,
+    LogBatch,
     /// In a payload, all of it and those that follow it up to here.
-    Carried { end: u64 },
+    Embedded { end: u64 },
     /// It may be either; it and those that follow it end here.
-    Doubtful { end: u64 },
+    Ambiguous { end: u64 },
 }
 
 impl Candidate {
-    fn is(
+    fn classify(
         &self,
         source: &mut Source,
         anchor: Option<Anchor>,
-        effort: &mut Effort,
-    ) -> Result<Is, Failure> {
-        let Candidate { damaged: Damaged { from, own_end, next_begins }, at, header } = self;
-        if let Some(end) = self.payload_end(source, &mut effort.misses)? {
-            return Ok(Is::Carried { end });
+        budget: &mut ResyncBudget,
+    ) -> Result<CandidateKind, Failure> {
+        let Candidate { damaged: DamagedBatch { from, known_end, next_batch_at }, at, header } =
+            self;
+        if let Some(end) = self.payload_end(source, &mut budget.false_candidates)? {
+            return Ok(CandidateKind::Embedded { end });
         }
-        if at < own_end {
-            let end = run_end(source, *at, header, own_end + 1)?;
-            return Ok(if end > *own_end { Is::TheLogs } else { Is::Carried { end } });
+        if at < known_end {
+            let end = consecutive_batches_end(source, *at, header, known_end + 1)?;
+            return Ok(if end > *known_end {
+                CandidateKind::LogBatch
+            } else {
+                CandidateKind::Embedded { end }
+            });
         }
-        if !may_be_payload(at - next_begins) {
-            return Ok(Is::TheLogs);
+        if !may_be_payload(at - next_batch_at) {
+            return Ok(CandidateKind::LogBatch);
         }
-        let doubting = !effort.doubts.is_used_up();
-        let Some(anchor) = anchor.filter(|_| doubting) else { return Ok(Is::TheLogs) };
+        let has_budget = !budget.ambiguous_candidates.is_used_up();
+        let Some(anchor) = anchor.filter(|_| has_budget) else {
+            return Ok(CandidateKind::LogBatch);
+        };
         if anchor.classify(header, at - from) == Continuity::Follows {
-            return Ok(Is::TheLogs);
+            return Ok(CandidateKind::LogBatch);
         }
-        let end = run_end(source, *at, header, u64::MAX)?;
-        Ok(if source.zeros_to_end(end)? { Is::TheLogs } else { Is::Doubtful { end } })
+        let end = consecutive_batches_end(source, *at, header, u64::MAX)?;
+        Ok(if source.is_zero_to_end(end)? {
+            CandidateKind::LogBatch
+        } else {
+            CandidateKind::Ambiguous { end }
+        })
     }
 
     /// The end of the frame whose payload it begins, if that frame is whole.
@@ -203,12 +222,15 @@ impl Candidate {
         source: &mut Source,
         misses: &mut SearchBudget,
     ) -> Result<Option<u64>, Failure> {
-        let Some(begins) = self.at.checked_sub(FRAME).filter(|begins| *begins >= self.damaged.from)
+        let Some(begins) =
+            self.at.checked_sub(FRAME_HEADER_BYTES).filter(|begins| *begins >= self.damaged.from)
         else {
             return Ok(None);
         };
-        let stated = Frame::stated(source.window(begins, FRAME)?).map(|(_, len)| len);
-        let holds = |len: &u64| (FRAME + self.header.batch_length..=BATCH_BYTES_MAX).contains(len);
+        let stated = Frame::stated(source.window(begins, FRAME_HEADER_BYTES)?).map(|(_, len)| len);
+        let holds = |len: &u64| {
+            (FRAME_HEADER_BYTES + self.header.batch_length..=BATCH_BYTES_MAX).contains(len)
+        };
         let Some(len) = stated.filter(holds) else { return Ok(None) };
         if Frame::whole(source.window(begins, len)?).is_some() {
             return Ok(Some(begins + len));
@@ -220,7 +242,7 @@ impl Candidate {
 
 /// Where the batches end that follow one another from the one at `at` on, which has this header; of
 /// those that reach `enough` the first.
-fn run_end(
+fn consecutive_batches_end(
     source: &mut Source,
     at: u64,
     header: &BatchHeader,
@@ -243,7 +265,7 @@ fn run_end(
 /// The header of the batch at `at`, if it verifies and is as expected.
 fn batch_at(source: &mut Source, at: u64, expect: Expect) -> Result<Option<BatchHeader>, Failure> {
     let len = source.len();
-    let Ok(header) = BatchHeader::parse_any(source.window(at, HEADER)?) else {
+    let Ok(header) = BatchHeader::parse_any(source.window(at, HEADER_BYTES)?) else {
         return Ok(None);
     };
     if len - at < header.batch_length {
@@ -260,15 +282,17 @@ fn batch_at(source: &mut Source, at: u64, expect: Expect) -> Result<Option<Batch
 /// The end of the frames that stand where those of a batch at `from` must. Each is whole; or the
 /// batch's `header` is, and the frame's own header fits its place in it. `skip_sound_frames` stops at
 /// such a damaged frame, which here would expose its payload to a search that needs no proof.
-fn behind_frames(
+fn end_of_frames(
     source: &mut Source,
     from: u64,
     header: Option<BatchHeader>,
     budget: &mut SearchBudget,
 ) -> Result<u64, Failure> {
-    let mut at = from.saturating_add(HEADER);
+    let mut at = from.saturating_add(HEADER_BYTES);
     for index in 0.. {
-        let Some((delta, len)) = Frame::stated(source.window(at, FRAME)?) else { break };
+        let Some((delta, len)) = Frame::stated(source.window(at, FRAME_HEADER_BYTES)?) else {
+            break;
+        };
         let Some(end) = at.checked_add(len).filter(|_| len <= BATCH_BYTES_MAX) else { break };
         let vouched = header.is_some_and(|header| {
             delta == index && index < header.message_count && end <= from + header.batch_length
@@ -279,7 +303,7 @@ fn behind_frames(
         }
         at = end;
     }
-    Ok(if at > from.saturating_add(HEADER) { at } else { from })
+    Ok(if at > from.saturating_add(HEADER_BYTES) { at } else { from })
 }
 
 /// The header at `from`, if one of this partition stands there. What follows it may be damaged, and it
@@ -289,35 +313,35 @@ fn header_at(
     from: u64,
     anchor: Option<Anchor>,
 ) -> Result<Option<BatchHeader>, Failure> {
-    let header = BatchHeader::parse_any(source.window(from, HEADER)?).ok();
+    let header = BatchHeader::parse_any(source.window(from, HEADER_BYTES)?).ok();
     Ok(header.filter(|header| anchor.is_none_or(|a| a.partition_id == header.partition_id)))
 }
 
 /// Whether a batch with this header may come behind the anchor.
-fn goes_on(header: &BatchHeader, anchor: Option<Anchor>) -> bool {
+fn may_follow_anchor(header: &BatchHeader, anchor: Option<Anchor>) -> bool {
     anchor.is_none_or(|anchor| anchor.precedes(header))
 }
 
 /// The header of the batch at `at`, if it verifies and goes on from the anchor.
-fn verifies(
+fn verified_successor(
     source: &mut Source,
     at: u64,
     anchor: Option<Anchor>,
     budget: &mut SearchBudget,
 ) -> Result<Option<BatchHeader>, Failure> {
-    match BatchHeader::parse_any(source.window(at, HEADER)?) {
-        Ok(header) if goes_on(&header, anchor) => whole_batch(source, at, budget),
+    match BatchHeader::parse_any(source.window(at, HEADER_BYTES)?) {
+        Ok(header) if may_follow_anchor(&header, anchor) => verified_batch(source, at, budget),
         _ => Ok(None),
     }
 }
 
 /// The header of the batch at `at`, if it verifies. What does not is charged to the budget.
-fn whole_batch(
+fn verified_batch(
     source: &mut Source,
     at: u64,
     budget: &mut SearchBudget,
 ) -> Result<Option<BatchHeader>, Failure> {
-    let Ok(header) = BatchHeader::parse_any(source.window(at, HEADER)?) else {
+    let Ok(header) = BatchHeader::parse_any(source.window(at, HEADER_BYTES)?) else {
         return Ok(None);
     };
     if source.len() - at < header.batch_length {
@@ -325,14 +349,14 @@ fn whole_batch(
     }
     let (len, read_before) = (source.len(), source.bytes_read());
     // The scan decides, as it will when the walk goes on from here.
-    let place = Expect {
+    let expect = Expect {
         partition_id: Some(header.partition_id),
         next_offset: Some(header.base_offset),
         after_timestamp: None,
         time_may_go_back: true,
     };
     let window = source.window(at, header.batch_length)?;
-    let looked_at = match Scan::new(at, len, 0, place).next(window) {
+    let checked_bytes = match Scan::new(at, len, 0, expect).next(window) {
         Step::Batch { .. } => return Ok(Some(header)),
         // The walk resumes there, and reports it.
         Step::Torn { why, .. } if why.is_newer_format() => return Ok(Some(header)),
@@ -343,6 +367,6 @@ fn whole_batch(
         }
         _ => header.batch_length,
     };
-    budget.charge(looked_at.max(source.bytes_read() - read_before));
+    budget.charge(checked_bytes.max(source.bytes_read() - read_before));
     Ok(None)
 }

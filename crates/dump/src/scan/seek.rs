@@ -12,16 +12,16 @@ use corelog_format::{
 };
 
 use crate::failure::Failure;
-use crate::scan::index_check::beside;
+use crate::scan::index_check::index_path_of;
 use crate::scan::select::Selection;
-use crate::scan::walk::{Known, Start};
+use crate::scan::walk::{BatchBoundary, SegmentFacts};
 use crate::source::map::Pattern;
-use crate::source::{Access, Links, Source};
+use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
-const ENTRY: u64 = INDEX_ENTRY_LEN as u64;
+const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
 /// From this length of a batch on, reading only headers beats reading everything.
-const HOP_BYTES: u64 = 128 * 1024;
+const SPARSE_BATCH_BYTES: u64 = 128 * 1024;
 
 /// The index beside a log.
 pub(crate) struct Index {
@@ -31,55 +31,59 @@ pub(crate) struct Index {
 
 impl Index {
     /// Opens it. One that is not there or cannot be read says nothing; `verify` tells about it.
-    pub(crate) fn open(log: &std::path::Path, links: Links, access: Access) -> Option<Index> {
-        let access = Access { progress: false, ..access };
-        let mut source = Source::open(&beside(log), links, access).ok()?;
-        source.expect(Pattern::Sparse);
-        let entries = source.len() / ENTRY;
+    pub(crate) fn open(
+        log: &std::path::Path,
+        links: SymlinkPolicy,
+        access: AccessOptions,
+    ) -> Option<Index> {
+        let access = AccessOptions { progress: false, ..access };
+        let mut source = Source::open(&index_path_of(log), links, access).ok()?;
+        source.set_pattern(Pattern::Sparse);
+        let entries = source.len() / ENTRY_BYTES;
         (entries > 0).then_some(Index { source, entries })
     }
 
     /// The latest place in `log` that the index knows with nothing selected before it.
     /// `times_rise`: batches come in order of time as well.
-    pub(crate) fn before(
+    pub(crate) fn seek_to_selection(
         &mut self,
         log: &mut Source,
-        known: Known,
+        facts: SegmentFacts,
         selection: &Selection,
         times_rise: bool,
-    ) -> Result<Option<Start>, Failure> {
+    ) -> Result<Option<BatchBoundary>, Failure> {
         let Selection { offsets, times, .. } = selection;
-        let by_offset = self.last(|entry| entry.base_offset <= offsets.start);
+        let by_offset = self.last_entry_where(|entry| entry.base_offset <= offsets.start);
         let by_time = match times_rise {
-            true => self.last(|entry| entry.base_timestamp <= times.start),
+            true => self.last_entry_where(|entry| entry.base_timestamp <= times.start),
             false => None,
         };
         match by_offset.max(by_time) {
-            Some(number) => self.proved(log, known, number),
+            Some(number) => self.verified_boundary(log, facts, number),
             None => Ok(None),
         }
     }
 
     /// The last place that the index knows at or below log position `at` and `offset`.
-    pub(crate) fn at_most(
+    pub(crate) fn seek_at_or_before(
         &mut self,
         log: &mut Source,
-        known: Known,
+        facts: SegmentFacts,
         at: u64,
         offset: u64,
-    ) -> Result<Option<Start>, Failure> {
-        match self.last(|entry| entry.position <= at && entry.base_offset <= offset) {
-            Some(number) => self.proved(log, known, number),
+    ) -> Result<Option<BatchBoundary>, Failure> {
+        match self.last_entry_where(|entry| entry.position <= at && entry.base_offset <= offset) {
+            Some(number) => self.verified_boundary(log, facts, number),
             None => Ok(None),
         }
     }
 
     /// The number of the last entry that is `low`, as far as they ascend.
-    fn last(&mut self, low: impl Fn(&IndexEntry) -> bool) -> Option<u64> {
+    fn last_entry_where(&mut self, predicate: impl Fn(&IndexEntry) -> bool) -> Option<u64> {
         let (mut from, mut to) = (0, self.entries);
         while from < to {
             let middle = from + (to - from) / 2;
-            if low(&self.entry(middle)?) {
+            if predicate(&self.entry(middle)?) {
                 from = middle + 1;
             } else {
                 to = middle;
@@ -89,72 +93,80 @@ impl Index {
     }
 
     fn entry(&mut self, number: u64) -> Option<IndexEntry> {
-        let window = self.source.window(number * ENTRY, ENTRY).ok()?;
+        let window = self.source.window(number * ENTRY_BYTES, ENTRY_BYTES).ok()?;
         window.first_chunk().map(IndexEntry::decode)
     }
 
     /// The place that an entry names, if it is one.
-    fn proved(
+    fn verified_boundary(
         &mut self,
         log: &mut Source,
-        known: Known,
+        facts: SegmentFacts,
         number: u64,
-    ) -> Result<Option<Start>, Failure> {
+    ) -> Result<Option<BatchBoundary>, Failure> {
         let Some(entry) = self.entry(number) else { return Ok(None) };
         let far = entry.position.checked_sub(BATCH_BYTES_MAX);
-        let from = match far.and_then(|far| self.last(|entry| entry.position <= far)) {
+        let from = match far.and_then(|far| self.last_entry_where(|entry| entry.position <= far)) {
             Some(before) => self.entry(before).filter(|before| before.position < entry.position),
             None => None,
         };
         let from = match from {
-            Some(before) => Start {
+            Some(before) => BatchBoundary {
                 at: before.position,
-                partition_id: known.partition_id,
+                partition_id: facts.partition_id,
                 next_offset: Some(before.base_offset),
                 last_timestamp: None,
             },
-            None => Start::first(known),
+            None => BatchBoundary::segment_start(facts),
         };
-        let landed = hop(log, from, entry.position)?;
-        log.expect(Pattern::Sequential);
+        let landed = follow_headers(log, from, entry.position)?;
+        log.set_pattern(Pattern::Sequential);
         match landed {
-            Some(start) if verifies(log, known, &entry)? => Ok(Some(start)),
+            Some(start) if entry_matches_batch(log, facts, &entry)? => Ok(Some(start)),
             _ => Ok(None),
         }
     }
 }
 
 /// Hops over headers from `from` to exactly `to`; `None` where they do not lead there.
-fn hop(log: &mut Source, from: Start, to: u64) -> Result<Option<Start>, Failure> {
+fn follow_headers(
+    log: &mut Source,
+    from: BatchBoundary,
+    to: u64,
+) -> Result<Option<BatchBoundary>, Failure> {
     let mut here = from;
-    log.expect(Pattern::Sparse);
+    log.set_pattern(Pattern::Sparse);
     while here.at < to {
         let Ok(header) = BatchHeader::parse(log.window(here.at, BATCH_HEADER_LEN as u64)?) else {
             return Ok(None);
         };
-        let goes_on = here.next_offset.is_none_or(|next| next == header.base_offset)
+        let is_consecutive = here.next_offset.is_none_or(|next| next == header.base_offset)
             && here.partition_id.is_none_or(|id| id == header.partition_id);
-        if !goes_on || header.batch_length > log.len() - here.at {
+        if !is_consecutive || header.batch_length > log.len() - here.at {
             return Ok(None);
         }
-        log.expect(match header.batch_length >= HOP_BYTES {
+        log.set_pattern(match header.batch_length >= SPARSE_BATCH_BYTES {
             true => Pattern::Sparse,
             false => Pattern::Sequential,
         });
-        here = Start::behind(here.at, &header);
+        here = BatchBoundary::after_batch(here.at, &header);
     }
     Ok((here.at == to).then_some(here))
 }
 
 /// Whether the batch that an entry names verifies and is the one it names.
-fn verifies(log: &mut Source, known: Known, entry: &IndexEntry) -> Result<bool, Failure> {
+fn entry_matches_batch(
+    log: &mut Source,
+    facts: SegmentFacts,
+    entry: &IndexEntry,
+) -> Result<bool, Failure> {
     let at = entry.position;
     let Ok(header) = BatchHeader::parse(log.window(at, BATCH_HEADER_LEN as u64)?) else {
         return Ok(false);
     };
     let named = header.base_offset == entry.base_offset
         && header.base_timestamp == entry.base_timestamp
-        && known.partition_id.is_none_or(|id| id == header.partition_id);
+        && facts.partition_id.is_none_or(|id| id == header.partition_id);
     if !named || header.batch_length > log.len() - at {
         return Ok(false);
     }

@@ -65,7 +65,7 @@ impl Selection {
     }
 
     /// Whether a batch with this header may hold what is selected.
-    pub(crate) fn may_be_in(&self, header: &BatchHeader) -> bool {
+    pub(crate) fn may_match_batch(&self, header: &BatchHeader) -> bool {
         let end = header.end_offset().unwrap_or(u64::MAX);
         self.offsets.start < end
             && header.base_offset < self.offsets.end
@@ -75,18 +75,18 @@ impl Selection {
 
     /// Whether nothing selected can stand behind a batch with this header. `times_rise`: batches
     /// come in order of time as well.
-    pub(crate) fn ends_with(&self, header: &BatchHeader, times_rise: bool) -> bool {
+    pub(crate) fn ends_at_batch(&self, header: &BatchHeader, times_rise: bool) -> bool {
         header.end_offset().is_none_or(|end| end >= self.offsets.end)
             || times_rise && header.base_timestamp >= self.times.end
     }
 
     /// Whether a message of a batch that [`Selection::may_be_in`] is selected.
-    pub(crate) fn takes(&self, header: &BatchHeader, frame: &Frame<'_>) -> bool {
+    pub(crate) fn matches(&self, header: &BatchHeader, frame: &Frame<'_>) -> bool {
         let offset = render::offset(header, frame);
         self.offsets.start <= offset
             && (offset < self.offsets.end || self.offsets.end == u64::MAX)
             && (self.ids.is_empty() || self.ids.contains(&frame.id()))
-            && self.keys.iter().all(|key| key.is_in(frame))
+            && self.keys.iter().all(|key| key.matches(frame))
             && self.grep.as_ref().is_none_or(|grep| grep.is_match(frame.payload()))
             && !self.not_grep.as_ref().is_some_and(|grep| grep.is_match(frame.payload()))
     }
@@ -100,12 +100,12 @@ impl Selection {
         let header = batch.header();
         batch
             .frames()
-            .filter(move |it| render::offset(header, it) >= from && self.takes(header, it))
+            .filter(move |it| render::offset(header, it) >= from && self.matches(header, it))
     }
 
     /// Whether any of a batch's messages is selected.
-    pub(crate) fn takes_some_of(&self, batch: &Batch<'_>) -> bool {
-        batch.frames().any(|frame| self.takes(batch.header(), &frame))
+    pub(crate) fn matches_any_message(&self, batch: &Batch<'_>) -> bool {
+        batch.frames().any(|frame| self.matches(batch.header(), &frame))
     }
 }
 
@@ -122,22 +122,22 @@ impl KeyMatch {
         Ok(KeyMatch { key: key.to_string(), value })
     }
 
-    fn is_in(&self, frame: &Frame<'_>) -> bool {
+    fn matches(&self, frame: &Frame<'_>) -> bool {
         frame.user_headers().untyped().map_while(Result::ok).any(|(key, value)| {
-            is_written(&key, &self.key)
-                && self.value.as_ref().is_none_or(|wanted| is_written(&value, wanted))
+            value_matches_text(&key, &self.key)
+                && self.value.as_ref().is_none_or(|wanted| value_matches_text(&value, wanted))
         })
     }
 }
 
 /// Whether `text` is a way to write this value: text as it is, numbers in decimal, `true` and
 /// `false`, bytes in hex with or without `0x` and spaces.
-fn is_written(value: &HeaderValue<'_>, text: &str) -> bool {
+fn value_matches_text(value: &HeaderValue<'_>, text: &str) -> bool {
     match *value {
         HeaderValue::String(string) => string == text,
         HeaderValue::Raw(bytes)
         | HeaderValue::Unknown { bytes, .. }
-        | HeaderValue::Invalid { bytes, .. } => is_hex(bytes, text),
+        | HeaderValue::Invalid { bytes, .. } => bytes_match_hex(bytes, text),
         HeaderValue::Bool(value) => text == if value { "true" } else { "false" },
         HeaderValue::Float32(value) => text.parse() == Ok(value),
         HeaderValue::Float64(value) => text.parse() == Ok(value),
@@ -154,7 +154,7 @@ fn is_written(value: &HeaderValue<'_>, text: &str) -> bool {
     }
 }
 
-fn is_hex(bytes: &[u8], text: &str) -> bool {
+fn bytes_match_hex(bytes: &[u8], text: &str) -> bool {
     let digits = text.strip_prefix("0x").unwrap_or(text).chars().filter(|c| !" :".contains(*c));
     let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.map(|c| c.to_digit(16)).eq(nibbles.map(|nibble| Some(u32::from(nibble))))
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_match_as_they_are_written() {
+    fn header_values_match_their_text_form() {
         let matches = [
             (HeaderValue::String("a=b"), "a=b"),
             (HeaderValue::Raw(&[0x00, 0xab]), "0x00Ab"),
@@ -178,9 +178,9 @@ mod tests {
             (HeaderValue::Float64(1e3), "1000"),
         ];
         for (value, text) in matches {
-            assert!(is_written(&value, text), "{value:?} {text}");
-            assert!(!is_written(&value, &format!("{text}1")), "{value:?}");
-            assert!(!is_written(&value, ""), "{value:?}");
+            assert!(value_matches_text(&value, text), "{value:?} {text}");
+            assert!(!value_matches_text(&value, &format!("{text}1")), "{value:?}");
+            assert!(!value_matches_text(&value, ""), "{value:?}");
         }
     }
 

@@ -7,59 +7,65 @@ use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, OWNER_FILE, RemoteManifest,
 use corelog_format::{SLOT_LEN, TieredManifest, gap_file_name};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 
-use crate::scan::records::{content, data_dir};
+use crate::scan::records::{data_dir, read_small_file};
 use crate::source::discover::list;
 
 /// The tiering records of one partition.
 #[derive(Debug)]
-pub(crate) struct Tiered {
+pub(crate) struct TieringState {
     dir: PathBuf,
     /// Retained offsets that have no local files.
     pub(crate) evicted: Range<u64>,
     /// What is wrong with the local copy of the bucket's manifest.
     pub(crate) copy_damage: Option<String>,
-    published: Published,
+    published: PublishedSegments,
 }
 
 #[derive(Debug)]
-enum Published {
+enum PublishedSegments {
     /// The segments of this history that were sound when they were uploaded.
     Known(Vec<RemoteSegment>),
     /// The partition is tiered and has no usable list. Any offset below this may be in the bucket.
-    Below(u64),
+    UnknownBelow(u64),
 }
 
-impl Tiered {
-    pub(crate) fn read(dir: &Path) -> Tiered {
+impl TieringState {
+    pub(crate) fn read(dir: &Path) -> TieringState {
         let manifest = local_manifest(dir);
         let evicted = manifest.map_or(0..0, |it| it.log_start..it.local.first_offset);
-        let bytes = content(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX).transpose();
+        let bytes =
+            read_small_file(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX).transpose();
         let is_tiered = bytes.is_some()
             || !evicted.is_empty()
-            || data_dir(dir).is_some_and(|home| home.join(OWNER_FILE).exists());
+            || data_dir(dir).is_some_and(|root| root.join(OWNER_FILE).exists());
         let copy = bytes.zip(manifest).map(|(bytes, manifest)| {
             let bytes = bytes.map_err(|error| format!("cannot be read: {error}"))?;
             RemoteManifest::decode(&bytes, manifest.local.incarnation)
                 .map_err(|why| why.to_string())
         });
         let published = match &copy {
-            Some(Ok(copy)) => Published::Known(sound_segments(dir, copy)),
-            _ if is_tiered => {
-                Published::Below(manifest.map_or(u64::MAX, |it| it.local.mark.segment))
-            }
-            _ => Published::Known(Vec::new()),
+            Some(Ok(copy)) => PublishedSegments::Known(intact_segments(dir, copy)),
+            _ if is_tiered => PublishedSegments::UnknownBelow(
+                manifest.map_or(u64::MAX, |it| it.local.mark.segment),
+            ),
+            _ => PublishedSegments::Known(Vec::new()),
         };
-        Tiered { dir: dir.to_owned(), evicted, copy_damage: copy.and_then(Result::err), published }
+        TieringState {
+            dir: dir.to_owned(),
+            evicted,
+            copy_damage: copy.and_then(Result::err),
+            published,
+        }
     }
 
     /// How to get back the offsets `lost`, if the bucket has any of them and no repair has given them up.
     pub(crate) fn remedy(&self, lost: &Range<u64>) -> Option<String> {
         let (start, end, verb) = match &self.published {
-            Published::Known(segments) => {
+            PublishedSegments::Known(segments) => {
                 let overlaps = |it: &&RemoteSegment| it.base < lost.end && lost.start < it.end;
                 (segments.iter().find(overlaps)?.base, segments.iter().rfind(overlaps)?.end, "are")
             }
-            Published::Below(end) => (0, *end, "may be"),
+            PublishedSegments::UnknownBelow(end) => (0, *end, "may be"),
         };
         let (start, end) = (start.max(lost.start), end.min(lost.end));
         (start < end && !self.dir.join(gap_file_name(lost)).exists()).then(|| {
@@ -74,12 +80,12 @@ impl Tiered {
 
 /// The manifest in `dir`, if it is readable.
 pub(crate) fn local_manifest(dir: &Path) -> Option<TieredManifest> {
-    let bytes = content(&dir.join("manifest"), 1 << 20).ok()??;
+    let bytes = read_small_file(&dir.join("manifest"), 1 << 20).ok()??;
     let mut slots = bytes.chunks(SLOT_LEN);
     Some(TieredManifest::pick(slots.next()?, slots.next().unwrap_or_default()).ok()??.0)
 }
 
-fn sound_segments(dir: &Path, copy: &RemoteManifest) -> Vec<RemoteSegment> {
+fn intact_segments(dir: &Path, copy: &RemoteManifest) -> Vec<RemoteSegment> {
     let entries = list(dir).unwrap_or_default().into_iter();
     let forks: Vec<_> =
         entries.filter_map(|(it, _)| Fork::parse(it.file_name().to_str()?)).collect();

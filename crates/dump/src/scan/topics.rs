@@ -9,7 +9,7 @@ use redb::{Key, ReadTransaction, ReadableTable, TableDefinition};
 
 use crate::output::names::Names;
 use crate::scan::catalog::{self, Catalog};
-use crate::scan::durable::Durable;
+use crate::scan::durable::DurableState;
 
 const RECORD_VERSION: [u8; 2] = 2_u16.to_le_bytes();
 
@@ -28,10 +28,10 @@ impl Topics {
     }
 
     fn from_tables(read: &ReadTransaction) -> Result<Topics, Box<dyn Error>> {
-        let streams = names_in::<u32>(read, "streams", 2, 16)?;
-        let groups = names_in::<u64>(read, "groups", 2, 16)?;
+        let streams = read_names::<u32>(read, "streams", 2, 16)?;
+        let groups = read_names::<u64>(read, "groups", 2, 16)?;
         let mut names = HashMap::new();
-        for (key, topic_name) in names_in::<u32>(read, "topics", 28, 80)? {
+        for (key, topic_name) in read_names::<u32>(read, "topics", 28, 80)? {
             let stream_name = streams.get(&(key >> 12)).ok_or("a topic has no stream")?.clone();
             let first = u64::from(key) << 32;
             let groups = groups.range(first..=first | u64::from(u32::MAX));
@@ -58,10 +58,11 @@ impl Topics {
 
     /// The names of the partition in `dir`. Ids are reused, so a directory of another incarnation
     /// than the catalog's has none.
-    pub(crate) fn of(&self, dir: &Path) -> Option<Arc<Names>> {
+    pub(crate) fn names_of(&self, dir: &Path) -> Option<Arc<Names>> {
         let key = partition_key(dir)?;
         let row = self.incarnations.binary_search_by_key(&key, |(key, _)| *key).ok()?;
-        let stored = Durable::read(dir).ok().and_then(|(it, _)| Some(it.manifest()?.incarnation));
+        let stored =
+            DurableState::read(dir).ok().and_then(|(it, _)| Some(it.manifest()?.incarnation));
         let is_listed = stored.is_none_or(|stored| stored == self.incarnations[row].1);
         self.names.get(&((key >> 20) as u32)).filter(|_| is_listed).cloned()
     }
@@ -72,10 +73,10 @@ pub(crate) fn partition_key(dir: &Path) -> Option<u64> {
     [std::path::absolute(dir), dir.canonicalize()]
         .into_iter()
         .flatten()
-        .find_map(|dir| key_in(&dir))
+        .find_map(|dir| key_from_path(&dir))
 }
 
-fn key_in(dir: &Path) -> Option<u64> {
+fn key_from_path(dir: &Path) -> Option<u64> {
     let id = |above: usize, bits: u32| {
         let id: u64 = dir.ancestors().nth(above)?.file_name()?.to_str()?.parse().ok()?;
         (id >> bits == 0).then_some(id)
@@ -84,7 +85,7 @@ fn key_in(dir: &Path) -> Option<u64> {
 }
 
 /// The name in each record of `table`. `docs/format.md` has the positions.
-fn names_in<K: Ord + for<'a> Key<SelfType<'a> = K> + 'static>(
+fn read_names<K: Ord + for<'a> Key<SelfType<'a> = K> + 'static>(
     read: &ReadTransaction,
     table: &str,
     length_at: usize,

@@ -7,12 +7,12 @@ use corelog_format::{
 };
 
 use crate::failure::Failure;
-use crate::scan::resync::{self, Effort, Next};
+use crate::scan::resync::{self, ResyncBudget, ResyncResult};
 use crate::source::Source;
 
 /// What is known about a segment before its first byte is read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Known {
+pub(crate) struct SegmentFacts {
     /// The partition whose batches it must hold.
     pub(crate) partition_id: Option<u64>,
     /// The offset it must begin with.
@@ -28,7 +28,7 @@ pub(crate) struct Known {
 
 /// What the walk meets, in order of position.
 #[derive(Debug)]
-pub(crate) enum Event<'a> {
+pub(crate) enum WalkEvent<'a> {
     /// A batch that verified.
     Batch {
         /// Its file position.
@@ -62,7 +62,7 @@ pub(crate) enum Level {
 
 impl Level {
     /// The word in every output.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Level::Layout => "layout",
             Level::Batch => "batch",
@@ -93,7 +93,7 @@ pub enum Verdict {
 
 /// How a walk ended.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Walked {
+pub(crate) struct WalkResult {
     /// The verdict, of as much as was walked.
     pub(crate) verdict: Verdict,
     /// File position behind the last readable batch.
@@ -106,7 +106,7 @@ pub(crate) struct Walked {
 
 /// A place between two batches, and what the batch that ends there says about the next one.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Start {
+pub(crate) struct BatchBoundary {
     /// File position.
     pub(crate) at: u64,
     /// The partition whose batches these are.
@@ -117,16 +117,16 @@ pub(crate) struct Start {
     pub(crate) last_timestamp: Option<u64>,
 }
 
-impl Start {
+impl BatchBoundary {
     /// The first byte of a segment.
-    pub(crate) fn first(known: Known) -> Start {
-        let Known { partition_id, first_offset: next_offset, .. } = known;
-        Start { at: 0, partition_id, next_offset, last_timestamp: None }
+    pub(crate) fn segment_start(facts: SegmentFacts) -> BatchBoundary {
+        let SegmentFacts { partition_id, first_offset: next_offset, .. } = facts;
+        BatchBoundary { at: 0, partition_id, next_offset, last_timestamp: None }
     }
 
     /// Behind the batch with this header, which begins at `at`.
-    pub(crate) fn behind(at: u64, header: &BatchHeader) -> Start {
-        Start {
+    pub(crate) fn after_batch(at: u64, header: &BatchHeader) -> BatchBoundary {
+        BatchBoundary {
             at: at + header.batch_length,
             partition_id: Some(header.partition_id),
             // A batch at the very end of the offsets has no next one; nothing can follow it.
@@ -140,66 +140,66 @@ impl Start {
 /// [`Effort`] for what hostile bytes can add).
 pub(crate) fn walk(
     source: &mut Source,
-    known: Known,
-    on: &mut dyn FnMut(Event<'_>) -> Result<Flow, Failure>,
-) -> Result<Walked, Failure> {
-    walk_at(source, known, Level::Full, on)
+    facts: SegmentFacts,
+    on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
+) -> Result<WalkResult, Failure> {
+    walk_at_level(source, facts, Level::Full, on)
 }
 
 /// [`walk`] with fewer checks. What is looked for behind damage always has to verify in full.
-pub(crate) fn walk_at(
+pub(crate) fn walk_at_level(
     source: &mut Source,
-    known: Known,
+    facts: SegmentFacts,
     level: Level,
-    on: &mut dyn FnMut(Event<'_>) -> Result<Flow, Failure>,
-) -> Result<Walked, Failure> {
-    walk_part(source, known, level, Start::first(known), on)
+    on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
+) -> Result<WalkResult, Failure> {
+    walk_part(source, facts, level, BatchBoundary::segment_start(facts), on)
 }
 
 /// Walks the part of a segment from `start` on, which stands between two batches.
 pub(crate) fn walk_from(
     source: &mut Source,
-    known: Known,
-    start: Start,
-    on: &mut dyn FnMut(Event<'_>) -> Result<Flow, Failure>,
-) -> Result<Walked, Failure> {
-    walk_part(source, known, Level::Full, start, on)
+    facts: SegmentFacts,
+    start: BatchBoundary,
+    on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
+) -> Result<WalkResult, Failure> {
+    walk_part(source, facts, Level::Full, start, on)
 }
 
 fn walk_part(
     source: &mut Source,
-    known: Known,
+    facts: SegmentFacts,
     level: Level,
-    start: Start,
-    on: &mut dyn FnMut(Event<'_>) -> Result<Flow, Failure>,
-) -> Result<Walked, Failure> {
-    let mut effort = Effort::of_file(source.len());
-    let mut place = Place::at(start);
-    if known.is_export {
-        place.expect_any_batch();
+    start: BatchBoundary,
+    on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
+) -> Result<WalkResult, Failure> {
+    let mut budget = ResyncBudget::of_file(source.len());
+    let mut state = WalkState::starting_at(start);
+    if facts.is_export {
+        state.expect_any_batch();
     }
     let mut resumed_at = None;
     loop {
         let from = resumed_at.unwrap_or(start.at);
-        let broken = match run(source, known, level, from, &mut place, on)? {
-            Ran::Stopped => return Ok(place.walked(0, None)),
-            Ran::ToEnd { end } => return Ok(place.walked(source.len() - end, None)),
-            Ran::Broken { at } => at,
+        let broken = match scan_until_damage(source, facts, level, from, &mut state, on)? {
+            ScanOutcome::Stopped => return Ok(state.result(0, None)),
+            ScanOutcome::ReachedEnd { end } => return Ok(state.result(source.len() - end, None)),
+            ScanOutcome::Damaged { at } => at,
         };
         // Never twice from one place: a file that changes under us must not keep us for ever.
         let search_from = if resumed_at == Some(broken) { broken + 1 } else { broken };
-        match resync::find(source, search_from, place.anchor, &mut effort)? {
-            Next::At(next) => resumed_at = Some(next),
-            Next::None => return Ok(place.walked(0, None)),
-            Next::GaveUp(at) => return Ok(place.walked(0, Some(at))),
+        match resync::find_next_batch(source, search_from, state.anchor, &mut budget)? {
+            ResyncResult::FoundAt(next) => resumed_at = Some(next),
+            ResyncResult::None => return Ok(state.result(0, None)),
+            ResyncResult::GaveUp(at) => return Ok(state.result(0, Some(at))),
         }
-        place.damage_has_successor();
+        state.resume_after_damage();
     }
 }
 
 /// Where the walk stands and what it has seen.
 #[derive(Debug)]
-struct Place {
+struct WalkState {
     verdict: Verdict,
     anchor: Option<Anchor>,
     last_timestamp: Option<u64>,
@@ -208,8 +208,8 @@ struct Place {
     end: u64,
 }
 
-impl Place {
-    fn at(start: Start) -> Place {
+impl WalkState {
+    fn starting_at(start: BatchBoundary) -> WalkState {
         let anchor = match (start.partition_id, start.next_offset) {
             // Only behind a batch: what a name says is expected, but anchors no search.
             (Some(partition_id), Some(next_offset)) if start.last_timestamp.is_some() => {
@@ -217,7 +217,7 @@ impl Place {
             }
             _ => None,
         };
-        Place {
+        WalkState {
             verdict: Verdict::Clean,
             anchor,
             last_timestamp: start.last_timestamp,
@@ -227,7 +227,7 @@ impl Place {
         }
     }
 
-    fn expect(&self) -> Expect {
+    fn expectation(&self) -> Expect {
         Expect {
             partition_id: self.expect_id,
             next_offset: self.expect_offset,
@@ -238,8 +238,8 @@ impl Place {
     }
 
     /// A scan from file position `from` on.
-    fn scan(&self, from: u64, len: u64, known: Known, level: Level) -> Scan {
-        let scan = Scan::new(from, len, known.durable_to, self.expect());
+    fn scan(&self, from: u64, len: u64, facts: SegmentFacts, level: Level) -> Scan {
+        let scan = Scan::new(from, len, facts.durable_to, self.expectation());
         match level {
             Level::Layout => scan.layout_only(),
             Level::Batch => scan.batch_checksum_only(),
@@ -247,7 +247,7 @@ impl Place {
         }
     }
 
-    fn batch(&mut self, at: u64, batch: &Batch<'_>) {
+    fn record_batch(&mut self, at: u64, batch: &Batch<'_>) {
         let header = batch.header();
         // A batch at the very end of the offsets has no next one; nothing can follow it.
         let next_offset = header.end_offset().unwrap_or(u64::MAX);
@@ -262,7 +262,7 @@ impl Place {
     }
 
     /// A scan that begins behind the last batch expects its successor, not what the run began with.
-    fn expect_what_the_last_batch_says(&mut self) {
+    fn expect_successor_of_last_batch(&mut self) {
         if let Some(Anchor { partition_id, next_offset }) = self.anchor {
             (self.expect_id, self.expect_offset) = (Some(partition_id), Some(next_offset));
         }
@@ -270,20 +270,20 @@ impl Place {
 
     /// Why a batch that continues the log cannot be what stood here, by the manifest. It is read
     /// and counted all the same. Recovery refuses both as well.
-    fn misfit(
+    fn manifest_conflict(
         &self,
-        known: Known,
+        facts: SegmentFacts,
         at: u64,
         header: &BatchHeader,
         findings: Findings,
     ) -> Option<FormatError> {
         let end = at + header.batch_length;
-        if at < known.durable_to && known.durable_to < end && known.durable_to != u64::MAX {
+        if at < facts.durable_to && facts.durable_to < end && facts.durable_to != u64::MAX {
             // The mark stands between two batches, always.
-            let kind = FormatErrorKind::Mismatch { expected: known.durable_to, found: end };
+            let kind = FormatErrorKind::Mismatch { expected: facts.durable_to, found: end };
             return Some(FormatError::new(at, "durable_mark", kind));
         }
-        if at >= known.time_rises_from && findings.time_went_back {
+        if at >= facts.time_rises_from && findings.time_went_back {
             let expected = self.last_timestamp?.saturating_add(1);
             let kind = FormatErrorKind::Mismatch { expected, found: header.base_timestamp };
             return Some(FormatError::new(at, "base_timestamp", kind));
@@ -291,7 +291,7 @@ impl Place {
         None
     }
 
-    fn damage(&mut self, durable: bool) {
+    fn record_damage(&mut self, durable: bool) {
         let verdict = if durable { Verdict::Corrupt } else { Verdict::TornTail };
         if self.verdict != Verdict::Corrupt {
             self.verdict = verdict;
@@ -300,42 +300,42 @@ impl Place {
 
     /// Readable batches stand behind the damage, so it is no torn tail; and the next run takes its
     /// partition and offset from the first of them, as the search has compared both already.
-    fn damage_has_successor(&mut self) {
+    fn resume_after_damage(&mut self) {
         self.verdict = Verdict::Corrupt;
         self.expect_id = self.anchor.map(|a| a.partition_id);
         self.expect_offset = None;
     }
 
-    fn walked(&self, zero_tail: u64, unchecked_from: Option<u64>) -> Walked {
+    fn result(&self, zero_tail: u64, unchecked_from: Option<u64>) -> WalkResult {
         // What was not looked at may hold readable batches: never call that a torn tail.
         let verdict = if unchecked_from.is_some() { Verdict::Corrupt } else { self.verdict };
-        Walked { verdict, end: self.end, zero_tail, unchecked_from }
+        WalkResult { verdict, end: self.end, zero_tail, unchecked_from }
     }
 }
 
 /// How a run of batches ended.
-enum Ran {
+enum ScanOutcome {
     Stopped,
     /// At the end of the file, or at zeros that reach it: `end` is where the batches end.
-    ToEnd {
+    ReachedEnd {
         end: u64,
     },
-    Broken {
+    Damaged {
         at: u64,
     },
 }
 
 /// Batches from file position `from` until something is none.
-fn run(
+fn scan_until_damage(
     source: &mut Source,
-    known: Known,
+    facts: SegmentFacts,
     level: Level,
     from: u64,
-    place: &mut Place,
-    on: &mut dyn FnMut(Event<'_>) -> Result<Flow, Failure>,
-) -> Result<Ran, Failure> {
+    state: &mut WalkState,
+    on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
+) -> Result<ScanOutcome, Failure> {
     let mut len = source.len();
-    let mut scan = place.scan(from, len, known, level);
+    let mut scan = state.scan(from, len, facts, level);
     let mut end = from;
     let mut need = BATCH_HEADER_LEN as u64;
     loop {
@@ -343,26 +343,26 @@ fn run(
         // a sparse tebibyte costs nothing.
         if scan.position() > end {
             let data = source.next_data(scan.position());
-            if data >= len && end >= known.durable_to {
-                return Ok(Ran::ToEnd { end });
+            if data >= len && end >= facts.durable_to {
+                return Ok(ScanOutcome::ReachedEnd { end });
             }
             scan.pass_hole(data);
         }
         let (at, why, durable) = match scan.next(source.window(scan.position(), need)?) {
             Step::Batch { at, batch, findings } => {
-                if let Some(why) = place.misfit(known, at, batch.header(), findings) {
-                    place.verdict = Verdict::Corrupt;
-                    on(Event::Damage { at, offset: Some(batch.header().base_offset), why })?;
+                if let Some(why) = state.manifest_conflict(facts, at, batch.header(), findings) {
+                    state.verdict = Verdict::Corrupt;
+                    on(WalkEvent::Damage { at, offset: Some(batch.header().base_offset), why })?;
                 }
-                place.batch(at, &batch);
-                end = place.end;
-                if known.is_export {
-                    place.expect_any_batch();
-                    scan = place.scan(end, len, known, level);
+                state.record_batch(at, &batch);
+                end = state.end;
+                if facts.is_export {
+                    state.expect_any_batch();
+                    scan = state.scan(end, len, facts, level);
                 }
                 need = BATCH_HEADER_LEN as u64;
-                if on(Event::Batch { at, batch, findings })? == Flow::Stop {
-                    return Ok(Ran::Stopped);
+                if on(WalkEvent::Batch { at, batch, findings })? == Flow::Stop {
+                    return Ok(ScanOutcome::Stopped);
                 }
                 continue;
             }
@@ -371,28 +371,28 @@ fn run(
                 continue;
             }
             Step::End { at } => {
-                source.intact()?;
-                return Ok(Ran::ToEnd { end: at });
+                source.check_not_truncated()?;
+                return Ok(ScanOutcome::ReachedEnd { end: at });
             }
             Step::Torn { at, why } => (at, why, false),
             Step::Corrupt { at, why } => (at, why, true),
         };
         if why.is_newer_format() {
-            return Err(Failure::not_ours(source.path(), why.to_string()));
+            return Err(Failure::unusable_path(source.path(), why.to_string()));
         }
         // The tail of a file that is being written may have been seen half way: look again.
-        if source.was_in_motion()? {
+        if source.wait_if_being_written()? {
             len = source.len();
             if end > from {
-                place.expect_what_the_last_batch_says();
+                state.expect_successor_of_last_batch();
             }
-            scan = place.scan(end, len, known, level);
+            scan = state.scan(end, len, facts, level);
             need = BATCH_HEADER_LEN as u64;
             continue;
         }
-        place.damage(durable);
-        let offset = place.anchor.map(|a| a.next_offset).or(known.first_offset);
-        on(Event::Damage { at, offset, why })?;
-        return Ok(Ran::Broken { at });
+        state.record_damage(durable);
+        let offset = state.anchor.map(|a| a.next_offset).or(facts.first_offset);
+        on(WalkEvent::Damage { at, offset, why })?;
+        return Ok(ScanOutcome::Damaged { at });
     }
 }

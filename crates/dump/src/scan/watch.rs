@@ -12,7 +12,7 @@ use std::time::SystemTime;
 
 use corelog_format::TieredManifest;
 
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::scan::identity::{Identities, Replacement};
 use crate::scan::journal::set::Journals;
 use crate::scan::records::data_dir;
@@ -20,7 +20,7 @@ use crate::scan::tiered::local_manifest;
 use crate::scan::topics::partition_key;
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
-use crate::source::live::{Held, held_at};
+use crate::source::live::{FlockStatus, flock_status_at};
 
 /// A partition just before it is read.
 pub(crate) struct Snapshot {
@@ -32,7 +32,7 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     fn take(listed: &Partition) -> Snapshot {
         let (manifest, mut partition) = (manifest(listed), listed.clone());
-        if let Some(now) = listed.whole.then(|| discover::relisted(&listed.dir)).flatten() {
+        if let Some(now) = listed.is_whole_dir.then(|| discover::relist(&listed.dir)).flatten() {
             partition.segments = now.segments;
         }
         Snapshot { manifest, partition }
@@ -47,19 +47,19 @@ pub(crate) enum Outcome<T> {
 }
 
 /// A catalog, if it was readable, and the modification time that its file had before.
-type Cached = (SystemTime, Option<Rc<Identities>>);
+type CachedCatalog = (SystemTime, Option<Rc<Identities>>);
 
 /// Remembers which log each directory held when the command began.
-pub(crate) struct Watch<'a> {
+pub(crate) struct PartitionWatcher<'a> {
     incarnations: HashMap<&'a Path, Option<u64>>,
-    catalogs: HashMap<PathBuf, Cached>,
+    catalogs: HashMap<PathBuf, CachedCatalog>,
 }
 
-impl<'a> Watch<'a> {
-    pub(crate) fn new(partitions: impl IntoIterator<Item = &'a Partition>) -> Watch<'a> {
-        let whole = partitions.into_iter().filter(|it| it.whole);
+impl<'a> PartitionWatcher<'a> {
+    pub(crate) fn new(partitions: impl IntoIterator<Item = &'a Partition>) -> PartitionWatcher<'a> {
+        let whole = partitions.into_iter().filter(|it| it.is_whole_dir);
         let incarnations = whole.map(|it| (it.dir.as_path(), incarnation(it))).collect();
-        Watch { incarnations, catalogs: HashMap::new() }
+        PartitionWatcher { incarnations, catalogs: HashMap::new() }
     }
 
     /// Calls `read` with the present state of the `listed` partitions. It gets a session of its own,
@@ -72,7 +72,7 @@ impl<'a> Watch<'a> {
     ) -> Result<Outcome<T>, Failure> {
         // Journals are shared and read only once, so their errors must not be discarded.
         for partition in listed.into_iter().flatten() {
-            Journals::around(session, partition)?;
+            Journals::for_partition(session, partition)?;
         }
         if let Some(index) = listed.iter().position(|it| it.is_some_and(|it| self.has_changed(it)))
         {
@@ -86,11 +86,13 @@ impl<'a> Watch<'a> {
         let result = read(&mut attempt, snapshots.each_ref().map(Option::as_ref));
         // A directory that cannot be moved is emptied in place, and its manifest is deleted last.
         let is_suspect = result.is_err() || !attempt.is_clean();
-        let mut is_replaced = |it| is_suspect && self.is_unsettled(it) || self.has_changed(it);
+        let mut is_replaced =
+            |it| is_suspect && self.is_being_created_or_deleted(it) || self.has_changed(it);
         if let Some(index) = listed.iter().position(|it| it.is_some_and(&mut is_replaced)) {
             if let Some(partition) = listed[index].filter(|_| !attempt.is_clean()) {
-                let dir = Shown(&partition.dir);
-                session.say(format_args!("{dir}: it changed; disregard the messages about it"))?;
+                let dir = EscapedPath(&partition.dir);
+                session
+                    .report(format_args!("{dir}: it changed; disregard the messages about it"))?;
             }
             return Ok(Outcome::Replaced(index));
         }
@@ -99,7 +101,7 @@ impl<'a> Watch<'a> {
             std::mem::swap(&mut attempt.out, &mut session.out);
             *session = attempt;
         } else if !attempt.is_clean() {
-            session.damage();
+            session.damage_found();
         }
         result.map(Outcome::Read)
     }
@@ -109,12 +111,12 @@ impl<'a> Watch<'a> {
         let Some(first_seen) = self.incarnations.get(partition.dir.as_path()) else { return false };
         // A directory that was absent from the start has not changed.
         let existed = first_seen.is_some() || !partition.segments.is_empty();
-        existed && self.has_changed(partition) || self.is_unsettled(partition)
+        existed && self.has_changed(partition) || self.is_being_created_or_deleted(partition)
     }
 
     /// Why two partitions with the same ids hold different logs, if their catalogs record that they do.
     pub(crate) fn replacement(&mut self, a: &Partition, b: &Partition) -> Option<Replacement> {
-        let incarnations = [self.first_seen(a)?, self.first_seen(b)?];
+        let incarnations = [self.initial_incarnation(a)?, self.initial_incarnation(b)?];
         if incarnations[0] == incarnations[1] {
             return None;
         }
@@ -122,17 +124,20 @@ impl<'a> Watch<'a> {
         self.catalog(a)?.replacement(&*self.catalog(b)?, key, incarnations)
     }
 
-    fn first_seen(&self, partition: &Partition) -> Option<u64> {
-        self.incarnations.get(partition.dir.as_path()).filter(|_| partition.whole).copied()?
+    fn initial_incarnation(&self, partition: &Partition) -> Option<u64> {
+        self.incarnations
+            .get(partition.dir.as_path())
+            .filter(|_| partition.is_whole_dir)
+            .copied()?
     }
 
     fn has_changed(&self, partition: &Partition) -> bool {
-        partition.whole
-            && (incarnation(partition) != self.first_seen(partition)
+        partition.is_whole_dir
+            && (incarnation(partition) != self.initial_incarnation(partition)
                 || partition.dir.try_exists().is_ok_and(|exists| !exists))
     }
 
-    fn is_unsettled(&mut self, partition: &Partition) -> bool {
+    fn is_being_created_or_deleted(&mut self, partition: &Partition) -> bool {
         self.is_being_created(partition) || self.is_being_deleted(partition)
     }
 
@@ -143,16 +148,17 @@ impl<'a> Watch<'a> {
             segment.named_offset == Some(0)
                 && bytes.is_ok_and(|mut bytes| bytes.all(|byte| matches!(byte, Ok(0))))
         };
-        partition.whole
-            && self.first_seen(partition).is_none()
+        partition.is_whole_dir
+            && self.initial_incarnation(partition).is_none()
             && matches!(&partition.segments[..], [only] if is_blank(only))
-            && data_dir(&partition.dir).is_some_and(|it| held_at(&it.join("LOCK")) == Held::Yes)
+            && data_dir(&partition.dir)
+                .is_some_and(|it| flock_status_at(&it.join("LOCK")) == FlockStatus::Locked)
     }
 
     fn is_being_deleted(&mut self, partition: &Partition) -> bool {
-        self.first_seen(partition).zip(partition_key(&partition.dir)).is_some_and(|(seen, key)| {
-            self.catalog(partition).is_some_and(|it| it.has_tombstone(key, seen))
-        })
+        self.initial_incarnation(partition).zip(partition_key(&partition.dir)).is_some_and(
+            |(seen, key)| self.catalog(partition).is_some_and(|it| it.has_tombstone(key, seen)),
+        )
     }
 
     /// The present catalog of the partition's data directory.
@@ -169,7 +175,7 @@ impl<'a> Watch<'a> {
 
 /// The present manifest of a partition. Files that were named alone have none.
 pub(crate) fn manifest(partition: &Partition) -> Option<TieredManifest> {
-    partition.whole.then(|| local_manifest(&partition.dir)).flatten()
+    partition.is_whole_dir.then(|| local_manifest(&partition.dir)).flatten()
 }
 
 fn incarnation(partition: &Partition) -> Option<u64> {

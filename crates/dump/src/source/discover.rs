@@ -18,12 +18,12 @@ use corelog_format::{
     parse_gap_file_name,
 };
 
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::names::Names;
 use crate::source::export;
 use crate::source::input::{self, Input, Spool};
 use crate::source::kind::{self, Kind};
-use crate::source::{Access, Links, Source};
+use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// A segment file that a command works on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(crate) struct Segment {
     /// The first offset that its name states; none for a copy under another name.
     pub(crate) named_offset: Option<u64>,
     /// Whether its path may be a symbolic link.
-    pub(crate) links: Links,
+    pub(crate) links: SymlinkPolicy,
     /// Its content, if it is a pipe or compressed.
     pub(crate) spool: Option<Spool>,
     /// It is an index, not a log. Only with [`Accept::Indexes`].
@@ -45,17 +45,17 @@ pub(crate) struct Segment {
 impl Segment {
     /// A log in a partition directory.
     pub(crate) fn listed(path: PathBuf, offset: u64) -> Segment {
-        let (named_offset, links) = (Some(offset), Links::Refuse);
+        let (named_offset, links) = (Some(offset), SymlinkPolicy::Refuse);
         Segment { path, named_offset, links, spool: None, is_index: false, is_export: false }
     }
 
     /// A file whose name states no offset, such as a journal.
-    pub(crate) fn unnamed(path: PathBuf, links: Links) -> Segment {
+    pub(crate) fn unnamed(path: PathBuf, links: SymlinkPolicy) -> Segment {
         Segment { path, named_offset: None, links, spool: None, is_index: false, is_export: false }
     }
 
     /// Opens its content.
-    pub(crate) fn open(&self, access: Access) -> Result<Source, Failure> {
+    pub(crate) fn open(&self, access: AccessOptions) -> Result<Source, Failure> {
         match &self.spool {
             Some(spool) => spool.open(&self.path, access),
             None => Source::open(&self.path, self.links, access),
@@ -63,18 +63,18 @@ impl Segment {
     }
 
     /// Opens its content for one pass, like [`Source::open_whole`].
-    pub(crate) fn open_whole(&self, access: Access) -> Result<Source, Failure> {
-        Ok(self.open(Access { map: false, ..access })?.for_one_pass(access))
+    pub(crate) fn open_whole(&self, access: AccessOptions) -> Result<Source, Failure> {
+        Ok(self.open(AccessOptions { map: false, ..access })?.for_one_pass(access))
     }
 
     /// Whether `failure` says that this file, which was there when its directory was listed, is
     /// gone. One that was named by the user was never listed: there it is an error.
-    pub(crate) fn vanished(&self, failure: &Failure) -> bool {
-        self.links == Links::Refuse && failure.is_not_found() && self.is_of(failure)
+    pub(crate) fn has_vanished(&self, failure: &Failure) -> bool {
+        self.links == SymlinkPolicy::Refuse && failure.is_not_found() && self.is_subject_of(failure)
     }
 
     /// Whether `failure` is about this file, and not about what is made of it.
-    pub(crate) fn is_of(&self, failure: &Failure) -> bool {
+    pub(crate) fn is_subject_of(&self, failure: &Failure) -> bool {
         failure.path() == Some(&self.path)
     }
 }
@@ -91,20 +91,20 @@ pub(crate) struct Partition {
     /// Its segments: all of them, or the ones that were named.
     pub(crate) segments: Vec<Segment>,
     /// Whether `segments` is all that the directory holds.
-    pub(crate) whole: bool,
+    pub(crate) is_whole_dir: bool,
     /// Entries of the directory that were passed over, one line each.
     pub(crate) ignored: Vec<String>,
 }
 
 /// What was found.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct Discovery {
     /// In the order of the paths named; below a directory, by id.
     pub(crate) partitions: Vec<Partition>,
     /// Entries that were passed over, one line each.
     pub(crate) ignored: Vec<String>,
     /// The named paths that are an engine's data directory, canonical.
-    pub(crate) homes: BTreeSet<PathBuf>,
+    pub(crate) data_dirs: BTreeSet<PathBuf>,
     /// Lost partition directories, lost journals and incomplete backups, one line each.
     pub(crate) missing: Vec<String>,
     /// Paths that do not work.
@@ -139,12 +139,12 @@ const KNOWN_IN_PARTITION: [&str; 13] = [
 pub(crate) const INCOMPLETE_RESTORE_FILE: &str = "RESTORE-INCOMPLETE";
 
 /// Files of a data directory in which nothing was stored yet.
-const KNOWN_IN_DATA: [&str; 5] =
+const KNOWN_IN_DATA_DIR: [&str; 5] =
     ["LOCK", "catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
 
 /// Which named files a command can work on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Accept {
+pub(crate) enum AcceptedInputs {
     /// Segments in plain files, for commands that modify or watch them.
     InPlace,
     /// Also pipes and compressed segments.
@@ -154,20 +154,20 @@ pub(crate) enum Accept {
 }
 
 /// Finds the segments behind `paths`, for reading.
-pub(crate) fn discover(paths: &[PathBuf]) -> Found {
-    accepting(paths, Accept::Streams)
+pub(crate) fn discover(paths: &[PathBuf]) -> Discovery {
+    discover_accepting(paths, AcceptedInputs::Streams)
 }
 
 /// The partition in `dir` as it is now; `None` if it is gone.
-pub(crate) fn relisted(dir: &Path) -> Option<Partition> {
-    let mut found = Found::default();
-    found.partition(dir).ok()?;
+pub(crate) fn relist(dir: &Path) -> Option<Partition> {
+    let mut found = Discovery::default();
+    found.add_partition(dir).ok()?;
     found.partitions.pop()
 }
 
 /// Whether `dir` has a data directory's own files or its streams.
 pub(crate) fn is_data_dir(dir: &Path) -> bool {
-    KNOWN_IN_DATA.iter().chain(&LEVELS[..1]).any(|name| dir.join(name).exists())
+    KNOWN_IN_DATA_DIR.iter().chain(&LEVELS[..1]).any(|name| dir.join(name).exists())
 }
 
 pub(crate) fn is_quarantine(dir: &Path) -> bool {
@@ -175,42 +175,43 @@ pub(crate) fn is_quarantine(dir: &Path) -> bool {
 }
 
 /// Finds the files behind `paths`.
-pub(crate) fn accepting(paths: &[PathBuf], accept: Accept) -> Found {
-    let mut found = Found::default();
+pub(crate) fn discover_accepting(paths: &[PathBuf], accept: AcceptedInputs) -> Discovery {
+    let mut found = Discovery::default();
     for path in paths {
-        let looked = match !input::is_stdin(path) && path.is_dir() {
-            true => found.directory(path, accept),
-            false => found.named_file(path, accept),
+        let result = match !input::is_stdin(path) && path.is_dir() {
+            true => found.add_directory(path, accept),
+            false => found.add_named_file(path, accept),
         };
-        if let Err(failure) = looked {
+        if let Err(failure) = result {
             found.failures.push(failure);
         }
     }
     found
 }
 
-impl Found {
+impl Discovery {
     pub(crate) fn ignore(&mut self, path: &Path, why: &str) {
-        self.ignored.push(format!("{}: ignored, {why}", Shown(path)));
+        self.ignored.push(format!("{}: ignored, {why}", EscapedPath(path)));
     }
 
     /// A path that was named and is not a directory.
-    fn named_file(&mut self, path: &Path, accept: Accept) -> Result<(), Failure> {
-        let Input { kind, spool, cut_short } = input::open(path, accept == Accept::InPlace)?;
+    fn add_named_file(&mut self, path: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
+        let Input { kind, spool, read_error } =
+            input::open(path, accept == AcceptedInputs::InPlace)?;
         let refusal = match kind {
             Kind::Segment => None,
-            Kind::Index if accept == Accept::Indexes => None,
+            Kind::Index if accept == AcceptedInputs::Indexes => None,
             Kind::Index => Some("it is an index; pass its .log file, or use index show"),
             Kind::Journal => Some("it is a journal; use corelog-dump journal"),
             Kind::Gzip => Some(kind::COMPRESSED_TWICE),
             Kind::Other(what) => Some(what),
         };
         if let Some(why) = refusal {
-            return Err(Failure::not_ours(path, format!("not a segment: {why}")));
+            return Err(Failure::unusable_path(path, format!("not a segment: {why}")));
         }
-        self.failures.extend(cut_short);
+        self.failures.extend(read_error);
         if spool.as_ref().is_some_and(Spool::is_empty) {
-            self.ignored.push(format!("{}: the input is empty", Shown(path)));
+            self.ignored.push(format!("{}: the input is empty", EscapedPath(path)));
         }
         let named = path.file_name().and_then(OsStr::to_str).and_then(parse_file_name);
         let named_offset = named.filter(|(_, of)| *of == FileKind::Log).map(|(offset, _)| offset);
@@ -221,8 +222,12 @@ impl Found {
             _ => Path::new("."),
         };
         let (path, is_index) = (path.to_path_buf(), kind == Kind::Index);
-        let segment =
-            Segment { named_offset, spool, is_index, ..Segment::unnamed(path, Links::Follow) };
+        let segment = Segment {
+            named_offset,
+            spool,
+            is_index,
+            ..Segment::unnamed(path, SymlinkPolicy::Follow)
+        };
         let is_export = !is_index && export::is_export(&segment);
         self.add_file(dir, segment, is_export);
         Ok(())
@@ -231,40 +236,40 @@ impl Found {
     /// Adds a file that is read without the rest of its directory.
     fn add_file(&mut self, dir: &Path, mut segment: Segment, is_export: bool) {
         if is_export {
-            self.ignored.push(format!("{}: {}", Shown(&segment.path), export::NOTICE));
+            self.ignored.push(format!("{}: {}", EscapedPath(&segment.path), export::NOTICE));
             segment = Segment { named_offset: None, is_export, ..segment };
         }
-        match self.partitions.iter_mut().find(|p| p.dir == dir && !p.whole) {
+        match self.partitions.iter_mut().find(|p| p.dir == dir && !p.is_whole_dir) {
             Some(partition) => partition.add(segment),
             None => self.partitions.push(Partition {
                 dir: dir.to_path_buf(),
                 id: partition_id(dir),
                 names: None,
                 segments: vec![segment],
-                whole: false,
+                is_whole_dir: false,
                 ignored: Vec::new(),
             }),
         }
     }
 
     /// A directory that was named: any level of a data directory, or any place with segments.
-    fn directory(&mut self, dir: &Path, accept: Accept) -> Result<(), Failure> {
+    fn add_directory(&mut self, dir: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
         let has_journals = [LEVELS[0], JOURNAL_DIR].iter().all(|name| dir.join(name).is_dir());
-        if has_journals || KNOWN_IN_DATA.iter().any(|name| dir.join(name).exists()) {
-            self.homes.extend(std::fs::canonicalize(dir));
+        if has_journals || KNOWN_IN_DATA_DIR.iter().any(|name| dir.join(name).exists()) {
+            self.data_dirs.extend(std::fs::canonicalize(dir));
         }
         if let Some(level) = LEVELS.iter().find(|level| dir.join(level).is_dir()) {
-            return self.numbered(&dir.join(level));
+            return self.add_numbered_children(&dir.join(level));
         }
         if LEVELS.iter().any(|level| dir.file_name() == Some(OsStr::new(level))) {
-            return self.numbered(dir);
+            return self.add_numbered_children(dir);
         }
         let has = |names: &[&str]| names.iter().any(|name| dir.join(name).exists());
-        if has(&KNOWN_IN_DATA) {
+        if has(&KNOWN_IN_DATA_DIR) {
             return Ok(());
         }
         let ignored = self.ignored.len();
-        self.partition(dir)?;
+        self.add_partition(dir)?;
         let empty = self.partitions.last().is_none_or(|found| found.segments.is_empty());
         if empty && !has(&KNOWN_IN_PARTITION) {
             // Some other directory: what else is in it is no news.
@@ -272,15 +277,15 @@ impl Found {
             self.ignored.truncate(ignored);
             let why = match list(dir)?
                 .iter()
-                .any(|(it, _)| kind::journal_named(&it.path()).is_some())
+                .any(|(it, _)| kind::journal_shard(&it.path()).is_some())
             {
                 true => "it holds journals; use corelog-dump journal, or pass the data directory",
-                false if is_quarantine(dir) => return self.quarantine(dir, accept),
+                false if is_quarantine(dir) => return self.add_quarantine(dir, accept),
                 false => {
                     "no streams, topics, partitions or segment files (20 digits plus .log) found"
                 }
             };
-            return Err(Failure::not_ours(dir, why));
+            return Err(Failure::unusable_path(dir, why));
         }
         self.separate_exports(dir);
         Ok(())
@@ -298,21 +303,24 @@ impl Found {
     }
 
     /// A partition's quarantine. Its copies may overlap, so they are read as separate files.
-    fn quarantine(&mut self, dir: &Path, accept: Accept) -> Result<(), Failure> {
-        if accept == Accept::InPlace {
+    fn add_quarantine(&mut self, dir: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
+        if accept == AcceptedInputs::InPlace {
             let why = "quarantined files can only be read; pass the partition's directory";
-            return Err(Failure::not_ours(dir, why));
+            return Err(Failure::unusable_path(dir, why));
         }
-        let is_index = accept == Accept::Indexes;
+        let is_index = accept == AcceptedInputs::Indexes;
         let wanted = if is_index { FileKind::Index } else { FileKind::Log };
         let mut segments = Vec::new();
         for (entry, file_type) in list(dir)? {
             let path = entry.path();
-            match kind::quarantined(&path) {
+            match kind::quarantined_kind(&path) {
                 None => self.ignore(&path, "not a complete copy from a segment"),
                 Some(_) if !file_type.is_file() => self.ignore(&path, "not a regular file"),
                 Some(kind) if kind == wanted => {
-                    segments.push(Segment { is_index, ..Segment::unnamed(path, Links::Refuse) });
+                    segments.push(Segment {
+                        is_index,
+                        ..Segment::unnamed(path, SymlinkPolicy::Refuse)
+                    });
                 }
                 Some(_) => {}
             }
@@ -327,25 +335,26 @@ impl Found {
             id: None,
             names: None,
             segments,
-            whole: false,
+            is_whole_dir: false,
             ignored,
         });
         Ok(())
     }
 
     /// A `streams`, `topics` or `partitions` directory: its numbered children, in order of number.
-    fn numbered(&mut self, dir: &Path) -> Result<(), Failure> {
+    fn add_numbered_children(&mut self, dir: &Path) -> Result<(), Failure> {
         let is_partitions = dir.file_name() == Some(OsStr::new("partitions"));
         let mut children = Vec::new();
         for (entry, kind) in list(dir)? {
-            match entry.file_name().to_str().and_then(decimal) {
+            match entry.file_name().to_str().and_then(parse_id) {
                 // The engine follows links to directories; one that dangles is an error.
                 Some(id) if kind.is_dir() || entry.path().is_dir() => {
                     children.push((id, entry.path()))
                 }
-                Some(_) if kind.is_symlink() => self
-                    .failures
-                    .push(Failure::not_ours(&entry.path(), "link does not point to a directory")),
+                Some(_) if kind.is_symlink() => self.failures.push(Failure::unusable_path(
+                    &entry.path(),
+                    "link does not point to a directory",
+                )),
                 Some(_) => self.ignore(&entry.path(), "not a directory"),
                 None => self.ignore(&entry.path(), "name is not a numeric id"),
             }
@@ -357,19 +366,19 @@ impl Found {
             let mut deeper = LEVELS.iter().skip_while(|level| !dir.ends_with(level)).skip(1);
             // A level that cannot be examined is not absent, so its listing reports the error.
             let may_be_dir = |path: PathBuf| path.is_dir() || path.try_exists().is_err();
-            let looked = match deeper.find(|level| may_be_dir(child.join(level))) {
-                _ if is_partitions => self.partition(&child),
-                Some(level) => self.numbered(&child.join(level)),
+            let result = match deeper.find(|level| may_be_dir(child.join(level))) {
+                _ if is_partitions => self.add_partition(&child),
+                Some(level) => self.add_numbered_children(&child.join(level)),
                 None => Ok(()),
             };
             // A running engine may have deleted it. If the catalog still requires it, it is reported as missing.
-            self.failures.extend(looked.err().filter(|failure| !failure.is_not_found()));
+            self.failures.extend(result.err().filter(|failure| !failure.is_not_found()));
         }
         Ok(())
     }
 
     /// A directory that holds segments itself.
-    fn partition(&mut self, dir: &Path) -> Result<(), Failure> {
+    fn add_partition(&mut self, dir: &Path) -> Result<(), Failure> {
         let (mut segments, mut indexes) = (Vec::new(), Vec::new());
         let ignored_before = self.ignored.len();
         for (entry, kind) in list(dir)? {
@@ -393,7 +402,14 @@ impl Found {
         }
         let (dir, id) = (dir.to_path_buf(), partition_id(dir));
         let ignored = self.ignored[ignored_before..].to_vec();
-        self.partitions.push(Partition { dir, id, names: None, segments, whole: true, ignored });
+        self.partitions.push(Partition {
+            dir,
+            id,
+            names: None,
+            segments,
+            is_whole_dir: true,
+            ignored,
+        });
         Ok(())
     }
 }
@@ -411,16 +427,16 @@ impl Partition {
         // Copies without an offset in their name have no order; they stay as they were named,
         // behind the others.
         let key = |s: &Segment| (s.named_offset.is_none(), s.named_offset);
-        let place = self.segments.partition_point(|other| key(other) <= key(&segment));
-        self.segments.insert(place, segment);
+        let index = self.segments.partition_point(|other| key(other) <= key(&segment));
+        self.segments.insert(index, segment);
     }
 }
 
 /// Whether a partition or a data directory stores a file under this name.
-pub(crate) fn has_stored_name(path: &Path) -> bool {
+pub(crate) fn has_reserved_name(path: &Path) -> bool {
     const BROKER_FILES: [&str; 3] = [USERS_FILE, ROOT_PASSWORD_FILE, "clock"];
     let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
-    let mut known = KNOWN_IN_PARTITION.iter().chain(&KNOWN_IN_DATA).chain(&BROKER_FILES);
+    let mut known = KNOWN_IN_PARTITION.iter().chain(&KNOWN_IN_DATA_DIR).chain(&BROKER_FILES);
     let is_internal = |dir: &Path| {
         dir.ends_with(QUARANTINE)
             || dir.ends_with("cluster") && dir.with_file_name("catalog.redb").exists()
@@ -431,10 +447,10 @@ pub(crate) fn has_stored_name(path: &Path) -> bool {
         || name.starts_with(OWNER_FILE)
         // The engine may need these names for directories.
         || LEVELS.iter().chain(&["journal", "trash", "cluster"]).any(|dir| name == *dir)
-        || decimal(name).is_some()
+        || parse_id(name).is_some()
         || parse_file_name(name).is_some()
         || is_named_by_offset(name)
-        || kind::journal_named(path).is_some()
+        || kind::journal_shard(path).is_some()
         || path.parent().is_some_and(is_internal)
 }
 
@@ -466,12 +482,13 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<(DirEntry, FileType)>, Failure> {
 pub(crate) fn partition_id(dir: &Path) -> Option<u64> {
     // A relative name (".", "0") hides the place; its absolute path shows it.
     [std::path::absolute(dir), std::fs::canonicalize(dir)].into_iter().flatten().find_map(|dir| {
-        (dir.parent()?.file_name()? == "partitions").then(|| decimal(dir.file_name()?.to_str()?))?
+        (dir.parent()?.file_name()? == "partitions")
+            .then(|| parse_id(dir.file_name()?.to_str()?))?
     })
 }
 
 /// An id as we write it: decimal digits, no sign, no leading zero.
-fn decimal(text: &str) -> Option<u64> {
+fn parse_id(text: &str) -> Option<u64> {
     let plain = text.bytes().all(|b| b.is_ascii_digit()) && (text == "0" || !text.starts_with('0'));
     if plain { text.parse().ok() } else { None }
 }

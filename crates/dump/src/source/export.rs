@@ -11,9 +11,9 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, UnverifiedBatch, p
 
 use super::discover::{Segment, partition_id};
 use super::map::Pattern;
-use super::{Access, Source, input, kind};
-use crate::failure::{Failure, Shown};
-use crate::scan::resync::{self, Effort, Next};
+use super::{AccessOptions, Source, input, kind};
+use crate::failure::{EscapedPath, Failure};
+use crate::scan::resync::{self, ResyncBudget, ResyncResult};
 
 /// The extension of the empty file that marks `{offset}.log` as an export.
 const MARKER_EXTENSION: &str = "export";
@@ -47,14 +47,14 @@ pub(super) fn is_export(file: &Segment) -> bool {
     let path = if input::is_stdin(&file.path) { Path::new("/proc/self/fd/0") } else { &file.path };
     may_be_export(path)
         && path.canonicalize().ok().is_none_or(|target| may_be_export(&target))
-        && has_jumps(file).unwrap_or(false)
+        && has_discontinuity(file).unwrap_or(false)
 }
 
 /// Advice for damage in `field` at `position`, if the file may be an export without a marker.
-pub(crate) fn hint(file: &Segment, position: u64, field: &str) -> Option<String> {
+pub(crate) fn rename_hint(file: &Segment, position: u64, field: &str) -> Option<String> {
     let is_jump = position > 0 && ["partition_id", "base_offset"].contains(&field);
     (is_jump && file.named_offset.is_some() && is_standalone(&file.path)).then(|| {
-        let path = Shown(&file.path);
+        let path = EscapedPath(&file.path);
         format!("{path}: if extract wrote this file, rename it to export.bin to read all of it")
     })
 }
@@ -68,28 +68,28 @@ fn is_standalone(path: &Path) -> bool {
 
 /// Whether a file without trailing zeros has intact batches of two partitions, or an intact batch that
 /// does not continue the intact one directly before it.
-fn has_jumps(file: &Segment) -> Result<bool, Failure> {
+fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
     // Looking up the file's lock is slow, and makes no difference here.
-    let mut source = file.open(Access { ours: true, ..Access::default() })?;
+    let mut source = file.open(AccessOptions { ignore_locks: true, ..AccessOptions::default() })?;
     // All readers of a temporary copy share its flags.
     if file.spool.is_none() {
-        source.around_cache();
+        source.bypass_page_cache();
     }
-    source.expect(Pattern::Sparse);
+    source.set_pattern(Pattern::Sparse);
     let (mut at, mut has_jump) = (0, false);
     let mut previous: Option<BatchHeader> = None;
     // That of the first intact batch.
     let mut partition = None;
-    let mut effort = Effort::of_file(source.len());
+    let mut budget = ResyncBudget::of_file(source.len());
     // A shorter rest may be the start of a header that was truncated.
     while source.len() - at >= BATCH_HEADER_LEN as u64 {
         let parsed = BatchHeader::parse(source.window(at, BATCH_HEADER_LEN as u64)?);
         let Some(header) = parsed.ok().filter(|it| it.batch_length <= source.len() - at) else {
-            if source.zeros_to_end(at)? {
+            if source.is_zero_to_end(at)? {
                 return Ok(false);
             }
-            match resync::find(&mut source, at, None, &mut effort)? {
-                Next::At(next) if next > at => (at, previous) = (next, None),
+            match resync::find_next_batch(&mut source, at, None, &mut budget)? {
+                ResyncResult::FoundAt(next) if next > at => (at, previous) = (next, None),
                 _ => break,
             }
             continue;
@@ -103,7 +103,7 @@ fn has_jumps(file: &Segment) -> Result<bool, Failure> {
             }
         }
         let is_large = header.batch_length >= SPARSE_BATCH_BYTES;
-        source.expect(if is_large { Pattern::Sparse } else { Pattern::Sequential });
+        source.set_pattern(if is_large { Pattern::Sparse } else { Pattern::Sequential });
         (at, previous) = (at + header.batch_length, Some(header));
     }
     Ok(has_jump)

@@ -17,11 +17,11 @@ use rustix::fs::{Mode, OFlags};
 
 use super::kind::{self, Kind, SEARCH_BYTES};
 use super::map::Pattern;
-use super::{Access, Links, Source};
-use crate::failure::{Failure, Shown};
+use super::{AccessOptions, Source, SymlinkPolicy};
+use crate::failure::{EscapedPath, Failure};
 
 /// How long a named pipe may be without a writer.
-const WRITER_WAIT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
+const WRITER_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
 const CHUNK_BYTES: u64 = 256 << 10;
 
@@ -33,7 +33,7 @@ pub(crate) struct Input {
     /// The content, if it cannot be read from the path.
     pub(crate) spool: Option<Spool>,
     /// Why the spool holds only the beginning of the content.
-    pub(crate) cut_short: Option<Failure>,
+    pub(crate) read_error: Option<Failure>,
 }
 
 /// An unnamed temporary file with the content of a pipe or a compressed file.
@@ -50,14 +50,18 @@ impl Eq for Spool {}
 
 impl Spool {
     /// Opens the content. Messages call it `path`.
-    pub(crate) fn open(&self, path: &Path, access: Access) -> Result<Source, Failure> {
+    pub(crate) fn open(&self, path: &Path, access: AccessOptions) -> Result<Source, Failure> {
         let file = self.0.try_clone().map_err(Failure::io(path, "open"))?;
-        Source::of_file(file, path, Access { direct: false, ours: true, ..access })
+        Source::of_file(
+            file,
+            path,
+            AccessOptions { use_direct_io: false, ignore_locks: true, ..access },
+        )
     }
 
     /// Whether there is no content.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.metadata().is_ok_and(|about| about.len() == 0)
+        self.0.metadata().is_ok_and(|metadata| metadata.len() == 0)
     }
 }
 
@@ -67,17 +71,18 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
 }
 
 /// Whether [`open`] would copy the content of `path`. Reads nothing from a pipe.
-pub(crate) fn is_copied(path: &Path) -> bool {
+pub(crate) fn needs_temporary_copy(path: &Path) -> bool {
     let is_gzip = |mut source: Source| {
-        source.around_cache();
-        source.expect(Pattern::Sparse);
+        source.bypass_page_cache();
+        source.set_pattern(Pattern::Sparse);
         source.window(0, BATCH_HEADER_LEN as u64).is_ok_and(kind::is_gzip)
     };
     is_stdin(path)
-        || std::fs::metadata(path).is_ok_and(|about| {
-            about.file_type().is_fifo()
-                || about.is_file()
-                    && Source::open(path, Links::Follow, Access::default()).is_ok_and(is_gzip)
+        || std::fs::metadata(path).is_ok_and(|metadata| {
+            metadata.file_type().is_fifo()
+                || metadata.is_file()
+                    && Source::open(path, SymlinkPolicy::Follow, AccessOptions::default())
+                        .is_ok_and(is_gzip)
         })
 }
 
@@ -85,51 +90,54 @@ pub(crate) fn is_copied(path: &Path) -> bool {
 pub(crate) fn open(path: &Path, in_place: bool) -> Result<Input, Failure> {
     let refuse = |what: &str| {
         let why = format!("this command cannot work on {what}; save the content to a plain file");
-        Err(Failure::not_ours(path, why))
+        Err(Failure::unusable_path(path, why))
     };
     if is_stdin(path) {
-        return if in_place { refuse("standard input") } else { spool(path, stdin(path)?) };
+        return if in_place { refuse("standard input") } else { spool(path, open_stdin(path)?) };
     }
     let file_type = std::fs::metadata(path).map_err(Failure::io(path, "open"))?.file_type();
     if file_type.is_fifo() {
-        return if in_place { refuse("a pipe") } else { pipe(path) };
+        return if in_place { refuse("a pipe") } else { open_pipe(path) };
     }
-    let mut source = Source::open(path, Links::Follow, Access::default())?;
-    source.around_cache();
-    source.expect(Pattern::Sparse);
+    let mut source = Source::open(path, SymlinkPolicy::Follow, AccessOptions::default())?;
+    source.bypass_page_cache();
+    source.set_pattern(Pattern::Sparse);
     // A file that cannot be read here is left to the command, which reports or skips the bad part.
-    let assumed = kind::journal_named(path).map_or(Kind::Segment, |_| Kind::Journal);
-    match kind::of(path, &mut source).unwrap_or(assumed) {
+    let assumed = kind::journal_shard(path).map_or(Kind::Segment, |_| Kind::Journal);
+    match kind::identify(path, &mut source).unwrap_or(assumed) {
         Kind::Gzip if in_place => refuse("a compressed file"),
         Kind::Gzip => spool(path, File::open(path).map_err(Failure::io(path, "open"))?),
-        kind => Ok(Input { kind, spool: None, cut_short: None }),
+        kind => Ok(Input { kind, spool: None, read_error: None }),
     }
 }
 
-fn stdin(path: &Path) -> Result<File, Failure> {
+fn open_stdin(path: &Path) -> Result<File, Failure> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
     if TAKEN.swap(true, Ordering::Relaxed) {
-        return Err(Failure::not_ours(path, "standard input can be read only once"));
+        return Err(Failure::unusable_path(path, "standard input can be read only once"));
     }
-    let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::Input)?);
-    if file.metadata().map_err(Failure::Input)?.file_type().is_char_device() {
+    let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::Stdin)?);
+    if file.metadata().map_err(Failure::Stdin)?.file_type().is_char_device() {
         let why = "standard input is a terminal or device; redirect a file or a pipe to it";
-        return Err(Failure::not_ours(path, why));
+        return Err(Failure::unusable_path(path, why));
     }
     Ok(file)
 }
 
-fn pipe(path: &Path) -> Result<Input, Failure> {
+fn open_pipe(path: &Path) -> Result<Input, Failure> {
     let failed = |errno: rustix::io::Errno| Failure::io(path, "open")(errno.into());
     // A blocking open would wait for a writer forever.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty()).map_err(failed)?);
-    let ready = poll(&mut [PollFd::new(&file, PollFlags::IN)], Some(&WRITER_WAIT));
+    let ready = poll(&mut [PollFd::new(&file, PollFlags::IN)], Some(&WRITER_TIMEOUT));
     let timed_out = ready.map_err(failed)? == 0;
     rustix::fs::fcntl_setfl(&file, OFlags::empty()).map_err(failed)?;
     let input = spool(path, file)?;
     if timed_out && input.spool.as_ref().is_some_and(Spool::is_empty) {
-        return Err(Failure::not_ours(path, "nothing writes to this pipe; start the writer first"));
+        return Err(Failure::unusable_path(
+            path,
+            "nothing writes to this pipe; start the writer first",
+        ));
     }
     Ok(input)
 }
@@ -147,14 +155,14 @@ fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
     };
     let mut copier = Copier::new(path, from)?;
     copier.copy_to(SEARCH_BYTES)?;
-    let kind = kind::of(path, &mut copier.to.open(path, Access::default())?)?;
+    let kind = kind::identify(path, &mut copier.to.open(path, AccessOptions::default())?)?;
     let is_wanted = matches!(kind, Kind::Segment | Kind::Index | Kind::Journal);
     if is_wanted {
         copier.copy_to(u64::MAX)?;
     }
     match copier.error.map(Failure::io(path, doing)) {
         Some(failure) if !is_wanted || copier.len == 0 => Err(failure),
-        cut_short => Ok(Input { kind, spool: Some(copier.to), cut_short }),
+        read_error => Ok(Input { kind, spool: Some(copier.to), read_error }),
     }
 }
 
@@ -176,13 +184,13 @@ impl<'a> Copier<'a> {
             dir = PathBuf::from("/tmp");
             file = tempfile::tempfile_in(&dir);
         }
-        let to = Spool(Arc::new(file.map_err(|error| no_room(path, &dir, &error))?));
+        let to = Spool(Arc::new(file.map_err(|error| temporary_copy_error(path, &dir, &error))?));
         Ok(Copier { path, from, to, dir, len: 0, error: None })
     }
 
     /// Copies until the input ends or the spool has `len` bytes. Zeros become holes.
     fn copy_to(&mut self, len: u64) -> Result<(), Failure> {
-        let failed = |error| no_room(self.path, &self.dir, &error);
+        let failed = |error| temporary_copy_error(self.path, &self.dir, &error);
         let mut chunk = Vec::new();
         while self.len < len && self.error.is_none() {
             chunk.clear();
@@ -206,10 +214,10 @@ pub(crate) fn temporary_dir() -> (PathBuf, bool) {
     (if is_chosen { std::env::temp_dir() } else { PathBuf::from("/var/tmp") }, is_chosen)
 }
 
-pub(crate) fn no_room(path: &Path, dir: &Path, error: &io::Error) -> Failure {
+pub(crate) fn temporary_copy_error(path: &Path, dir: &Path, error: &io::Error) -> Failure {
     let why = format!(
         "cannot write a temporary copy to {}: {error}; set TMPDIR to a directory with free space",
-        Shown(dir)
+        EscapedPath(dir)
     );
-    Failure::not_ours(path, why)
+    Failure::unusable_path(path, why)
 }

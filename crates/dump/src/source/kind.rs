@@ -25,7 +25,7 @@ const HEAD_BYTES: usize = 4096;
 const WINDOW_BYTES: u64 = 1 << 20;
 
 /// Position and bytes of a signature, and what to tell the user.
-const FOREIGN: [(usize, &[u8], &str); 7] = [
+const FOREIGN_SIGNATURES: [(usize, &[u8], &str); 7] = [
     (0, b"\x28\xb5\x2f\xfd", "it is compressed with zstd; pipe it in with zstd -dc"),
     (0, b"\xfd7zXZ\0", "it is compressed with xz; pipe it in with xz -dc"),
     (4, b"1AY&SY", "it is compressed with bzip2; pipe it in with bzip2 -dc"),
@@ -58,30 +58,31 @@ pub(super) fn is_gzip(head: &[u8]) -> bool {
 /// Whether the name is that of an index or of a copy of one, such as `{offset}.index.0`.
 pub(crate) fn has_index_name(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "index")
-        || named_like(path) == Some(FileKind::Index)
+        || kind_from_name(path) == Some(FileKind::Index)
 }
 
 /// The kind of partition file whose name this one begins with.
-fn named_like(path: &Path) -> Option<FileKind> {
+fn kind_from_name(path: &Path) -> Option<FileKind> {
     parse_file_name(original_name(path)?).map(|(_, kind)| kind)
 }
 
 /// What a file in a partition's quarantine was copied from: `{original}[.{part}].{n}`, or
 /// `{offset}.altered` for the tail of a log. Unfinished copies have other endings.
-pub(super) fn quarantined(path: &Path) -> Option<FileKind> {
+pub(super) fn quarantined_kind(path: &Path) -> Option<FileKind> {
     match path.extension()?.to_str()? {
-        "altered" => named_like(&path.with_extension("log")),
-        count => named_like(path).filter(|_| count.parse::<u64>().is_ok()),
+        "altered" => kind_from_name(&path.with_extension("log")),
+        count => kind_from_name(path).filter(|_| count.parse::<u64>().is_ok()),
     }
 }
 
 /// Whether the name is that of a log's tail in a quarantine, `{offset}.altered`.
 pub(super) fn is_altered_tail(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "altered") && quarantined(path).is_some()
+    path.extension().is_some_and(|extension| extension == "altered")
+        && quarantined_kind(path).is_some()
 }
 
 /// The shard whose journal has this name or is the original of this copy, `{shard}.journal.{time}`.
-pub(crate) fn journal_named(path: &Path) -> Option<u32> {
+pub(crate) fn journal_shard(path: &Path) -> Option<u32> {
     parse_journal_file_name(original_name(path)?)
 }
 
@@ -92,7 +93,7 @@ pub(super) fn original_name(path: &Path) -> Option<&str> {
 }
 
 /// Identifies the content of `source`, which is called `path`.
-pub(super) fn of(path: &Path, source: &mut Source) -> Result<Kind, Failure> {
+pub(super) fn identify(path: &Path, source: &mut Source) -> Result<Kind, Failure> {
     let head = source.window(0, HEAD_BYTES as u64)?;
     let head = head[..head.len().min(HEAD_BYTES)].to_vec();
     if BatchHeader::parse_any(&head).is_ok() {
@@ -102,18 +103,20 @@ pub(super) fn of(path: &Path, source: &mut Source) -> Result<Kind, Failure> {
         return Ok(Kind::Gzip);
     }
     let is_at = |at: usize, magic| head.get(at..).is_some_and(|rest| rest.starts_with(magic));
-    if let Some((.., what)) = FOREIGN.into_iter().find(|(at, magic, _)| is_at(*at, *magic)) {
+    if let Some((.., what)) =
+        FOREIGN_SIGNATURES.into_iter().find(|(at, magic, _)| is_at(*at, *magic))
+    {
         return Ok(Kind::Other(what));
     }
     let is_text = is_text(&head);
     if head.starts_with(JOURNAL_MAGIC) {
         return Ok(Kind::Journal);
     }
-    if !is_text && named_like(path) == Some(FileKind::Log) {
+    if !is_text && kind_from_name(path) == Some(FileKind::Log) {
         return Ok(Kind::Segment);
     }
     let second_slot = source.window(SLOT_LEN as u64, JOURNAL_MAGIC.len() as u64)?;
-    if second_slot.starts_with(JOURNAL_MAGIC) || !is_text && journal_named(path).is_some() {
+    if second_slot.starts_with(JOURNAL_MAGIC) || !is_text && journal_shard(path).is_some() {
         return Ok(Kind::Journal);
     }
     if !is_text && (has_index_name(path) || is_index(&head)) {

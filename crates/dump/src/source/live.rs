@@ -12,11 +12,11 @@ use rustix::io::Errno;
 
 /// What is known about the holder of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Held {
+pub(crate) enum FlockStatus {
     /// Nobody that this process may see has locked it.
-    No,
+    Unlocked,
     /// Somebody has.
-    Yes,
+    Locked,
     /// Neither /proc/locks nor the file can be asked: treat the file as held.
     Unknown,
 }
@@ -24,34 +24,34 @@ pub(crate) enum Held {
 /// Whether a process has an flock on this file.
 ///
 /// Locks of processes outside of our pid namespace are not listed, and those are not seen.
-pub(crate) fn held(file: &File) -> Held {
-    listed(statx(file, "", AtFlags::EMPTY_PATH, asked()))
+pub(crate) fn flock_status(file: &File) -> FlockStatus {
+    look_up_lock(statx(file, "", AtFlags::EMPTY_PATH, statx_mask()))
 }
 
 /// [`held`], of the file of this name, or of the link itself; one that is not there is held by
 /// nobody.
-pub(crate) fn held_at(path: &Path) -> Held {
-    listed(match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, asked()) {
-        Err(Errno::NOENT) => return Held::No,
-        about => about,
+pub(crate) fn flock_status_at(path: &Path) -> FlockStatus {
+    look_up_lock(match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, statx_mask()) {
+        Err(Errno::NOENT) => return FlockStatus::Unlocked,
+        stat => stat,
     })
 }
 
-fn asked() -> StatxFlags {
+fn statx_mask() -> StatxFlags {
     StatxFlags::INO | StatxFlags::MNT_ID
 }
 
-fn listed(about: Result<Statx, Errno>) -> Held {
-    let (Ok(about), Ok(locks)) = (about, fs::read_to_string("/proc/locks")) else {
-        return Held::Unknown;
+fn look_up_lock(stat: Result<Statx, Errno>) -> FlockStatus {
+    let (Ok(stat), Ok(locks)) = (stat, fs::read_to_string("/proc/locks")) else {
+        return FlockStatus::Unknown;
     };
     let inode = Inode {
-        number: about.stx_ino,
-        device: (about.stx_dev_major, about.stx_dev_minor),
-        mount: (about.stx_mask & StatxFlags::MNT_ID.bits() != 0).then_some(about.stx_mnt_id),
+        number: stat.stx_ino,
+        device: (stat.stx_dev_major, stat.stx_dev_minor),
+        mount: (stat.stx_mask & StatxFlags::MNT_ID.bits() != 0).then_some(stat.stx_mnt_id),
     };
     let mounts = || fs::read_to_string("/proc/self/mountinfo").ok();
-    if inode.is_listed(&locks, mounts) { Held::Yes } else { Held::No }
+    if inode.is_listed(&locks, mounts) { FlockStatus::Locked } else { FlockStatus::Unlocked }
 }
 
 /// A device, major and minor.
@@ -72,7 +72,7 @@ impl Inode {
     /// same inode numbers, so the device must fit as well; where it is not known what the file
     /// system calls it there, any lock on the number may be on this file.
     fn is_listed(self, locks: &str, mounts: impl FnOnce() -> Option<String>) -> bool {
-        let mut devices = devices_of(locks, self.number).peekable();
+        let mut devices = devices_with_flock(locks, self.number).peekable();
         // Rarely more than one file has the number: the mounts are not read for nothing.
         if devices.peek().is_none() {
             return false;
@@ -85,14 +85,14 @@ impl Inode {
 /// The devices on which the text of /proc/locks has an flock that is held (not merely waited for) on
 /// this inode. A line reads `1: FLOCK  ADVISORY  WRITE 708 fe:00:4294 0 EOF`, the device in
 /// hexadecimal; a waiter has `->` after `1:`.
-fn devices_of(locks: &str, inode: u64) -> impl Iterator<Item = Device> {
+fn devices_with_flock(locks: &str, inode: u64) -> impl Iterator<Item = Device> {
     locks.lines().filter_map(move |line| {
         let mut words = line.split_ascii_whitespace().skip(1);
         if words.next() != Some("FLOCK") {
             return None;
         }
-        let place = words.find(|word| word.matches(':').count() == 2)?;
-        let (device, number) = place.rsplit_once(':')?;
+        let file_id = words.find(|word| word.matches(':').count() == 2)?;
+        let (device, number) = file_id.rsplit_once(':')?;
         let (major, minor) = device.split_once(':')?;
         let hex = |text| u32::from_str_radix(text, 16).ok();
         (number.parse() == Ok(inode)).then_some((hex(major)?, hex(minor)?))
@@ -122,8 +122,8 @@ mod tests {
                          4: FLOCK  ADVISORY  READ 711 08:1f:4294 0 EOF\n";
 
     #[test]
-    fn a_held_flock_is_seen_and_nothing_else() {
-        let devices = |locks, inode| devices_of(locks, inode).collect::<Vec<_>>();
+    fn only_held_flocks_on_the_inode_are_matched() {
+        let devices = |locks, inode| devices_with_flock(locks, inode).collect::<Vec<_>>();
         assert_eq!(devices(LOCKS, 4294), [(254, 0), (8, 31)]);
         assert_eq!(devices(LOCKS, 429), [], "a prefix of an inode number");
         assert_eq!(devices(LOCKS, 5000), [], "a POSIX lock, not an flock");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn another_disks_file_with_the_same_number_is_not_this_one() {
+    fn a_lock_on_the_same_inode_number_of_another_disk_is_ignored() {
         const MOUNTS: &str = "27 1 254:0 / / rw - ext4 /dev/vda rw\n\
                               31 1 8:16 / /b rw - ext4 /dev/sdb rw\n\
                               40 1 8:31 / /c rw - btrfs /dev/sdc rw\n";
@@ -159,15 +159,21 @@ mod tests {
     }
 
     #[test]
-    fn an_flock_of_our_own_is_seen() {
+    fn an_flock_held_by_this_process_is_detected() {
         let name = format!("corelog-dump-live-{}", std::process::id());
         let path = std::env::temp_dir().join(name);
         let file = fs::File::create(&path).expect("a temporary file");
-        assert_eq!((held(&file), held_at(&path)), (Held::No, Held::No));
+        assert_eq!(
+            (flock_status(&file), flock_status_at(&path)),
+            (FlockStatus::Unlocked, FlockStatus::Unlocked)
+        );
         rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive).expect("flock");
-        assert_eq!((held(&file), held_at(&path)), (Held::Yes, Held::Yes));
+        assert_eq!(
+            (flock_status(&file), flock_status_at(&path)),
+            (FlockStatus::Locked, FlockStatus::Locked)
+        );
         drop(file);
         fs::remove_file(&path).expect("removed");
-        assert_eq!(held_at(&path), Held::No);
+        assert_eq!(flock_status_at(&path), FlockStatus::Unlocked);
     }
 }

@@ -7,7 +7,7 @@ use std::ops::Deref;
 
 use memmap2::{Advice, Mmap, MmapOptions};
 
-use crate::source::sigbus::Guard;
+use crate::source::sigbus::SigbusGuard;
 
 /// In what order a file is looked at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) enum Pattern {
 ///   pass) gives zeros, not SIGBUS (`signals.rs`), and the pass ends in an error that says so.
 pub(crate) struct Mapping {
     // In this order: the guard goes before what it guards.
-    guard: Guard,
+    guard: SigbusGuard,
     map: Mmap,
 }
 
@@ -50,15 +50,15 @@ impl Mapping {
         // that fstat gave.
         let map = unsafe { MmapOptions::new().len(len).map(file)? };
         let start = map.as_ptr().addr();
-        let guard = Guard::over(start, start + len)
+        let guard = SigbusGuard::register(start, start + len)
             .ok_or_else(|| io::Error::other("too many files are mapped"))?;
         let mapping = Mapping { guard, map };
-        mapping.expect(Pattern::Sequential);
+        mapping.advise(Pattern::Sequential);
         Ok(mapping)
     }
 
     /// Reads ahead and drops accordingly. Advice only: a kernel that does not take it is fine.
-    pub(crate) fn expect(&self, pattern: Pattern) {
+    pub(crate) fn advise(&self, pattern: Pattern) {
         let _ = self.map.advise(match pattern {
             Pattern::Sequential => Advice::Sequential,
             Pattern::Sparse => Advice::Random,
@@ -66,8 +66,8 @@ impl Mapping {
     }
 
     /// Whether a byte was asked for that the file had lost by then: zeros were given for it.
-    pub(crate) fn was_cut(&self) -> bool {
-        self.guard.was_cut()
+    pub(crate) fn was_truncated(&self) -> bool {
+        self.guard.was_truncated()
     }
 }
 

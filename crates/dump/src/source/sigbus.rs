@@ -11,18 +11,22 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use libc::{c_int, c_void, siginfo_t};
 
 /// Mappings that can be guarded at a time; one that finds no place is not made.
-const PLACES: usize = 256;
+const SLOTS: usize = 256;
 
 /// A mapping that the handler knows. A place is free while `start` is zero.
-struct Place {
+struct GuardSlot {
     start: AtomicUsize,
     end: AtomicUsize,
-    was_cut: AtomicBool,
+    was_truncated: AtomicBool,
 }
 
-static TABLE: [Place; PLACES] = [const {
-    Place { start: AtomicUsize::new(0), end: AtomicUsize::new(0), was_cut: AtomicBool::new(false) }
-}; PLACES];
+static TABLE: [GuardSlot; SLOTS] = [const {
+    GuardSlot {
+        start: AtomicUsize::new(0),
+        end: AtomicUsize::new(0),
+        was_truncated: AtomicBool::new(false),
+    }
+}; SLOTS];
 
 static PAGE_BYTES: AtomicUsize = AtomicUsize::new(4096);
 
@@ -36,40 +40,40 @@ static PAGE_BYTES: AtomicUsize = AtomicUsize::new(4096);
 /// that is still there. It replaces all of it from the page that was missing, by one system call.
 /// The handler takes no lock and allocates nothing; what it reads are atomics.
 #[derive(Debug)]
-pub(crate) struct Guard {
-    place: usize,
+pub(crate) struct SigbusGuard {
+    slot: usize,
 }
 
-impl Guard {
+impl SigbusGuard {
     /// Guards `start..end`, or nothing where too many are guarded already.
-    pub(crate) fn over(start: usize, end: usize) -> Option<Guard> {
+    pub(crate) fn register(start: usize, end: usize) -> Option<SigbusGuard> {
         static INSTALLED: Once = Once::new();
         INSTALLED.call_once(|| {
             // SAFETY: asks for a constant of the system.
             let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
             PAGE_BYTES.store(usize::try_from(page_bytes).unwrap_or(4096), Ordering::Relaxed);
-            handle(libc::SIGBUS, on_bus_error as *const () as usize, libc::SA_SIGINFO);
+            install_handler(libc::SIGBUS, on_bus_error as *const () as usize, libc::SA_SIGINFO);
         });
-        let place = TABLE.iter().position(|place| {
+        let slot = TABLE.iter().position(|slot| {
             // Taken with an empty range, which the handler finds nothing in.
-            place.start.compare_exchange(0, usize::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+            slot.start.compare_exchange(0, usize::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
         })?;
-        TABLE[place].was_cut.store(false, Ordering::Relaxed);
-        TABLE[place].end.store(end, Ordering::Release);
-        TABLE[place].start.store(start, Ordering::Release);
-        Some(Guard { place })
+        TABLE[slot].was_truncated.store(false, Ordering::Relaxed);
+        TABLE[slot].end.store(end, Ordering::Release);
+        TABLE[slot].start.store(start, Ordering::Release);
+        Some(SigbusGuard { slot })
     }
 
     /// Whether a touch met a page that is not there any more.
-    pub(crate) fn was_cut(&self) -> bool {
-        TABLE[self.place].was_cut.load(Ordering::Acquire)
+    pub(crate) fn was_truncated(&self) -> bool {
+        TABLE[self.slot].was_truncated.load(Ordering::Acquire)
     }
 }
 
-impl Drop for Guard {
+impl Drop for SigbusGuard {
     fn drop(&mut self) {
-        TABLE[self.place].end.store(0, Ordering::Release);
-        TABLE[self.place].start.store(0, Ordering::Release);
+        TABLE[self.slot].end.store(0, Ordering::Release);
+        TABLE[self.slot].start.store(0, Ordering::Release);
     }
 }
 
@@ -77,11 +81,11 @@ impl Drop for Guard {
 extern "C" fn on_bus_error(signal: c_int, info: *mut siginfo_t, _context: *mut c_void) {
     // SAFETY: the kernel passes a valid siginfo to a handler installed with SA_SIGINFO.
     let address = unsafe { (*info).si_addr() }.addr();
-    for place in &TABLE {
-        let start = place.start.load(Ordering::Acquire);
-        let end = place.end.load(Ordering::Acquire);
+    for slot in &TABLE {
+        let start = slot.start.load(Ordering::Acquire);
+        let end = slot.end.load(Ordering::Acquire);
         // Another thread may have reused the entry between the two loads.
-        let is_one_range = start != 0 && place.start.load(Ordering::Relaxed) == start;
+        let is_one_range = start != 0 && slot.start.load(Ordering::Relaxed) == start;
         if is_one_range && start <= address && address < end {
             let page = address & !(PAGE_BYTES.load(Ordering::Relaxed) - 1);
             let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
@@ -92,17 +96,17 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut siginfo_t, _context: *mut c
                 libc::mmap(page, end - page.addr(), libc::PROT_READ, flags, -1, 0)
             };
             if zeros != libc::MAP_FAILED {
-                place.was_cut.store(true, Ordering::Release);
+                slot.was_truncated.store(true, Ordering::Release);
                 return;
             }
         }
     }
     // The instruction is run again on return and ends the process as the system does.
-    handle(signal, libc::SIG_DFL, 0);
+    install_handler(signal, libc::SIG_DFL, 0);
 }
 
 /// Installs `handler`, [`on_bus_error`] or SIG_DFL.
-fn handle(signal: c_int, handler: usize, flags: c_int) {
+fn install_handler(signal: c_int, handler: usize, flags: c_int) {
     // SAFETY: all zeros is a valid sigaction; the handler does only what a handler may.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();

@@ -3,23 +3,24 @@
 use std::io::Write;
 
 use super::*;
-use crate::testing::Temporary;
+use crate::testing::TemporaryFile;
 
-const MAPPED: Access = Access { map: true, direct: false, ours: false, progress: false };
+const MAPPED: AccessOptions =
+    AccessOptions { map: true, use_direct_io: false, ignore_locks: false, progress: false };
 
 #[test]
-fn windows_of_both_kinds_hold_the_same_bytes() {
+fn mapped_and_buffered_windows_return_the_same_bytes() {
     let bytes: Vec<u8> = (0..3_000_000u32).map(|i| (i * 7 + i / 251) as u8).collect();
-    let file = Temporary::with("windows", &bytes);
+    let file = TemporaryFile::create("windows", &bytes);
     for (map, pattern) in [
         (true, Pattern::Sequential),
         (true, Pattern::Sparse),
         (false, Pattern::Sequential),
         (false, Pattern::Sparse),
     ] {
-        let access = Access { map, ..Access::default() };
-        let mut source = Source::open(&file.0, Links::Refuse, access).expect("opened");
-        source.expect(pattern);
+        let access = AccessOptions { map, ..AccessOptions::default() };
+        let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
+        source.set_pattern(pattern);
         assert_eq!(source.len(), bytes.len() as u64);
         // Forwards by little, forwards over the step, backwards, longer than a step, the end.
         for (at, len) in [
@@ -43,102 +44,107 @@ fn windows_of_both_kinds_hold_the_same_bytes() {
 
 #[test]
 fn a_file_that_shrinks_is_an_error_when_read() {
-    let file = Temporary::with("shrinks", &[1; 5000]);
-    let access = Access::default();
-    let mut source = Source::open(&file.0, Links::Refuse, access).expect("opened");
+    let file = TemporaryFile::create("shrinks", &[1; 5000]);
+    let access = AccessOptions::default();
+    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(100)).expect("cut");
     let error = source.window(0, 256).expect_err("shrunk");
-    assert!(matches!(error, Failure::Shrank { was: 5000, ends: 100, .. }), "{error}");
+    assert!(matches!(error, Failure::Shrank { old_len: 5000, new_len: 100, .. }), "{error}");
 }
 
 /// Without the handler the touch beyond the cut would end this process with SIGBUS.
 #[test]
-fn a_file_that_shrinks_under_its_map_is_an_error() {
-    let file = Temporary::with("cut", &vec![7; 1 << 20]);
-    let mut source = Source::open(&file.0, Links::Refuse, MAPPED).expect("opened");
-    assert!(source.intact().is_ok());
-    let other = Source::open(&file.0, Links::Refuse, MAPPED).expect("opened");
+fn truncating_a_mapped_file_is_an_error_instead_of_sigbus() {
+    let file = TemporaryFile::create("cut", &vec![7; 1 << 20]);
+    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
+    assert!(source.check_not_truncated().is_ok());
+    let other = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(5000)).expect("cut");
     let window = source.window(4000, 1 << 20).expect("nothing was touched yet");
     assert_eq!((window[0], window[900_000]), (7, 0), "zeros stand where the file was");
-    for error in [source.window(0, 1).map(|_| ()), source.intact(), other.intact()] {
+    for error in
+        [source.window(0, 1).map(|_| ()), source.check_not_truncated(), other.check_not_truncated()]
+    {
         let error = error.expect_err("shrunk");
-        assert!(matches!(error, Failure::Shrank { was: 1_048_576, ends: 5000, .. }), "{error}");
+        assert!(
+            matches!(error, Failure::Shrank { old_len: 1_048_576, new_len: 5000, .. }),
+            "{error}"
+        );
     }
 }
 
 #[test]
-fn a_file_that_is_cut_is_looked_at_again_but_not_for_ever() {
-    let file = Temporary::with("again", &vec![7; 1 << 20]);
-    let cut = |len| File::options().write(true).open(&file.0).and_then(|f| f.set_len(len));
+fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
+    let file = TemporaryFile::create("again", &vec![7; 1 << 20]);
+    let truncate = |len| File::options().write(true).open(&file.0).and_then(|f| f.set_len(len));
     let read = |source: &mut Source| {
         let len = source.window(0, u64::MAX)?.len();
-        source.intact()?;
+        source.check_not_truncated()?;
         Ok(len as u64)
     };
-    for access in [Access::default(), MAPPED] {
+    for access in [AccessOptions::default(), MAPPED] {
         File::create(&file.0).and_then(|mut f| f.write_all(&[7; 9000])).expect("written");
-        let mut source = Source::open(&file.0, Links::Refuse, access).expect("opened");
-        let mut looks = 0;
-        let done = source.again_if_cut(|source| {
-            looks += 1;
-            if looks == 1 {
-                cut(5000).expect("cut");
+        let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
+        let mut attempts = 0;
+        let done = source.retry_if_truncated(|source| {
+            attempts += 1;
+            if attempts == 1 {
+                truncate(5000).expect("cut");
             }
             read(source)
         });
-        assert_eq!((done.ok(), looks, source.len()), (Some(5000), 2, 5000));
+        assert_eq!((done.ok(), attempts, source.len()), (Some(5000), 2, 5000));
         let mut len = 5000;
-        let done = source.again_if_cut(|source| {
+        let done = source.retry_if_truncated(|source| {
             len -= 100;
-            cut(len).expect("cut");
+            truncate(len).expect("cut");
             read(source)
         });
-        assert!(matches!(done, Err(Failure::Shrank { ends: 4700, .. })), "{done:?}");
-        let mut looks = 0;
-        let done: Result<(), _> = source.again_if_cut(|source| {
-            looks += 1;
+        assert!(matches!(done, Err(Failure::Shrank { new_len: 4700, .. })), "{done:?}");
+        let mut attempts = 0;
+        let done: Result<(), _> = source.retry_if_truncated(|source| {
+            attempts += 1;
             source.refresh()?;
-            Err(Failure::not_ours(&file.0, "never again"))
+            Err(Failure::unusable_path(&file.0, "never again"))
         });
-        assert!(done.is_err() && looks == 1, "only for what was cut");
+        assert!(done.is_err() && attempts == 1, "only for what was cut");
     }
     // What was read as zeros under a mapping is not made good by a second look.
     File::create(&file.0).and_then(|mut f| f.write_all(&vec![7; 1 << 20])).expect("written");
-    let mut source = Source::open(&file.0, Links::Refuse, MAPPED).expect("opened");
-    let done = source.again_if_cut(|source| {
-        cut(5000).expect("cut");
+    let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
+    let done = source.retry_if_truncated(|source| {
+        truncate(5000).expect("cut");
         let _ = source.window(4000, 1 << 20).map(|window| window[900_000]);
-        source.intact()
+        source.check_not_truncated()
     });
-    assert!(matches!(done, Err(Failure::Shrank { was: 1_048_576, .. })), "{done:?}");
+    assert!(matches!(done, Err(Failure::Shrank { old_len: 1_048_576, .. })), "{done:?}");
 }
 
 #[test]
-fn links_are_followed_only_where_asked() {
-    let file = Temporary::with("target", b"x");
-    let link = Temporary::with("link", b"");
+fn symlinks_are_followed_only_if_the_policy_allows_it() {
+    let file = TemporaryFile::create("target", b"x");
+    let link = TemporaryFile::create("link", b"");
     std::fs::remove_file(&link.0).expect("removed");
     std::os::unix::fs::symlink(&file.0, &link.0).expect("linked");
     let access = MAPPED;
-    assert!(Source::open(&link.0, Links::Follow, access).is_ok());
-    assert!(Source::open(&link.0, Links::Refuse, access).is_err());
+    assert!(Source::open(&link.0, SymlinkPolicy::Follow, access).is_ok());
+    assert!(Source::open(&link.0, SymlinkPolicy::Refuse, access).is_err());
 }
 
 #[test]
-fn what_is_not_a_regular_file_is_refused() {
+fn devices_and_directories_are_refused() {
     for path in ["/dev/null", "/"] {
-        let open = Source::open(Path::new(path), Links::Follow, MAPPED);
-        assert!(matches!(open, Err(Failure::NotOurs { .. })), "{path}");
+        let open = Source::open(Path::new(path), SymlinkPolicy::Follow, MAPPED);
+        assert!(matches!(open, Err(Failure::UnusablePath { .. })), "{path}");
     }
 }
 
 #[test]
-fn a_hole_up_to_the_end_is_known_without_reading() {
-    let file = Temporary::with("hole", &[1; 4096]);
+fn next_data_skips_a_trailing_hole() {
+    let file = TemporaryFile::create("hole", &[1; 4096]);
     let len = 1 << 40;
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(len)).expect("sparse");
-    let source = Source::open(&file.0, Links::Refuse, MAPPED).expect("opened");
+    let source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
     assert_eq!(source.next_data(0), 0);
     // A file system without SEEK_DATA says that there may be data: allowed, only slower.
     let next = source.next_data(1 << 20);
@@ -146,7 +152,7 @@ fn a_hole_up_to_the_end_is_known_without_reading() {
 }
 
 #[test]
-fn the_first_byte_that_is_not_zero() {
+fn first_nonzero_finds_a_byte_at_any_position() {
     for len in [0, 1, 63, 64, 65, 1000] {
         let mut bytes = vec![0; len];
         assert_eq!(first_nonzero(&bytes), None);

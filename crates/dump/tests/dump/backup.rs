@@ -4,7 +4,7 @@ use std::fs;
 
 use corelog_format::INCOMPLETE_BACKUP_FILE;
 
-use crate::schema::assert_fits;
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, dump, with_path};
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
@@ -14,13 +14,13 @@ fn an_incomplete_backup_is_reported_and_not_repaired() {
     let scratch = Scratch::new();
     scratch.file(INCOMPLETE_BACKUP_FILE, b"");
     let check = |path: &std::path::Path| {
-        let ran = dump(with_path(&["verify"], path)).expect(1);
+        let ran = dump(with_path(&["verify"], path)).expect_exit(1);
         assert!(ran.out.contains("incomplete backup") && !ran.out.contains("catalog"), "{ran:?}");
-        let document = dump(with_path(&["verify", "--json"], path)).expect(1).json();
-        assert_fits(&document, "verify");
+        let document = dump(with_path(&["verify", "--json"], path)).expect_exit(1).json();
+        assert_matches_schema(&document, "verify");
         assert_eq!(document["data"][0]["incomplete_backup"], true);
         for args in [&["repair"][..], &["repair", "--apply"], &["index", "rebuild", "--apply"]] {
-            let ran = dump(with_path(args, path)).expect(3);
+            let ran = dump(with_path(args, path)).expect_exit(3);
             assert_eq!(ran.err.matches("incomplete backup").count(), 1, "{ran:?}");
         }
     };
@@ -52,7 +52,7 @@ fn a_repair_leaves_linked_copies_unchanged() {
             fs::hard_link(&path, &link).unwrap();
             (link, fs::read(path).unwrap())
         });
-        dump(with_path(&["repair", "--apply"], &scratch.path().join("p"))).expect(0);
+        dump(with_path(&["repair", "--apply"], &scratch.path().join("p"))).expect_exit(0);
         assert_ne!(fs::read(&log).ok(), Some(segment.bytes), "the log was repaired");
         for (link, before) in links {
             assert!(fs::read(&link).unwrap() == before, "{damaged:?}: {link:?} changed");

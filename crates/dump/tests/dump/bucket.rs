@@ -7,10 +7,10 @@ use corelog_format::gap_file_name;
 use corelog_format::tier::{RemoteManifest, kept_manifest_key, manifest_key};
 use serde_json::{Value, json};
 
-use crate::schema::assert_fits;
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, dump, verify, with_path};
 
-pub(crate) fn unpack() -> (Scratch, PathBuf) {
+pub(crate) fn unpack_tiered_fixture() -> (Scratch, PathBuf) {
     let scratch = Scratch::new();
     let archive =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../tier/tests/fixtures/format-4.tar.gz");
@@ -20,33 +20,33 @@ pub(crate) fn unpack() -> (Scratch, PathBuf) {
 }
 
 /// The report on the first partition.
-fn first(bucket: &Path, flags: &[&str], code: i32) -> Value {
+fn first_partition_report(bucket: &Path, flags: &[&str], code: i32) -> Value {
     let report =
-        dump(with_path(&[&["bucket", "--json"], flags].concat(), bucket)).expect(code).json();
-    assert_fits(&report, "bucket");
+        dump(with_path(&[&["bucket", "--json"], flags].concat(), bucket)).expect_exit(code).json();
+    assert_matches_schema(&report, "bucket");
     assert_ne!(report["partitions"][1]["verdict"], "corrupt");
     report["partitions"][0].clone()
 }
 
 #[test]
-fn a_sound_bucket_is_listed_and_verified_as_is_its_data_directory() {
-    let (scratch, bucket) = unpack();
-    let listed = first(&bucket, &["--segments"], 0);
+fn an_intact_bucket_and_its_data_directory_are_listed_and_verified() {
+    let (scratch, bucket) = unpack_tiered_fixture();
+    let listed = first_partition_report(&bucket, &["--segments"], 0);
     assert_eq!((&listed["verdict"], &listed["next_offset"]), (&"listed".into(), &8.into()));
     assert_eq!(listed["segments"][1]["first_offset"], 4);
-    assert_eq!(first(&bucket, &["--verify"], 0)["verdict"], "clean");
-    let text = dump(with_path(&["bucket", "--segments"], &bucket)).expect(0).out;
+    assert_eq!(first_partition_report(&bucket, &["--verify"], 0)["verdict"], "clean");
+    let text = dump(with_path(&["bucket", "--segments"], &bucket)).expect_exit(0).out;
     assert!(
         text.contains("next offset 8, 2 segments") && text.contains("offsets 4 to 7"),
         "{text}"
     );
     verify(&scratch.path().join("closed"), 0);
-    let err = dump(with_path(&["ls"], &scratch.path().join("closed"))).expect(0).err;
+    let err = dump(with_path(&["ls"], &scratch.path().join("closed"))).expect_exit(0).err;
     assert!(err.lines().all(|line| line.contains("0 to 7 are only in the bucket")), "{err}");
 }
 
 #[test]
-fn each_kind_of_damage_is_named_with_its_key() {
+fn each_kind_of_damage_is_reported_with_its_object_key() {
     type Damage = fn(&Path);
     let flip: Damage = |path| {
         let mut bytes = fs::read(path).unwrap();
@@ -64,17 +64,20 @@ fn each_kind_of_damage_is_named_with_its_key() {
         ("manifest", flip, false, "is damaged"),
         ("manifest", remove, false, "is missing"),
     ] {
-        let (_scratch, bucket) = unpack();
-        let log =
-            bucket.join(first(&bucket, &["--segments"], 0)["segments"][1]["key"].as_str().unwrap());
+        let (_scratch, bucket) = unpack_tiered_fixture();
+        let log = bucket.join(
+            first_partition_report(&bucket, &["--segments"], 0)["segments"][1]["key"]
+                .as_str()
+                .unwrap(),
+        );
         let path = if object == "manifest" {
             log.with_file_name(object)
         } else {
             log.with_extension(object)
         };
         damage(&path);
-        first(&bucket, &[], i32::from(!needs_download));
-        let report = first(&bucket, &["--verify"], 1);
+        first_partition_report(&bucket, &[], i32::from(!needs_download));
+        let report = first_partition_report(&bucket, &["--verify"], 1);
         assert_eq!(report["verdict"], "corrupt");
         let fault = &report["faults"][0];
         assert!(path.ends_with(fault["key"].as_str().unwrap()), "{fault}");
@@ -83,31 +86,33 @@ fn each_kind_of_damage_is_named_with_its_key() {
 }
 
 #[test]
-fn what_is_no_bucket_is_refused_and_nothing_is_created() {
-    let (scratch, bucket) = unpack();
+fn an_invalid_bucket_is_refused_and_nothing_is_created() {
+    let (scratch, bucket) = unpack_tiered_fixture();
     let missing = scratch.path().join("missing");
-    assert!(dump(with_path(&["bucket"], &missing)).expect(2).err.contains("no object `catalog`"));
+    assert!(
+        dump(with_path(&["bucket"], &missing)).expect_exit(2).err.contains("no object `catalog`")
+    );
     assert!(!missing.exists());
-    assert!(!dump(["bucket", "s3://id:hunter2@logs"]).expect(2).err.contains("hunter2"));
-    dump(with_path(&["bucket", "--incarnation", "1"], &bucket)).expect(2);
+    assert!(!dump(["bucket", "s3://id:hunter2@logs"]).expect_exit(2).err.contains("hunter2"));
+    dump(with_path(&["bucket", "--incarnation", "1"], &bucket)).expect_exit(2);
     fs::write(bucket.join("catalog"), "garbage").unwrap();
-    assert!(dump(with_path(&["bucket"], &bucket)).expect(1).err.contains("is damaged"));
+    assert!(dump(with_path(&["bucket"], &bucket)).expect_exit(1).err.contains("is damaged"));
 }
 
 #[test]
-fn gaps_and_kept_histories_are_listed_and_are_not_garbage() {
-    let (_scratch, bucket) = unpack();
-    let incarnation = first(&bucket, &[], 0)["incarnation"].as_u64().unwrap();
+fn gaps_and_kept_manifests_are_listed_and_not_counted_as_garbage() {
+    let (_scratch, bucket) = unpack_tiered_fixture();
+    let incarnation = first_partition_report(&bucket, &[], 0)["incarnation"].as_u64().unwrap();
     let (path, key) = (bucket.join(manifest_key(incarnation)), kept_manifest_key(incarnation, 7));
     fs::copy(&path, bucket.join(&key)).unwrap();
     let mut manifest = RemoteManifest::decode(&fs::read(&path).unwrap(), incarnation).unwrap();
     manifest.segments.pop();
     fs::write(&path, manifest.encode()).unwrap();
     fs::write(path.with_file_name(gap_file_name(&(4..6))), "").unwrap();
-    let report = first(&bucket, &[], 0);
+    let report = first_partition_report(&bucket, &[], 0);
     assert_eq!(report["unlisted_objects"], 0);
     assert_eq!(report["gaps"], json!([{"from": 4, "to": 6}]));
     assert_eq!(report["kept"], json!([{"key": key, "first_offset": 0, "next_offset": 8}]));
     fs::write(bucket.join(&key), "junk").unwrap();
-    assert_eq!(first(&bucket, &[], 1)["faults"][0]["key"], key);
+    assert_eq!(first_partition_report(&bucket, &[], 1)["faults"][0]["key"], key);
 }

@@ -9,14 +9,14 @@ use corelog_format::segment_file_name;
 use corelog_testkit::campaign_cases;
 use serde_json::{Value, json};
 
-use crate::support::{Scratch, Segment, batch, dump, real_log, verify_one};
+use crate::support::{Scratch, Segment, batch, dump, recorded_log, verify_one};
 
 /// Verifies bytes as a segment that begins with offset 0.
-fn judge(bytes: &[u8]) -> Value {
-    judge_at(0, bytes)
+fn verify_bytes(bytes: &[u8]) -> Value {
+    verify_bytes_at_offset(0, bytes)
 }
 
-fn judge_at(first_offset: u64, bytes: &[u8]) -> Value {
+fn verify_bytes_at_offset(first_offset: u64, bytes: &[u8]) -> Value {
     let scratch = Scratch::new();
     let path = scratch.file(&segment_file_name(first_offset), bytes);
     let json = dump(["verify", "--json", path.to_str().expect("UTF-8")]);
@@ -47,9 +47,9 @@ fn zeroed(bytes: &[u8], hole: Range<usize>) -> Vec<u8> {
 }
 
 #[test]
-fn a_flip_in_the_middle_of_the_real_segment() {
+fn a_bit_flip_in_the_middle_of_the_recorded_segment_is_corruption() {
     // Batch 3 of 20 stands at 462,659; its offset is 1021. The flip is in a payload.
-    let report = judge(&flipped(&real_log(), 462_659 + 256 + 48 + 20));
+    let report = verify_bytes(&flipped(&recorded_log(), 462_659 + 256 + 48 + 20));
     assert_verdict(&report, "corrupt", 19, Some(462_659));
     assert_eq!(report["messages"], 1548 - 11);
     assert_eq!(report["first_offset"], 0);
@@ -67,12 +67,12 @@ fn a_flip_in_the_middle_of_the_real_segment() {
 
 #[test]
 fn damage_in_the_last_batch_is_a_torn_tail() {
-    let log = real_log();
+    let log = recorded_log();
     let last = 695_483;
     for at in
         [last, last + 8, last + 33, last + 41, last + 48, last + 100, last + 290, log.len() - 1]
     {
-        let report = judge(&flipped(&log, at));
+        let report = verify_bytes(&flipped(&log, at));
         assert_verdict(&report, "torn_tail", 19, Some(last));
         assert_eq!(report["last_offset"], 1525);
         assert_eq!(report["faults"][0]["offset"], 1526);
@@ -80,38 +80,38 @@ fn damage_in_the_last_batch_is_a_torn_tail() {
 }
 
 #[test]
-fn truncation_at_every_kind_of_place() {
+fn truncation_anywhere_inside_the_last_batch_is_a_torn_tail() {
     // Partition 0's header begins with zeros: the first of them alone are no torn batch.
     let segment = Segment::new(5, 0, &[2, 1, 3]);
     let last = segment.batches[2].clone();
-    for cut in [1, 255, 256, 300, 303, last.len() - 1] {
-        let report = judge(&segment.bytes[..last.start + cut]);
+    for len in [1, 255, 256, 300, 303, last.len() - 1] {
+        let report = verify_bytes(&segment.bytes[..last.start + len]);
         assert_verdict(&report, "torn_tail", 2, Some(last.start));
     }
-    let report = judge(&segment.bytes[..last.start]);
+    let report = verify_bytes(&segment.bytes[..last.start]);
     assert_verdict(&report, "clean", 2, None);
     assert_eq!(report["last_offset"], 2);
 }
 
 #[test]
-fn zeros_up_to_the_end_are_no_damage() {
+fn trailing_zeros_are_not_damage() {
     let segment = Segment::new(0, 0, &[2, 1]);
     for zeros in [1, 255, 256, 4096, 3 << 20] {
         let bytes = [&segment.bytes[..], &vec![0; zeros]].concat();
-        let report = judge(&bytes);
+        let report = verify_bytes(&bytes);
         assert_verdict(&report, "clean", 2, None);
         assert_eq!(report["zero_tail"], zeros);
         assert_eq!(report["bytes"], bytes.len());
     }
     for len in [0, 1, 4096] {
-        let report = judge(&vec![0; len]);
+        let report = verify_bytes(&vec![0; len]);
         assert_verdict(&report, "clean", 0, None);
         assert_eq!((&report["zero_tail"], &report["first_offset"]), (&json!(len), &Value::Null));
     }
 }
 
 #[test]
-fn a_preallocated_tebibyte_of_hole_is_verified_at_once() {
+fn a_sparse_tebibyte_is_verified_without_reading_the_hole() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 0, &[2, 1]);
     let path = segment.write(&scratch, "p");
@@ -125,24 +125,24 @@ fn a_preallocated_tebibyte_of_hole_is_verified_at_once() {
         .expect("written");
     let report = verify_one(&path, 1);
     assert_verdict(&report, "torn_tail", 2, Some(segment.bytes.len()));
-    let ran = dump(["ls", path.to_str().expect("UTF-8")]).expect(1);
+    let ran = dump(["ls", path.to_str().expect("UTF-8")]).expect_exit(1);
     assert!(ran.out.contains(&format!("broken@{}", segment.bytes.len())), "{ran:?}");
 }
 
 #[test]
-fn rubbish_at_the_tail_with_and_without_zeros_before_it() {
+fn trailing_garbage_is_a_torn_tail_even_after_zeros() {
     let segment = Segment::new(0, 0, &[2, 1]);
     let end = segment.bytes.len();
     for (zeros, rubbish) in [(0, 1), (0, 5000), (1, 1), (300, 1), (5000, 700), (2 << 20, 9)] {
         let bytes = [&segment.bytes[..], &vec![0; zeros], &vec![0xA5; rubbish]].concat();
-        let report = judge(&bytes);
+        let report = verify_bytes(&bytes);
         assert_verdict(&report, "torn_tail", 2, Some(end));
         assert_eq!(report["zero_tail"], 0);
     }
 }
 
 #[test]
-fn a_hole_in_the_middle_hides_only_what_it_covers() {
+fn a_zeroed_range_loses_only_the_batches_that_it_overlaps() {
     let segment = Segment::new(0, 0, &[4, 4, 4, 4, 4, 4]);
     let at = |batch: usize, byte: usize| segment.batches[batch].start + byte;
     for (hole, lost) in [
@@ -154,7 +154,7 @@ fn a_hole_in_the_middle_hides_only_what_it_covers() {
         (at(0, 0)..at(1, 0), 0..1),
         (at(0, 0)..at(4, 300), 0..5),
     ] {
-        let report = judge(&zeroed(&segment.bytes, hole.clone()));
+        let report = verify_bytes(&zeroed(&segment.bytes, hole.clone()));
         assert_verdict(&report, "corrupt", 6 - lost.len(), Some(at(lost.start, 0)));
         assert_eq!(report["messages"], 4 * (6 - lost.len()), "{hole:?}");
         assert_eq!(report["last_offset"], 23);
@@ -162,13 +162,13 @@ fn a_hole_in_the_middle_hides_only_what_it_covers() {
         assert_eq!(report["first_offset"], first);
     }
     // The same up to the end of the file is not damage: nobody can tell it from a shorter log.
-    let report = judge(&zeroed(&segment.bytes, at(4, 0)..segment.bytes.len()));
+    let report = verify_bytes(&zeroed(&segment.bytes, at(4, 0)..segment.bytes.len()));
     assert_verdict(&report, "clean", 4, None);
 }
 
 /// Every byte of a header in the middle counts: wrong, it hides its own batch and no other.
 #[test]
-fn every_byte_of_a_header_in_the_middle() {
+fn a_flip_in_any_header_byte_loses_only_that_batch() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 0, &[1, 2, 1, 1]);
     let damaged = segment.batches[1].start;
@@ -176,7 +176,7 @@ fn every_byte_of_a_header_in_the_middle() {
         let mut bad = segment.clone();
         bad.bytes[damaged + byte] ^= 1 << (byte % 8);
         let path = bad.write(&scratch, "p");
-        let ran = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect(1);
+        let ran = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
         assert_verdict(&ran.json()["files"][0], "corrupt", 3, Some(damaged));
     }
 }
@@ -184,7 +184,7 @@ fn every_byte_of_a_header_in_the_middle() {
 /// A page or a sector of the last write that never arrived is a torn tail in every case
 /// (etcd 6515).
 #[test]
-fn every_subset_of_sectors_of_the_last_batch() {
+fn losing_any_sectors_of_the_last_batch_is_a_torn_tail() {
     let segment = Segment::new(0, 0, &[3, 8]);
     let last = segment.batches[1].clone();
     // Whole sectors that hold a part of the last batch and nothing of the one before.
@@ -201,70 +201,70 @@ fn every_subset_of_sectors_of_the_last_batch() {
         }
         torn.bytes.resize(torn.bytes.len() + 4096, 0);
         let path = torn.write(&scratch, "p");
-        let ran = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect(1);
+        let ran = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
         assert_verdict(&ran.json()["files"][0], "torn_tail", 1, Some(last.start));
     }
 }
 
 /// The search reads a mebibyte at a time: a header may lie across two of its windows.
 #[test]
-fn a_batch_behind_more_rubbish_than_a_window_holds() {
+fn a_batch_is_found_after_garbage_longer_than_a_search_window() {
     let segment = Segment::new(0, 0, &[2, 2, 2]);
-    let (before, behind) = segment.bytes.split_at(segment.batches[0].end);
+    let (before, after) = segment.bytes.split_at(segment.batches[0].end);
     for rubbish in [-256, -255, -254, -100, -1, 0, 1, 2, 900_000, 1 << 20] {
         let rubbish = vec![0xA5; ((1 << 20) + rubbish) as usize];
-        let report = judge(&[before, &rubbish, behind].concat());
+        let report = verify_bytes(&[before, &rubbish, after].concat());
         assert_verdict(&report, "corrupt", 3, Some(before.len()));
     }
 }
 
 #[test]
-fn two_damaged_places_are_two_faults() {
+fn two_separate_damaged_batches_are_two_faults() {
     let segment = Segment::new(0, 0, &[2, 2, 2, 2, 2, 2]);
     let bytes = flipped(&segment.bytes, segment.batches[1].start + 320);
     let bytes = flipped(&bytes, segment.batches[4].start + 320);
-    let report = judge(&bytes);
+    let report = verify_bytes(&bytes);
     assert_verdict(&report, "corrupt", 4, Some(segment.batches[1].start));
     assert_eq!(report["faults"][1]["position"], segment.batches[4].start);
     assert_eq!(report["faults"][1]["offset"], 8);
     // Neighbours are one unreadable place.
     let bytes = flipped(&bytes, segment.batches[2].start + 320);
-    let report = judge(&bytes);
+    let report = verify_bytes(&bytes);
     assert_verdict(&report, "corrupt", 3, Some(segment.batches[1].start));
     assert_eq!(report["faults"].as_array().expect("a list").len(), 2);
     // Corruption in the middle and a torn tail: the worse word stands.
-    let report = judge(&bytes[..bytes.len() - 1]);
+    let report = verify_bytes(&bytes[..bytes.len() - 1]);
     assert_verdict(&report, "corrupt", 2, Some(segment.batches[1].start));
 }
 
 #[test]
-fn batches_in_the_wrong_place() {
+fn duplicate_foreign_missing_and_swapped_batches_are_damage() {
     let segment = Segment::new(0, 0, &[2, 2, 2, 2]);
     let [a, b, c, d] = [0, 1, 2, 3].map(|i| segment.bytes[segment.batches[i].clone()].to_vec());
-    let stranger = batch(9, 2, 1_700_000_000_000_002, &[vec![1], vec![2]]);
+    let foreign = batch(9, 2, 1_700_000_000_000_002, &[vec![1], vec![2]]);
     for (name, batches, verdict, readable, fault) in [
         ("one twice at the end", vec![&a, &b, &b], "torn_tail", 2, Some(2)),
         ("one twice in the middle", vec![&a, &b, &b, &c], "corrupt", 3, Some(2)),
-        ("another partition's at the end", vec![&a, &stranger], "torn_tail", 1, Some(1)),
-        ("another partition's in place of one", vec![&a, &stranger, &c, &d], "corrupt", 3, Some(1)),
+        ("another partition's at the end", vec![&a, &foreign], "torn_tail", 1, Some(1)),
+        ("another partition's in place of one", vec![&a, &foreign, &c, &d], "corrupt", 3, Some(1)),
         ("one missing", vec![&a, &b, &d], "corrupt", 3, Some(2)),
         ("the first missing", vec![&b, &c, &d], "corrupt", 3, Some(0)),
         ("two exchanged", vec![&a, &c, &b, &d], "corrupt", 3, Some(1)),
     ] {
         let position = fault.map(|i: usize| batches[..i].iter().map(|batch| batch.len()).sum());
         let bytes: Vec<u8> = batches.into_iter().flatten().copied().collect();
-        let report = judge(&bytes);
+        let report = verify_bytes(&bytes);
         eprintln!("{name}");
         assert_verdict(&report, verdict, readable, position);
     }
 }
 
 #[test]
-fn a_file_under_another_segments_name() {
+fn a_file_name_that_contradicts_the_first_offset_is_corruption() {
     let segment = Segment::new(0, 100, &[2, 2]);
-    assert_verdict(&judge_at(100, &segment.bytes), "clean", 2, None);
+    assert_verdict(&verify_bytes_at_offset(100, &segment.bytes), "clean", 2, None);
     for wrong in [0, 99, 101, 5000] {
-        let report = judge_at(wrong, &segment.bytes);
+        let report = verify_bytes_at_offset(wrong, &segment.bytes);
         assert_verdict(&report, "corrupt", 2, Some(0));
         let fault = json!({
             "position": 0, "offset": wrong, "field": "base_offset", "expected": wrong, "found": 100,
@@ -277,13 +277,13 @@ fn a_file_under_another_segments_name() {
 
 /// A mirror's payloads hold whole batches. Behind damage they are not what is looked for.
 #[test]
-fn batches_inside_of_a_damaged_payload_are_not_counted() {
+fn batches_inside_a_damaged_payload_are_not_counted() {
     let mut segment = Segment::new(0, 0, &[1]);
     let inner = batch(0, 50, 1_700_000_000_000_500, &[vec![1; 100], vec![2; 100]]);
     segment.push(0, &[[&[7; 30][..], &inner, &inner].concat()]);
     segment.push(0, &[vec![3; 60]]);
     let bytes = flipped(&segment.bytes, segment.batches[1].start + 256 + 48 + 10);
-    let report = judge(&bytes);
+    let report = verify_bytes(&bytes);
     assert_verdict(&report, "corrupt", 2, Some(segment.batches[1].start));
     assert_eq!((&report["messages"], &report["last_offset"]), (&json!(2), &json!(2)));
 }
@@ -292,45 +292,45 @@ fn batches_inside_of_a_damaged_payload_are_not_counted() {
 /// the very offsets that its own messages have. Whatever is damaged of it, what is read behind is
 /// the log's and nothing that a message carries.
 #[test]
-fn batches_inside_of_payloads_never_pass_for_the_logs() {
+fn embedded_batches_are_never_mistaken_for_log_batches() {
     let time = 1_700_000_000_000_500;
     let mut segment = Segment::new(0, 0, &[2]);
-    let carried: Vec<Vec<u8>> = (2..6).map(|o| batch(0, o, time + o, &[vec![9; 120]])).collect();
-    segment.push(0, &carried);
+    let embedded: Vec<Vec<u8>> = (2..6).map(|o| batch(0, o, time + o, &[vec![9; 120]])).collect();
+    segment.push(0, &embedded);
     for _ in 0..3 {
         segment.push(0, &[vec![3; 60], vec![4; 61]]);
     }
     let [first, outer, rest @ ..] = &segment.batches[..] else { panic!("five batches") };
     let frames = outer.start + 256;
-    let frame_len = 48 + carried[0].len();
+    let frame_len = 48 + embedded[0].len();
     let header = outer.start..frames;
-    let behind = rest[0].start..rest[0].start + 256;
+    let after = rest[0].start..rest[0].start + 256;
     let last = frames + 3 * frame_len + 100;
-    for (name, harmed, also) in [
+    for (name, damaged, also) in [
         ("the header", header.clone(), None),
         ("its length", outer.start + 32..outer.start + 40, None),
         ("the header, and a message", header.clone(), Some(frames + 300..frames + 310)),
         ("the header, and a message's header", outer.start..frames + 48, None),
-        ("a message, and the batch behind", frames + 60..frames + 61, Some(behind)),
+        ("a message, and the batch behind", frames + 60..frames + 61, Some(after)),
         ("the header, and the last message", header, Some(last..last + 10)),
     ] {
         let mut bytes = segment.bytes.clone();
-        let also_behind = also.as_ref().is_some_and(|also| also.start >= rest[0].start);
-        for range in [Some(harmed), also].into_iter().flatten() {
+        let also_damages_next = also.as_ref().is_some_and(|also| also.start >= rest[0].start);
+        for range in [Some(damaged), also].into_iter().flatten() {
             bytes[range].iter_mut().for_each(|byte| *byte ^= 0x55);
         }
-        let lost = 1 + usize::from(also_behind);
-        let report = judge(&bytes);
+        let lost = 1 + usize::from(also_damages_next);
+        let report = verify_bytes(&bytes);
         eprintln!("{name}");
         assert_verdict(&report, "corrupt", 5 - lost, Some(first.end));
         let resumes = report["faults"][0]["resumes_at"].as_u64().map(|at| at as usize);
         assert_eq!(resumes, Some(rest[lost - 1].start), "{name}: {report}");
     }
     // A tail that a crash tore, with zeros behind it that were allocated: still a torn tail.
-    for cut in [300, 420, frame_len + 400, 2 * frame_len + 300, 3 * frame_len] {
-        let mut bytes = segment.bytes[..frames + cut].to_vec();
+    for len in [300, 420, frame_len + 400, 2 * frame_len + 300, 3 * frame_len] {
+        let mut bytes = segment.bytes[..frames + len].to_vec();
         bytes.resize(bytes.len() + 5000, 0);
-        let report = judge(&bytes);
+        let report = verify_bytes(&bytes);
         assert_verdict(&report, "torn_tail", 1, Some(first.end));
     }
 }
@@ -339,13 +339,13 @@ fn batches_inside_of_payloads_never_pass_for_the_logs() {
 /// it or not, or with a sector that never arrived. What its messages carry whole, up to the tear, is
 /// no batch of this log, whatever offset it has.
 #[test]
-fn a_torn_message_that_carries_a_whole_batch_stays_a_torn_tail() {
+fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
     let scratch = Scratch::new();
     let time = 1_700_000_000_000_500;
     // The offsets that come next in this log, others, and those that lost ones might have.
-    for carried in [2, 3, 4, 900] {
-        let inner = batch(0, carried, time, &[vec![9; 90]]);
-        let follows = batch(0, carried + 1, time + 1, &[vec![8; 70]]);
+    for embedded in [2, 3, 4, 900] {
+        let inner = batch(0, embedded, time, &[vec![9; 90]]);
+        let follows = batch(0, embedded + 1, time + 1, &[vec![8; 70]]);
         let mut segment = Segment::new(0, 0, &[2]);
         let messages = [
             vec![5; 33],
@@ -357,14 +357,14 @@ fn a_torn_message_that_carries_a_whole_batch_stays_a_torn_tail() {
         let last = segment.batches[1].clone();
         let torn_at = |bytes: &[u8], what: &str| {
             let path = scratch.file(&segment_file_name(0), bytes);
-            let ran = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect(1);
-            eprintln!("{carried} {what}");
+            let ran = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
+            eprintln!("{embedded} {what}");
             assert_verdict(&ran.json()["files"][0], "torn_tail", 1, Some(last.start));
         };
-        for cut in campaign_cases((257..last.len()).step_by(37), 3) {
-            let cut_off = &segment.bytes[..last.start + cut];
-            torn_at(cut_off, &format!("cut at {cut}"));
-            torn_at(&[cut_off, &[0; 5000]].concat(), &format!("cut at {cut}, zeros behind"));
+        for len in campaign_cases((257..last.len()).step_by(37), 3) {
+            let truncated = &segment.bytes[..last.start + len];
+            torn_at(truncated, &format!("cut at {len}"));
+            torn_at(&[truncated, &[0; 5000]].concat(), &format!("cut at {len}, zeros behind"));
         }
         let sectors = (last.start + 256).next_multiple_of(512)..last.end;
         for sector in sectors.step_by(512) {
@@ -378,7 +378,7 @@ fn a_torn_message_that_carries_a_whole_batch_stays_a_torn_tail() {
 /// Damage that a search behind it must not mistake for what a payload carries: batches that stand
 /// twice, elsewhere, or not in their place. All that can be read is.
 #[test]
-fn what_does_not_stand_in_its_place_is_read_all_the_same() {
+fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
     let segment = Segment::new(0, 0, &[2, 3, 2, 1, 2]);
     let [first, second, third, fourth, _] = &segment.batches[..] else { panic!("five batches") };
     let put =
@@ -429,31 +429,31 @@ fn what_does_not_stand_in_its_place_is_read_all_the_same() {
         ("rubbish between, and a torn end", put_and_tear_the_end(&[0xA5; 400]), 4, third.start),
     ] {
         eprintln!("{name}");
-        assert_verdict(&judge(&bytes), "corrupt", batches, Some(fault));
+        assert_verdict(&verify_bytes(&bytes), "corrupt", batches, Some(fault));
     }
 }
 
 #[test]
-fn offsets_at_the_ends_of_their_range() {
+fn offsets_near_integer_limits_are_verified_correctly() {
     for first in [(1 << 32) - 3, (1 << 63) - 3, u64::MAX - 5] {
         let segment = Segment::new(0, first, &[2, 3]);
-        let report = judge_at(first, &segment.bytes);
+        let report = verify_bytes_at_offset(first, &segment.bytes);
         assert_verdict(&report, "clean", 2, None);
         assert_eq!(report["last_offset"], first + 4);
-        let report = judge_at(first, &flipped(&segment.bytes, 300));
+        let report = verify_bytes_at_offset(first, &flipped(&segment.bytes, 300));
         assert_verdict(&report, "corrupt", 1, Some(0));
     }
     // The last message's offset would be beyond u64: not a batch of any log.
     let past = batch(0, u64::MAX - 1, 5, &[vec![1], vec![2], vec![3]]);
-    assert_eq!(judge_at(u64::MAX - 1, &past)["batches"], 0);
+    assert_eq!(verify_bytes_at_offset(u64::MAX - 1, &past)["batches"], 0);
 }
 
 #[test]
-fn what_the_reference_server_lets_through_is_a_finding() {
+fn a_timestamp_that_goes_back_is_only_a_finding_without_a_manifest() {
     let mut segment = Segment::new(0, 0, &[2]);
     segment.last_timestamp -= 1000;
     segment.push(0, &[vec![1; 50]]);
-    let report = judge(&segment.bytes);
+    let report = verify_bytes(&segment.bytes);
     assert_verdict(&report, "clean", 2, None);
     let finding = &report["findings"][0];
     assert_eq!(finding["finding"], "time_went_back");
@@ -467,7 +467,7 @@ fn what_the_reference_server_lets_through_is_a_finding() {
 /// the file and fails only at its checksum: n candidates of n bytes. The search ends all the same,
 /// and says what it did not look at.
 #[test]
-fn a_file_made_to_cost_more_ends_the_search() {
+fn a_crafted_file_exhausts_the_search_budget() {
     const HEADERS: usize = 16_384;
     let len = HEADERS * 256 + (HEADERS + 1) * 48 + 256;
     let mut bytes = vec![0_u8; len];
@@ -482,20 +482,20 @@ fn a_file_made_to_cost_more_ends_the_search() {
     }
     // The first says nothing, or all the others would be its own bytes.
     bytes[200] = 1;
-    let report = judge(&bytes);
+    let report = verify_bytes(&bytes);
     assert_verdict(&report, "corrupt", 0, Some(0));
     let findings = report["findings"].to_string();
     assert!(findings.contains("unchecked"), "{findings}");
 }
 
 #[test]
-fn rubbish_of_any_kind_is_judged() {
+fn a_file_of_random_bytes_is_a_torn_tail() {
     let mut random = fastrand::Rng::with_seed(1);
     for len in [1, 7, 255, 256, 257, 4096, 300_000] {
         let bytes: Vec<u8> = (0..len).map(|_| random.u8(..) | 1).collect();
-        assert_verdict(&judge(&bytes), "torn_tail", 0, Some(0));
+        assert_verdict(&verify_bytes(&bytes), "torn_tail", 0, Some(0));
         let mostly_zeros: Vec<u8> =
             bytes.iter().map(|b| if b % 64 == 1 { *b } else { 0 }).chain([1]).collect();
-        assert_verdict(&judge(&mostly_zeros), "torn_tail", 0, Some(0));
+        assert_verdict(&verify_bytes(&mostly_zeros), "torn_tail", 0, Some(0));
     }
 }

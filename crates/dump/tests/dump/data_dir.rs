@@ -7,12 +7,12 @@ use corelog::consumers::ConsumerKey;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use corelog_format::broker::{checkpoint_header, encode_users};
 
-use crate::schema::assert_fits;
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, dump, verify, with_path};
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
 
-fn written() -> Scratch {
+fn populated_data_dir() -> Scratch {
     let scratch = Scratch::new();
     let engine = Engine::builder(scratch.path()).shards(1).open().unwrap();
     let (client, id) = (engine.client(), PartitionId::new(0, 0, 0));
@@ -28,8 +28,8 @@ fn written() -> Scratch {
 }
 
 #[test]
-fn junk_over_any_record_is_damage() {
-    let scratch = written();
+fn junk_in_the_catalog_offsets_or_manifest_is_damage() {
+    let scratch = populated_data_dir();
     let (offsets, manifest) =
         (format!("{PARTITION}/consumer_offsets"), format!("{PARTITION}/manifest"));
     for (name, from, junk) in [
@@ -52,31 +52,31 @@ fn junk_over_any_record_is_damage() {
 }
 
 #[test]
-fn a_linked_partition_is_verified() {
-    let scratch = written();
+fn a_symlinked_partition_is_verified() {
+    let scratch = populated_data_dir();
     let (partition, elsewhere) =
         (scratch.path().join(PARTITION), scratch.path().join("other-disk"));
     fs::rename(&partition, &elsewhere).unwrap();
     symlink(&elsewhere, &partition).unwrap();
     assert_eq!(verify(scratch.path(), 0)[0]["batches"], 3);
     fs::remove_dir_all(elsewhere).unwrap();
-    dump(with_path(&["verify"], scratch.path())).expect(2);
+    dump(with_path(&["verify"], scratch.path())).expect_exit(2);
 }
 
 /// Asserts that `verify` fails because of `file`, and returns the explanation.
-fn fault(scratch: &Scratch, file: &str) -> String {
-    let document = dump(with_path(&["verify", "--json"], scratch.path())).expect(1).json();
-    assert_fits(&document, "verify");
+fn expect_fault(scratch: &Scratch, file: &str) -> String {
+    let document = dump(with_path(&["verify", "--json"], scratch.path())).expect_exit(1).json();
+    assert_matches_schema(&document, "verify");
     let fault = &document["data"][0]["faults"][0];
     assert_eq!(fault["file"], file);
     let detail = fault["detail"].as_str().unwrap();
-    assert!(dump(with_path(&["verify"], scratch.path())).expect(1).out.contains(detail));
+    assert!(dump(with_path(&["verify"], scratch.path())).expect_exit(1).out.contains(detail));
     detail.to_owned()
 }
 
 #[test]
-fn files_that_stop_the_broker_are_faults() {
-    let scratch = written();
+fn files_that_prevent_broker_startup_are_faults() {
+    let scratch = populated_data_dir();
     scratch.file("users", &encode_users("{}"));
     scratch.file("cluster/checkpoint", &checkpoint_header(1, b""));
     verify(scratch.path(), 0);
@@ -90,23 +90,23 @@ fn files_that_stop_the_broker_are_faults() {
     ] {
         for junk in [&b"secret"[..], b"\xff", b""] {
             let path = scratch.file(file, junk);
-            assert!(!fault(&scratch, file).contains("secret"));
+            assert!(!expect_fault(&scratch, file).contains("secret"));
             fs::remove_file(path).unwrap();
         }
     }
     scratch.file("cluster/log/catalog.redb", b"junk");
-    fault(&scratch, "cluster/log");
+    expect_fault(&scratch, "cluster/log");
     fs::remove_file(scratch.path().join("LOCK")).unwrap();
     for file in ["users", "LOCK"] {
         fs::create_dir(scratch.path().join(file)).unwrap();
-        assert!(fault(&scratch, file).contains("not a regular file"));
+        assert!(expect_fault(&scratch, file).contains("not a regular file"));
     }
 }
 
 #[test]
-fn the_catalog_versions_are_those_of_the_engine() {
+fn verify_accepts_the_same_catalog_versions_as_the_engine() {
     for version in [1, 2, 5, 6] {
-        let scratch = written();
+        let scratch = populated_data_dir();
         let catalog = redb::Database::open(scratch.path().join("catalog.redb")).unwrap();
         let write = catalog.begin_write().unwrap();
         write.open_table(redb::TableDefinition::<u64, ()>::new("unmade")).unwrap();
@@ -123,14 +123,14 @@ fn the_catalog_versions_are_those_of_the_engine() {
 }
 
 #[test]
-fn a_lost_partition_directory_is_a_fault_until_that_is_accepted() {
+fn a_lost_partition_directory_is_a_fault_until_the_loss_is_accepted() {
     for lost in [PARTITION, "streams"] {
-        let scratch = written();
+        let scratch = populated_data_dir();
         fs::remove_dir_all(scratch.path().join(lost)).unwrap();
         let marker = format!("{PARTITION}/accept-loss");
-        assert!(fault(&scratch, PARTITION).contains("corelog-broker losses"));
+        assert!(expect_fault(&scratch, PARTITION).contains("corelog-broker losses"));
         fs::create_dir_all(scratch.path().join(PARTITION).join("lost+found")).unwrap();
-        fault(&scratch, PARTITION);
+        expect_fault(&scratch, PARTITION);
         fs::create_dir(scratch.path().join(marker)).unwrap();
         verify(scratch.path(), 0);
     }
@@ -138,7 +138,7 @@ fn a_lost_partition_directory_is_a_fault_until_that_is_accepted() {
 
 #[test]
 fn an_unused_partition_of_a_journaled_engine_needs_no_directory() {
-    let scratch = written();
+    let scratch = populated_data_dir();
     let builder =
         || Engine::builder(scratch.path()).shards(1).journal(true).journal_bytes(256 << 10);
     let engine = builder().open().unwrap();

@@ -9,19 +9,19 @@ use corelog_format::{BatchBuilder, HeaderValue, Message, UserHeadersBuilder};
 use corelog_testkit::wait::LIMIT;
 use serde_json::{Value, json};
 
-use crate::support::{Ran, binary, dump, dump_with_input, vectors};
+use crate::support::{RunOutput, binary, dump, dump_with_input, vectors_dir};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn decode(wire_type: &str, lines: &str) -> Ran {
-    dump_with_input(["decode", wire_type], lines.as_bytes()).expect(0)
+fn decode(wire_type: &str, lines: &str) -> RunOutput {
+    dump_with_input(["decode", wire_type], lines.as_bytes()).expect_exit(0)
 }
 
 #[test]
-fn every_row_of_the_vectors() {
-    let rows = fs::read_to_string(vectors().join("wire.jsonl")).expect("the vectors");
+fn every_test_vector_decodes_to_its_expected_value_or_error() {
+    let rows = fs::read_to_string(vectors_dir().join("wire.jsonl")).expect("the vectors");
     let mut by_type: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for row in rows.lines() {
         let row: Value = serde_json::from_str(row).expect("a row");
@@ -31,15 +31,15 @@ fn every_row_of_the_vectors() {
     let mut values = 0;
     for (wire_type, rows) in by_type {
         let lines: Vec<&str> = rows.iter().map(|row| row["hex"].as_str().expect("hex")).collect();
-        let answers = decode(&wire_type, &(lines.join("\n") + "\n")).lines();
-        assert_eq!(answers.len(), rows.len(), "{wire_type}");
-        for (row, answer) in rows.iter().zip(&answers) {
+        let replies = decode(&wire_type, &(lines.join("\n") + "\n")).json_lines();
+        assert_eq!(replies.len(), rows.len(), "{wire_type}");
+        for (row, reply) in rows.iter().zip(&replies) {
             if row["ok"] == true {
-                assert_eq!(*answer, row["value"], "{wire_type} {}", row["hex"]);
+                assert_eq!(*reply, row["value"], "{wire_type} {}", row["hex"]);
                 values += 1;
             } else {
-                let object = answer.as_object().expect("an object");
-                assert!(object.len() == 1 && object["error"].is_string(), "{row} -> {answer}");
+                let object = reply.as_object().expect("an object");
+                assert!(object.len() == 1 && object["error"].is_string(), "{row} -> {reply}");
             }
         }
     }
@@ -47,38 +47,38 @@ fn every_row_of_the_vectors() {
 }
 
 #[test]
-fn one_value_from_the_command_line() {
-    let ran = dump(["decode", "identifier", "010401000000"]).expect(0);
+fn a_single_value_is_decoded_from_the_command_line() {
+    let ran = dump(["decode", "identifier", "010401000000"]).expect_exit(0);
     assert_eq!(ran.out, "{\"kind\":\"numeric\",\"value\":1}\n");
-    assert_eq!(dump(["decode", "user_headers", ""]).expect(0).out, "[]\n");
+    assert_eq!(dump(["decode", "user_headers", ""]).expect_exit(0).out, "[]\n");
     // Refusals are on standard output, and exit code 1: of the decoder, and of what is no hex.
     for hex in ["0104010000", "01040100000000", "zz", "0"] {
-        let ran = dump(["decode", "identifier", hex]).expect(1);
+        let ran = dump(["decode", "identifier", hex]).expect_exit(1);
         assert!(ran.json()["error"].is_string() && ran.err.is_empty(), "{ran:?}");
     }
-    let ran = dump(["decode", "no_such_type", "00"]).expect(2);
+    let ran = dump(["decode", "no_such_type", "00"]).expect_exit(2);
     assert!(ran.out.is_empty() && ran.err.contains("polling_strategy"), "{ran:?}");
 }
 
 #[test]
-fn lines_blank_ragged_or_wrong_are_all_answered() {
-    let answers = decode("user_headers", "\n  \nxyz\n0\n\r\n").lines();
+fn every_input_line_gets_a_reply_even_if_blank_or_invalid() {
+    let replies = decode("user_headers", "\n  \nxyz\n0\n\r\n").json_lines();
     let expected = [json!([]), json!([]), json!("error"), json!("error"), json!([])];
-    assert_eq!(answers.len(), expected.len());
-    for (answer, expected) in answers.iter().zip(expected) {
+    assert_eq!(replies.len(), expected.len());
+    for (reply, expected) in replies.iter().zip(expected) {
         match expected {
-            Value::String(_) => assert!(answer["error"].is_string(), "{answer}"),
-            list => assert_eq!(*answer, list),
+            Value::String(_) => assert!(reply["error"].is_string(), "{reply}"),
+            list => assert_eq!(*reply, list),
         }
     }
     // No end of line at the end of the input, capitals, an end of line of two bytes.
-    let answers = decode("optional_partition", "01FFffFFff\r\n0100000000").lines();
-    assert_eq!(answers, [json!({"partition_id": u32::MAX}), json!({"partition_id": 0})]);
+    let replies = decode("optional_partition", "01FFffFFff\r\n0100000000").json_lines();
+    assert_eq!(replies, [json!({"partition_id": u32::MAX}), json!({"partition_id": 0})]);
     assert!(decode("name", "").out.is_empty());
 }
 
 #[test]
-fn each_line_is_answered_before_the_next_is_sent() {
+fn each_line_is_decoded_before_the_next_is_sent() {
     let mut child = binary()
         .args(["decode", "polling_strategy"])
         .stdin(Stdio::piped())
@@ -86,17 +86,17 @@ fn each_line_is_answered_before_the_next_is_sent() {
         .spawn()
         .expect("the binary starts");
     let mut stdin = child.stdin.take().expect("a pipe");
-    let answers = BufReader::new(child.stdout.take().expect("a pipe"));
+    let replies = BufReader::new(child.stdout.take().expect("a pipe"));
     // A reader of its own, so that an answer that does not come fails the test, not hangs it.
     let (sender, receiver) = std::sync::mpsc::channel();
     let reader = std::thread::spawn(move || {
-        answers.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        replies.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
     });
     for value in 0..20_u64 {
         writeln!(stdin, "01{}", hex(&value.to_le_bytes())).expect("sent");
-        let answer = receiver.recv_timeout(LIMIT).expect("an answer");
-        let answer: Value = serde_json::from_str(&answer).expect("JSON");
-        assert_eq!(answer, json!({"kind": "offset", "value": value}));
+        let reply = receiver.recv_timeout(LIMIT).expect("an answer");
+        let reply: Value = serde_json::from_str(&reply).expect("JSON");
+        assert_eq!(reply, json!({"kind": "offset", "value": value}));
     }
     drop(stdin);
     assert!(child.wait().expect("it ends").success());
@@ -104,7 +104,7 @@ fn each_line_is_answered_before_the_next_is_sent() {
 }
 
 #[test]
-fn values_that_json_or_their_kind_cannot_hold() {
+fn non_finite_large_and_invalid_header_values_are_encoded_in_json() {
     let mut block = UserHeadersBuilder::new();
     let mut expected = Vec::new();
     let mut header = |key: &str, value: HeaderValue<'_>, shown: Value| {
@@ -136,17 +136,17 @@ fn values_that_json_or_their_kind_cannot_hold() {
         header("k", HeaderValue::from_parts(code, bytes), shown);
     }
     let ran = decode("user_headers", &hex(block.headers().bytes()));
-    assert_eq!(ran.lines(), [Value::Array(expected)]);
+    assert_eq!(ran.json_lines(), [Value::Array(expected)]);
 }
 
 #[test]
-fn a_key_that_is_no_string_is_refused_in_a_batch_too() {
+fn a_non_string_header_key_in_a_batch_is_rejected() {
     let mut builder = BatchBuilder::new();
     // Key kind 1 (raw), then a uint8: the structure is right, so admission takes it.
     let block = [1, 1, 0, 0, 0, b'k', 9, 1, 0, 0, 0, 7];
     builder.push(Message::new(b"payload").user_headers_block(&block)).expect("structure holds");
     let bytes = builder.finish().expect("a batch");
-    let ran = dump(["decode", "batch", &hex(&bytes)]).expect(1);
+    let ran = dump(["decode", "batch", &hex(&bytes)]).expect_exit(1);
     let error = ran.json()["error"].as_str().expect("an error").to_string();
     // Batch header, frame header and payload come before the block.
     assert!(error.contains(&format!("byte {}", 256 + 48 + 7)) && error.contains("key"), "{error}");

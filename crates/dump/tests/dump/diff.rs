@@ -10,58 +10,59 @@ use corelog_format::{Manifest, Mark, TieredManifest, gap_file_name, segment_file
 use corelog_testkit::wait::until;
 use serde_json::{Value, json};
 
-use crate::names::written;
-use crate::schema::assert_fits;
-use crate::support::{Ran, Scratch, Segment, binary, dump, real_log, real_partition};
+use crate::names::populated_engine;
+use crate::schema::assert_matches_schema;
+use crate::support::{RunOutput, Scratch, Segment, binary, dump, recorded_log, recorded_partition};
 
-fn diff(a: &Path, b: &Path) -> Ran {
+fn diff(a: &Path, b: &Path) -> RunOutput {
     dump([Path::new("diff"), Path::new("--json"), a, b])
 }
 
-fn different(a: &Path, b: &Path) -> Value {
-    let text = dump([Path::new("diff"), a, b]).expect(1).out;
+fn expect_difference(a: &Path, b: &Path) -> Value {
+    let text = dump([Path::new("diff"), a, b]).expect_exit(1).out;
     assert!(text.starts_with("logs differ"), "{text}");
-    let document = diff(a, b).expect(1).json();
+    let document = diff(a, b).expect_exit(1).json();
     assert_eq!((&document["schema"], &document["equal"]), (&1.into(), &false.into()));
     document
 }
 
 #[test]
-fn the_same_log_in_other_files() {
+fn the_same_log_is_equal_however_it_is_split_or_padded() {
     let scratch = Scratch::new();
     let whole = Segment::new(0, 0, &[2, 3, 1, 4]);
     let a = whole.write(&scratch, "a");
-    let cut = whole.batches[2].start;
-    scratch.file("b/00000000000000000000.log", &whole.bytes[..cut]);
-    scratch.file("b/00000000000000000005.log", &whole.bytes[cut..]);
+    let split = whole.batches[2].start;
+    scratch.file("b/00000000000000000000.log", &whole.bytes[..split]);
+    scratch.file("b/00000000000000000005.log", &whole.bytes[split..]);
     let mut zeros = whole.clone();
     zeros.bytes.resize(whole.bytes.len() + 70_000, 0);
     let c = zeros.write(&scratch, "c");
     // Zeros at the end of a segment that is not the last one.
-    scratch.file("d/00000000000000000000.log", &[&whole.bytes[..cut], &[0; 9000]].concat());
-    scratch.file("d/00000000000000000005.log", &whole.bytes[cut..]);
+    scratch.file("d/00000000000000000000.log", &[&whole.bytes[..split], &[0; 9000]].concat());
+    scratch.file("d/00000000000000000005.log", &whole.bytes[split..]);
     let (b, d) = (scratch.path().join("b"), scratch.path().join("d"));
     for one in [&a, &b, &c, &d] {
         for other in [&a, &b, &c, &d] {
-            let document = diff(one, other).expect(0).json();
+            let document = diff(one, other).expect_exit(0).json();
             assert_eq!(document["equal"], true);
             assert_eq!(document["bytes"], whole.bytes.len());
         }
     }
-    assert!(dump([Path::new("diff"), &a, &b]).expect(0).out.starts_with("identical"));
+    assert!(dump([Path::new("diff"), &a, &b]).expect_exit(0).out.starts_with("identical"));
 }
 
 #[test]
-fn a_byte_of_the_real_segment() {
+fn a_changed_byte_is_reported_with_its_position_and_field() {
     let scratch = Scratch::new();
-    let good = real_log();
+    let good = recorded_log();
     let log = |bytes: &[u8]| scratch.file("00000000000000000000.log", bytes);
     // In the second batch: its header, the header of its frame 0, its payload.
-    let places = [(426 + 18, "base_timestamp", 1), (426 + 256 + 9, "id", 4), (9549, "payload", 20)];
-    for (at, field, offset) in places {
+    let positions =
+        [(426 + 18, "base_timestamp", 1), (426 + 256 + 9, "id", 4), (9549, "payload", 20)];
+    for (at, field, offset) in positions {
         let mut bytes = good.clone();
         bytes[at] ^= 0x10;
-        let document = different(&real_partition(), &log(&bytes));
+        let document = expect_difference(&recorded_partition(), &log(&bytes));
         let (a, b) = (&document["a"], &document["b"]);
         assert_eq!((&a["position"], &b["position"]), (&at.into(), &at.into()));
         assert_eq!(document["bytes"], at);
@@ -79,40 +80,40 @@ fn a_byte_of_the_real_segment() {
 }
 
 #[test]
-fn one_that_goes_on() {
+fn a_longer_log_differs_where_the_shorter_one_ends() {
     let scratch = Scratch::new();
     let long = Segment::new(0, 0, &[2, 2, 2]);
     let mut short = long.clone();
     short.bytes.truncate(long.batches[2].start);
     let (a, b) = (long.write(&scratch, "a"), short.write(&scratch, "b"));
-    let document = different(&a, &b);
+    let document = expect_difference(&a, &b);
     assert_eq!((&document["a"]["ended"], &document["b"]["ended"]), (&false.into(), &true.into()));
     assert_eq!(document["a"]["offset"], 4);
     // So, too, where zeros follow in place of more batches.
     short.bytes.resize(200_000, 0);
     let c = short.write(&scratch, "c");
-    assert_eq!(different(&c, &a)["b"]["offset"], 4);
+    assert_eq!(expect_difference(&c, &a)["b"]["offset"], 4);
     let empty = scratch.file("e/00000000000000000000.log", b"");
-    assert_eq!(different(&empty, &a)["b"]["offset"], 0);
+    assert_eq!(expect_difference(&empty, &a)["b"]["offset"], 0);
 }
 
 #[test]
-fn what_cannot_be_compared() {
+fn mismatched_or_missing_paths_are_an_error() {
     let scratch = Scratch::new();
     let a = Segment::new(0, 0, &[1]).write(&scratch, "streams/0/topics/0/partitions/0");
     Segment::new(1, 0, &[1]).write(&scratch, "streams/0/topics/0/partitions/1");
-    assert!(diff(scratch.path(), &a).expect(2).err.contains("one on each side"));
-    diff(&a, &scratch.path().join("missing.log")).expect(2);
+    assert!(diff(scratch.path(), &a).expect_exit(2).err.contains("one on each side"));
+    diff(&a, &scratch.path().join("missing.log")).expect_exit(2);
 }
 
-fn shared(flags: &[&str], a: &Path, b: &Path) -> Ran {
+fn diff_shared(flags: &[&str], a: &Path, b: &Path) -> RunOutput {
     let words = ["diff", "--shared"].iter().chain(flags).map(Path::new);
     dump(words.chain([a, b]))
 }
 
 #[test]
 fn logs_that_only_share_an_id_are_not_compared() {
-    let ((data, engine), backup) = (written(false), Scratch::new());
+    let ((data, engine), backup) = (populated_engine(false), Scratch::new());
     let (client, catalog) = (engine.client(), engine.client().catalog());
     client.backup(backup.path()).wait().unwrap();
     let config = || TopicConfig { partitions: 2, ..TopicConfig::default() };
@@ -127,8 +128,8 @@ fn logs_that_only_share_an_id_are_not_compared() {
         let id = PartitionId::new(stream, topic, 1);
         client.append_messages(id, [Message::new(b"new")], Ack::Durable).wait().unwrap();
     }
-    let document = shared(&["--json"], data.path(), backup.path()).expect(0).json();
-    assert_fits(&document, "diff");
+    let document = diff_shared(&["--json"], data.path(), backup.path()).expect_exit(0).json();
+    assert_matches_schema(&document, "diff");
     let partitions = document["partitions"].as_array().unwrap();
     let (topics, purged) = ("different_topics", "purged");
     assert_eq!(
@@ -138,26 +139,33 @@ fn logs_that_only_share_an_id_are_not_compared() {
     let text = "different topics with the same id, shop/refunds in A and shop/orders in B";
     for level in ["", "streams/0/topics/0/partitions/1"] {
         let (a, b) = (data.path().join(level), backup.path().join(level));
-        assert!(shared(&[], &a, &b).expect(0).out.contains(text));
-        assert!(dump([Path::new("diff"), &a, &b]).expect(1).out.contains(text));
+        assert!(diff_shared(&[], &a, &b).expect_exit(0).out.contains(text));
+        assert!(dump([Path::new("diff"), &a, &b]).expect_exit(1).out.contains(text));
     }
 
     // Another broker's data, and a directory in the wrong place, are real differences.
-    let (other, _engine) = written(false);
-    assert!(shared(&[], other.path(), backup.path()).expect(1).out.contains("differ in 8 of 8"));
+    let (other, _engine) = populated_engine(false);
+    assert!(
+        diff_shared(&[], other.path(), backup.path())
+            .expect_exit(1)
+            .out
+            .contains("differ in 8 of 8")
+    );
     let partition = |topic| backup.path().join(format!("streams/1/topics/{topic}/partitions/0"));
     for name in ["manifest", &segment_file_name(0)] {
         fs::remove_file(partition(0).join(name)).unwrap();
         fs::copy(partition(1).join(name), partition(0).join(name)).unwrap();
     }
-    assert!(shared(&[], data.path(), backup.path()).expect(1).out.contains("0 to 0 differ"));
+    assert!(
+        diff_shared(&[], data.path(), backup.path()).expect_exit(1).out.contains("0 to 0 differ")
+    );
 }
 
-pub(crate) const SPARSE_END: u64 = 179;
+pub(crate) const GAPPED_LOG_END: u64 = 179;
 
 /// Stores a manifest for [`sparse_log`].
 pub(crate) fn store_manifest(dir: &Path, incarnation: u64, log_start: u64, first_offset: u64) {
-    let mark = Mark { segment: SPARSE_END - 1, next_offset: SPARSE_END, ..Mark::default() };
+    let mark = Mark { segment: GAPPED_LOG_END - 1, next_offset: GAPPED_LOG_END, ..Mark::default() };
     let local = Manifest { sequence: 1, incarnation, first_offset, adopted_end: 0, mark };
     let slot = TieredManifest { local, log_start }.encode();
     fs::write(dir.join("new"), slot.repeat(2)).unwrap();
@@ -165,18 +173,18 @@ pub(crate) fn store_manifest(dir: &Path, incarnation: u64, log_start: u64, first
 }
 
 /// Writes a log in which every odd offset is an accepted loss, so that reading it prints many notices.
-pub(crate) fn sparse_log(dir: &Path) {
+pub(crate) fn write_log_with_gaps(dir: &Path) {
     fs::create_dir_all(dir).unwrap();
-    for base in (0..SPARSE_END).step_by(2) {
+    for base in (0..GAPPED_LOG_END).step_by(2) {
         fs::write(dir.join(segment_file_name(base)), Segment::new(0, base, &[1]).bytes).unwrap();
     }
-    fs::write(dir.join(gap_file_name(&(0..SPARSE_END))), "").unwrap();
+    fs::write(dir.join(gap_file_name(&(0..GAPPED_LOG_END))), "").unwrap();
     store_manifest(dir, 1, 0, 0);
 }
 
 /// Runs a command on a [`sparse_log`], and calls `meanwhile` while the command is blocked on its
 /// standard error in the middle of that log.
-pub(crate) fn interrupted(words: &str, dir: &Path, meanwhile: impl FnOnce()) -> Ran {
+pub(crate) fn run_paused_midway(words: &str, dir: &Path, meanwhile: impl FnOnce()) -> RunOutput {
     let (mut reader, writer) = std::io::pipe().unwrap();
     rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
     let child = binary()
@@ -191,7 +199,7 @@ pub(crate) fn interrupted(words: &str, dir: &Path, meanwhile: impl FnOnce()) -> 
     let mut err = String::new();
     reader.read_to_string(&mut err).unwrap();
     let output = child.wait_with_output().unwrap();
-    Ran { code: output.status.code(), out: String::from_utf8(output.stdout).unwrap(), err }
+    RunOutput { code: output.status.code(), out: String::from_utf8(output.stdout).unwrap(), err }
 }
 
 #[test]
@@ -224,32 +232,32 @@ fn segments_that_are_removed_during_the_comparison_are_not_a_difference() {
         ),
     ];
     let scratch = Scratch::new();
-    sparse_log(&scratch.path().join("b/partitions/0"));
+    write_log_with_gaps(&scratch.path().join("b/partitions/0"));
     for (number, (change, code, text)) in cases.into_iter().enumerate() {
         let dir = scratch.path().join(format!("{number}/partitions/0"));
-        sparse_log(&dir);
+        write_log_with_gaps(&dir);
         let words = format!("diff --shared {number} b");
-        let ran = interrupted(&words, scratch.path(), || change(&dir));
+        let ran = run_paused_midway(&words, scratch.path(), || change(&dir));
         assert!(ran.code == Some(code) && ran.out.contains(text), "{number}: {ran:?}");
     }
 }
 
 #[test]
-fn shared_applies_to_copied_files_and_to_json() {
+fn the_shared_flag_works_with_copied_files_and_json() {
     let scratch = Scratch::new();
     let whole = Segment::new(0, 0, &[2, 3, 1]);
     let a = scratch.file("a.log", &whole.bytes[..whole.batches[2].start]);
     let b = scratch.file("b.log", &whole.bytes[whole.batches[1].start..]);
-    assert!(shared(&[], &a, &b).expect(0).out.contains("all 3 compared messages match"));
-    assert_eq!(shared(&["--json"], &a, &a).expect(0).json()["shared_equal"], true);
+    assert!(diff_shared(&[], &a, &b).expect_exit(0).out.contains("all 3 compared messages match"));
+    assert_eq!(diff_shared(&["--json"], &a, &a).expect_exit(0).json()["shared_equal"], true);
     let other = scratch.file("c.log", &Segment::new(0, 2, &[2]).bytes);
-    let out = shared(&["--color", "always"], &a, &other).expect(1).out;
+    let out = diff_shared(&["--color", "always"], &a, &other).expect_exit(1).out;
     assert!(out.contains("\x1b[1;31mlogs differ in 1 of 1"), "{out}");
 }
 
 #[test]
 fn a_partition_without_a_manifest_is_being_created_only_while_an_engine_runs() {
-    let (data, engine) = written(false);
+    let (data, engine) = populated_engine(false);
     let backup = Scratch::new();
     engine.client().backup(backup.path()).wait().unwrap();
     engine.close_blocking().unwrap();
@@ -257,9 +265,14 @@ fn a_partition_without_a_manifest_is_being_created_only_while_an_engine_runs() {
     fs::remove_dir_all(&partition).unwrap();
     fs::create_dir(&partition).unwrap();
     fs::write(partition.join(segment_file_name(0)), "").unwrap();
-    assert!(shared(&[], data.path(), backup.path()).expect(1).out.contains("differ in 1 of 8"));
+    assert!(
+        diff_shared(&[], data.path(), backup.path())
+            .expect_exit(1)
+            .out
+            .contains("differ in 1 of 8")
+    );
     let lock = fs::File::open(data.path().join("LOCK")).unwrap();
     lock.lock().unwrap();
-    shared(&[], data.path(), backup.path()).expect(0);
-    dump([Path::new("index"), Path::new("check"), data.path()]).expect(0);
+    diff_shared(&[], data.path(), backup.path()).expect_exit(0);
+    dump([Path::new("index"), Path::new("check"), data.path()]).expect_exit(0);
 }

@@ -11,7 +11,7 @@ const LUA: &str = include_str!("../../../../scripts/dissectors/corelog.lua");
 const HEXPAT: &str = include_str!("../../../../scripts/dissectors/corelog.hexpat");
 
 #[test]
-fn what_is_checked_in_is_what_the_tables_make() {
+fn the_committed_dissectors_match_the_generator_output() {
     let make = "run scripts/dissectors.sh";
     assert!(LUA == lua::dissector(), "corelog.lua is not what the field tables make: {make}");
     assert!(HEXPAT == hexpat::pattern(), "corelog.hexpat is not what they make: {make}");
@@ -44,7 +44,7 @@ fn fields_of(name: &str) -> Vec<(String, usize, usize)> {
 }
 
 #[test]
-fn the_pattern_reads_each_field_where_the_table_has_it() {
+fn the_imhex_pattern_matches_the_field_tables() {
     let table = |fields: &[Field]| -> Vec<(String, usize, usize)> {
         fields.iter().map(|f| (f.name.to_string(), f.at, f.size)).collect()
     };

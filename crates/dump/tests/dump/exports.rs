@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::inputs::gzip;
-use crate::schema::assert_fits;
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, batch, binary, dump, dump_with_input, with_path};
 
 /// Three partitions with two batches of two messages each. Their timestamps alternate.
-fn topic(scratch: &Scratch) -> PathBuf {
+fn write_topic(scratch: &Scratch) -> PathBuf {
     for id in 0..3 {
         let batches = [0, 2].map(|base| {
             let payloads = [base, base + 1].map(|offset| format!("{id}-{offset}").into_bytes());
@@ -29,14 +29,14 @@ fn export(flags: &[&str], path: &Path) -> Vec<u8> {
 
 fn payloads(flags: &[&str], path: &Path, code: i32) -> String {
     let args = [&["show", "--ndjson", "--payload", "text"], flags].concat();
-    let rows = dump(with_path(&args, path)).expect(code).lines();
+    let rows = dump(with_path(&args, path)).expect_exit(code).json_lines();
     Vec::from_iter(rows.iter().map(|row| row["payload"].as_str().unwrap())).join(" ")
 }
 
 #[test]
 fn an_export_of_several_partitions_reads_like_its_source() {
     let scratch = Scratch::new();
-    let topic = topic(&scratch);
+    let topic = write_topic(&scratch);
     let bytes = export(&[], &topic);
     // The format has no framing, so earlier releases wrote the same bytes.
     let log = |id| fs::read(topic.join(format!("partitions/{id}/{:020}.log", 0))).unwrap();
@@ -46,11 +46,11 @@ fn an_export_of_several_partitions_reads_like_its_source() {
         assert_eq!(payloads(flags, &file, 0), payloads(flags, &topic, 0), "{flags:?}");
     }
     assert!(export(&[], &file) == bytes);
-    let stats = |path| dump(with_path(&["stats", "--json"], path)).expect(0).json();
+    let stats = |path| dump(with_path(&["stats", "--json"], path)).expect_exit(0).json();
     assert_eq!(stats(&file), stats(&topic));
     for input in [bytes.clone(), gzip(&bytes)] {
-        let document = dump_with_input(["verify", "--json", "-"], &input).expect(0).json();
-        assert_fits(&document, "verify");
+        let document = dump_with_input(["verify", "--json", "-"], &input).expect_exit(0).json();
+        assert_matches_schema(&document, "verify");
         assert_eq!(document["files"][0]["messages"], 12);
     }
 }
@@ -58,56 +58,58 @@ fn an_export_of_several_partitions_reads_like_its_source() {
 #[test]
 fn an_export_with_gaps_or_repeats_is_read_whole() {
     let scratch = Scratch::new();
-    let topic = topic(&scratch);
+    let topic = write_topic(&scratch);
     let file = scratch.file("export", &export(&["--grep", "0-2|1-0|2-3"], &topic));
     assert_eq!(payloads(&[], &file, 0), "0-2 0-3 1-0 1-1 2-2 2-3");
-    assert!(dump(with_path(&["hex", "--offset", "0"], &file)).expect(0).out.contains("1-0"));
+    assert!(dump(with_path(&["hex", "--offset", "0"], &file)).expect_exit(0).out.contains("1-0"));
     let twice = scratch.file("twice", &export(&["--offset", "2", file.to_str().unwrap()], &topic));
     assert_eq!(payloads(&["--offset", "3"], &twice, 0), "0-3 2-3 0-3 1-3 2-3");
 }
 
 #[test]
-fn an_export_with_the_name_of_a_segment_is_marked() {
+fn an_export_with_the_name_of_a_segment_gets_a_marker_file() {
     let scratch = Scratch::new();
-    let (topic, dir) = (topic(&scratch), scratch.path().join("out"));
+    let (topic, dir) = (write_topic(&scratch), scratch.path().join("out"));
     fs::create_dir(&dir).unwrap();
     export(&["-o", dir.to_str().unwrap()], &topic);
     let file = dir.join(format!("{:020}.log", 0));
     for path in [&dir, &file] {
         assert_eq!(payloads(&[], path, 0), payloads(&[], &topic, 0));
-        dump(with_path(&["verify"], path)).expect(0);
-        assert!(dump(with_path(&["repair", "--apply"], path)).expect(3).err.contains("export"));
+        dump(with_path(&["verify"], path)).expect_exit(0);
+        assert!(
+            dump(with_path(&["repair", "--apply"], path)).expect_exit(3).err.contains("export")
+        );
     }
     // Release 0.1.4 wrote no marker.
     fs::remove_file(file.with_extension("export")).unwrap();
     for command in ["show", "verify"] {
-        assert!(dump(with_path(&[command], &file)).expect(1).err.contains("rename it"));
+        assert!(dump(with_path(&[command], &file)).expect_exit(1).err.contains("rename it"));
     }
 }
 
 #[test]
 fn damage_in_an_export_is_reported_and_skipped() {
     let scratch = Scratch::new();
-    let mut bytes = export(&[], &topic(&scratch));
+    let mut bytes = export(&[], &write_topic(&scratch));
     let batch_len = bytes.len() / 6;
-    let cut = scratch.file("cut", &bytes[..bytes.len() - 1]);
-    assert_eq!(payloads(&["--offset", "2"], &cut, 1), "0-2 1-2");
+    let truncated = scratch.file("cut", &bytes[..bytes.len() - 1]);
+    assert_eq!(payloads(&["--offset", "2"], &truncated, 1), "0-2 1-2");
     bytes[4 * batch_len - 1] ^= 1;
     let flipped = scratch.file("flipped", &bytes);
     assert_eq!(payloads(&["--offset", "2"], &flipped, 1), "0-2 2-2");
-    assert!(dump(with_path(&["verify"], &flipped)).expect(1).out.starts_with("corrupt"));
+    assert!(dump(with_path(&["verify"], &flipped)).expect_exit(1).out.starts_with("corrupt"));
     // The header before the first change of partition.
     bytes[batch_len..2 * batch_len - 8].fill(0xff);
     assert_eq!(payloads(&["--offset", "0"], &scratch.file("header", &bytes), 1), "0-0 1-0 2-0");
 }
 
 #[test]
-fn commands_that_need_a_single_log_do_not_take_an_export_for_one() {
+fn commands_that_need_a_single_log_do_not_treat_an_export_as_one() {
     let scratch = Scratch::new();
-    let bytes = export(&[], &topic(&scratch));
+    let bytes = export(&[], &write_topic(&scratch));
     let (all, part) =
         (scratch.file("all", &bytes), scratch.file("part", &bytes[..bytes.len() / 3 * 2]));
-    let ran = dump([Path::new("diff"), Path::new("--shared"), &all, &part]).expect(1);
+    let ran = dump([Path::new("diff"), Path::new("--shared"), &all, &part]).expect_exit(1);
     assert!(ran.out.starts_with("logs differ") && ran.err.contains("no effect"), "{ran:?}");
     let ran = dump(with_path(&["index", "rebuild", "--apply"], &all));
     assert!(ran.err.contains("an export has no index") && !ran.err.contains("rename"), "{ran:?}");
@@ -117,7 +119,7 @@ fn commands_that_need_a_single_log_do_not_take_an_export_for_one() {
 }
 
 #[test]
-fn a_segment_with_a_gap_is_not_taken_for_an_export() {
+fn a_segment_with_a_gap_is_not_mistaken_for_an_export() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 0, &[2, 2, 2]);
     let gap = [0, 2].map(|number| &segment.bytes[segment.batches[number].clone()]).concat();

@@ -4,48 +4,49 @@ use std::fs;
 use std::path::Path;
 
 use crate::support::{
-    Ran, Scratch, Segment, binary, dump, real_log, real_partition, verify_one, with_path,
+    RunOutput, Scratch, Segment, binary, dump, recorded_log, recorded_partition, verify_one,
+    with_path,
 };
 
-fn extract(args: &[&str], path: &Path) -> Ran {
+fn extract(args: &[&str], path: &Path) -> RunOutput {
     dump(with_path(&[&["extract"], args].concat(), path))
 }
 
-fn raw(args: &[&str], path: &Path) -> Vec<u8> {
+fn extract_raw(args: &[&str], path: &Path) -> Vec<u8> {
     let output = binary().arg("extract").args(args).arg(path).output().expect("it runs");
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     output.stdout
 }
 
 #[test]
-fn batches_are_a_segment_again() {
-    let real = real_partition();
-    assert!(raw(&[], &real) == real_log());
+fn extracted_batches_form_a_valid_segment() {
+    let real = recorded_partition();
+    assert!(extract_raw(&[], &real) == recorded_log());
     let scratch = Scratch::new();
     let dir = scratch.path().join("out");
     fs::create_dir(&dir).expect("created");
     let name = dir.to_str().expect("UTF-8");
-    let ran = extract(&["--offset", "30..1100", "-o", name], &real).expect(0);
+    let ran = extract(&["--offset", "30..1100", "-o", name], &real).expect_exit(0);
     // Whole batches, under the name of the first one's offset.
     let path = dir.join("00000000000000000001.log");
     assert!(ran.out.is_empty() && ran.err.contains("00000000000000000001.log"), "{ran:?}");
     let report = verify_one(&path, 0);
     assert_eq!(report["first_offset"], 1);
     assert!(report["last_offset"].as_u64().expect("a number") >= 1099);
-    assert!(fs::read(&path).expect("read") == raw(&["--offset", "30..1100"], &real));
+    assert!(fs::read(&path).expect("read") == extract_raw(&["--offset", "30..1100"], &real));
     // Never over something that is there.
     let before = fs::read(&path).expect("read");
-    extract(&["--offset", "30..31", "-o", name], &real).expect(2);
-    extract(&["-o", path.to_str().expect("UTF-8")], &real).expect(2);
+    extract(&["--offset", "30..31", "-o", name], &real).expect_exit(2);
+    extract(&["-o", path.to_str().expect("UTF-8")], &real).expect_exit(2);
     assert!(fs::read(&path).expect("read") == before);
     // Nothing selected leaves nothing behind.
     let none = scratch.path().join("none.log");
-    extract(&["--offset", "5000..", "-o", none.to_str().expect("UTF-8")], &real).expect(0);
+    extract(&["--offset", "5000..", "-o", none.to_str().expect("UTF-8")], &real).expect_exit(0);
     assert!(!none.exists());
 }
 
 #[test]
-fn batches_with_holes_between_them_are_said() {
+fn gaps_between_extracted_batches_are_reported() {
     let scratch = Scratch::new();
     let path = Segment::new(0, 0, &[2, 2, 2, 2]).write(&scratch, "p");
     let bytes = fs::read(&path).expect("read");
@@ -59,17 +60,17 @@ fn batches_with_holes_between_them_are_said() {
 }
 
 #[test]
-fn messages_are_the_lines_of_show() {
-    let real = real_partition();
+fn ndjson_output_equals_the_output_of_show() {
+    let real = recorded_partition();
     let flags = ["--offset", "100..300"];
-    let lines = extract(&[&["--format", "ndjson"], &flags[..]].concat(), &real).expect(0).out;
+    let lines = extract(&[&["--format", "ndjson"], &flags[..]].concat(), &real).expect_exit(0).out;
     let show = ["show", "--ndjson", "--messages", "--payload", "base64"];
-    assert_eq!(lines, dump(with_path(&[&show, &flags[..]].concat(), &real)).expect(0).out);
+    assert_eq!(lines, dump(with_path(&[&show, &flags[..]].concat(), &real)).expect_exit(0).out);
     assert_eq!(lines.lines().count(), 200);
 }
 
 #[test]
-fn payloads_through_a_command() {
+fn payloads_are_piped_through_a_command() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[]);
     segment.push(0, &[b"one".to_vec(), b"two".to_vec(), Vec::new()]);
@@ -77,22 +78,22 @@ fn payloads_through_a_command() {
     let path = segment.write(&scratch, "p");
     let pipe =
         |command: &str, more: &[&str]| extract(&[&["--pipe", command], more].concat(), &path);
-    assert_eq!(pipe("cat", &[]).expect(0).out, "one\ntwo\n\nthree\nlines\n\n");
-    assert_eq!(pipe("tr a-z A-Z", &["--grep", "^t"]).expect(0).out, "TWO\nTHREE\nLINES\n\n");
+    assert_eq!(pipe("cat", &[]).expect_exit(0).out, "one\ntwo\n\nthree\nlines\n\n");
+    assert_eq!(pipe("tr a-z A-Z", &["--grep", "^t"]).expect_exit(0).out, "TWO\nTHREE\nLINES\n\n");
     let framed = pipe("od -An -v -tx1 | tr -d ' \\n'", &["--framing", "length", "--offset", "..3"]);
-    assert_eq!(framed.expect(0).out, "030000006f6e650300000074776f00000000");
+    assert_eq!(framed.expect_exit(0).out, "030000006f6e650300000074776f00000000");
     // One that has seen enough is no failure; one that fails is, and what it printed stays.
-    assert_eq!(pipe("head -n 1", &[]).expect(0).out, "one\n");
-    let ran = pipe("cat; exit 3", &[]).expect(2);
+    assert_eq!(pipe("head -n 1", &[]).expect_exit(0).out, "one\n");
+    let ran = pipe("cat; exit 3", &[]).expect_exit(2);
     assert!(ran.out.starts_with("one") && ran.err.contains("exit code 3"), "{ran:?}");
-    assert!(pipe("kill -9 $$", &[]).expect(2).err.contains("signal 9"));
-    assert!(pipe("no-such-command-anywhere", &[]).expect(2).err.contains("exit code 127"));
-    pipe("cat", &["-o", "x"]).expect(2);
+    assert!(pipe("kill -9 $$", &[]).expect_exit(2).err.contains("signal 9"));
+    assert!(pipe("no-such-command-anywhere", &[]).expect_exit(2).err.contains("exit code 127"));
+    pipe("cat", &["-o", "x"]).expect_exit(2);
 }
 
 /// A command that reads slowly or not at all holds no memory of ours: 64 MiB through 32 MiB.
 #[test]
-fn a_command_is_fed_as_it_reads() {
+fn piping_to_a_command_uses_bounded_memory() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[]);
     while segment.bytes.len() < 64 << 20 {
@@ -113,7 +114,7 @@ fn a_command_is_fed_as_it_reads() {
 
 /// That an output cannot be made is no word about the segment that is copied to it.
 #[test]
-fn an_output_that_cannot_be_made_ends_it() {
+fn failure_to_create_the_output_ends_the_command() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("p");
     for (first, batches) in [(0, [2, 2]), (4, [2, 2])] {
@@ -121,7 +122,7 @@ fn an_output_that_cannot_be_made_ends_it() {
     }
     let output = scratch.path().join("missing/out");
     let (dir, output) = (dir.to_str().expect("UTF-8"), output.to_str().expect("UTF-8"));
-    let ran = dump(["extract", dir, "--output", output]).expect(2);
+    let ran = dump(["extract", dir, "--output", output]).expect_exit(2);
     assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
     assert!(ran.err.contains(output) && ran.err.contains("cannot create"), "{ran:?}");
 }

@@ -8,9 +8,9 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::{Scratch, Segment, binary, dump, real_partition, verify, verify_one};
+use crate::support::{Scratch, Segment, binary, dump, recorded_partition, verify, verify_one};
 
-const VERBS: [&[&str]; 13] = [
+const COMMANDS: [&[&str]; 13] = [
     &["ls"],
     &["ls", "--json"],
     &["show"],
@@ -33,7 +33,7 @@ fn path_of(file: &Value) -> &Path {
 
 /// One corrupt, one empty, one without index, three good (aeron 2100).
 #[test]
-fn a_directory_of_good_and_bad_segments() {
+fn each_segment_in_a_directory_gets_its_own_verdict() {
     let scratch = Scratch::new();
     let mut offset = 0;
     for at in 0..6 {
@@ -58,13 +58,13 @@ fn a_directory_of_good_and_bad_segments() {
         files.iter().map(|file| file["batches"].as_u64().expect("a number")).collect();
     assert_eq!(batches, [3, 2, 3, 3, 3, 0]);
     // ls compares no checksums: it lists all six.
-    let ran = dump([OsStr::new("ls"), scratch.path().join("p").as_os_str()]).expect(0);
+    let ran = dump([OsStr::new("ls"), scratch.path().join("p").as_os_str()]).expect_exit(0);
     assert_eq!(ran.out.lines().count(), 8, "{ran:?}");
 }
 
 /// Segments that do not follow one another, although each is clean by itself.
 #[test]
-fn a_segment_lost_in_the_middle() {
+fn a_missing_middle_segment_is_corruption() {
     let scratch = Scratch::new();
     for (first, batches) in [(0, [2, 2]), (8, [2, 2]), (12, [2, 2])] {
         Segment::new(0, first, &batches).write(&scratch, "p");
@@ -82,7 +82,7 @@ fn a_segment_lost_in_the_middle() {
 }
 
 #[test]
-fn a_torn_tail_with_a_later_segment_behind_it_is_no_tail() {
+fn a_torn_tail_before_a_non_empty_segment_is_corruption() {
     let scratch = Scratch::new();
     let mut first = Segment::new(0, 0, &[2, 2]);
     first.bytes.truncate(first.bytes.len() - 1);
@@ -96,7 +96,7 @@ fn a_torn_tail_with_a_later_segment_behind_it_is_no_tail() {
 }
 
 #[test]
-fn what_is_no_segment_is_named_and_left_alone() {
+fn files_that_are_not_segments_are_reported_and_ignored() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 0, &[2]);
     segment.write(&scratch, "p");
@@ -135,13 +135,16 @@ fn what_is_no_segment_is_named_and_left_alone() {
     }
     scratch.file("p/offsets/groups/1", &0_u64.to_le_bytes());
     let partition = scratch.path().join("p");
-    for verb in VERBS {
-        let args = verb.iter().map(OsStr::new).chain([partition.as_os_str()]);
-        let ran = dump(args).expect(0);
+    for command in COMMANDS {
+        let args = command.iter().map(OsStr::new).chain([partition.as_os_str()]);
+        let ran = dump(args).expect_exit(0);
         let links = ["lost+found", "00000000000000000004.log", "00000000000000000006.log"];
         for name in foreign.iter().chain(&links).chain(&["00000000000000000008.index"]) {
             let line = ran.err.lines().find(|line| line.contains(&format!("/{name}:")));
-            assert!(line.is_some_and(|line| line.contains("ignored")), "{verb:?} {name}: {ran:?}");
+            assert!(
+                line.is_some_and(|line| line.contains("ignored")),
+                "{command:?} {name}: {ran:?}"
+            );
         }
         assert_eq!(ran.err.lines().count(), foreign.len() + 4, "{ran:?}");
     }
@@ -165,14 +168,14 @@ fn a_link_in_a_directory_is_not_followed() {
 }
 
 #[test]
-fn every_level_of_a_data_directory() {
+fn verify_accepts_every_level_of_a_data_directory() {
     let scratch = Scratch::new();
     drop(corelog::Engine::builder(scratch.path()).shards(1).open().expect("a catalog"));
-    let place = |s: u32, t: u32, p: u64| format!("streams/{s}/topics/{t}/partitions/{p}");
+    let partition_dir = |s: u32, t: u32, p: u64| format!("streams/{s}/topics/{t}/partitions/{p}");
     for (stream, topic, partition) in
         [(0, 0, 0), (0, 0, 1), (0, 0, 10), (0, 0, 2), (0, 1, 0), (3, 0, 0)]
     {
-        let dir = place(stream, topic, partition);
+        let dir = partition_dir(stream, topic, partition);
         Segment::new(partition, 0, &[1]).write(&scratch, &dir);
     }
     scratch.file("streams/0/topics/0/partitions/x/00000000000000000000.log", b"junk");
@@ -196,18 +199,18 @@ fn every_level_of_a_data_directory() {
         .collect();
     assert_eq!(partitions, ["0", "1", "2", "10"]);
     // The directory says whose batches these must be.
-    Segment::new(7, 0, &[1, 1]).write(&scratch, &place(3, 0, 0));
+    Segment::new(7, 0, &[1, 1]).write(&scratch, &partition_dir(3, 0, 0));
     let report = verify_one(&scratch.path().join("streams/3"), 1);
     assert_eq!((&report["verdict"], &report["batches"]), (&"corrupt".into(), &2.into()));
     assert_eq!(report["faults"][0]["field"], "partition_id");
     // A data directory in which nothing was stored yet is fine.
     let fresh = Scratch::new();
     fresh.file("LOCK", b"");
-    assert!(dump([OsStr::new("ls"), fresh.path().as_os_str()]).expect(0).err.is_empty());
+    assert!(dump([OsStr::new("ls"), fresh.path().as_os_str()]).expect_exit(0).err.is_empty());
 }
 
 #[test]
-fn a_copy_under_any_name_that_ends_in_log() {
+fn a_segment_copied_under_another_name_is_verified() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 700, &[2, 2]);
     let path = scratch.file("copy of segment.log", &segment.bytes);
@@ -216,14 +219,15 @@ fn a_copy_under_any_name_that_ends_in_log() {
     assert_eq!((&report["first_offset"], &report["index"]), (&700.into(), &"ok".into()));
     // Named twice it is verified once; a link that the user names is followed.
     let path = path.as_os_str();
-    let twice = dump([OsStr::new("verify"), OsStr::new("--json"), path, path]).expect(0).json();
+    let twice =
+        dump([OsStr::new("verify"), OsStr::new("--json"), path, path]).expect_exit(0).json();
     assert_eq!(twice["files"].as_array().expect("a list").len(), 1);
     symlink(path, scratch.path().join("link.log")).expect("linked");
     verify_one(&scratch.path().join("link.log"), 0);
 }
 
 #[test]
-fn paths_that_do_not_work() {
+fn unusable_paths_and_invalid_arguments_exit_with_code_2() {
     let scratch = Scratch::new();
     let without_extension = scratch.file("00000000000000000000", b"x");
     let junk = scratch.file("junk.bin", &[0xA5; 1000]);
@@ -237,20 +241,20 @@ fn paths_that_do_not_work() {
     symlink(&missing, &dangling).expect("linked");
     let null_device = Path::new("/dev/null").to_path_buf();
     for path in [without_extension, junk, index, empty_dir, missing, null, dangling, null_device] {
-        for verb in VERBS.iter().chain(&[&["repair"][..], &["repair", "--apply"]]) {
-            let args = verb.iter().map(OsStr::new).chain([path.as_os_str()]);
-            let ran = dump(args).expect(2);
-            assert!(ran.err.contains(path.to_str().expect("UTF-8")), "{verb:?}: {ran:?}");
+        for command in COMMANDS.iter().chain(&[&["repair"][..], &["repair", "--apply"]]) {
+            let args = command.iter().map(OsStr::new).chain([path.as_os_str()]);
+            let ran = dump(args).expect_exit(2);
+            assert!(ran.err.contains(path.to_str().expect("UTF-8")), "{command:?}: {ran:?}");
             assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
         }
     }
     // No path, no verb, an unknown flag: usage, with exit code 2 as well.
     for args in [&["verify"][..], &[], &["verify", "--wat", "x"], &["show", "--limit", "-1", "x"]] {
-        let ran = dump(args).expect(2);
+        let ran = dump(args).expect_exit(2);
         assert!(ran.err.contains("Usage"), "{ran:?}");
     }
     for args in [&["--help"][..], &["--version"], &["verify", "--help"]] {
-        assert!(!dump(args).expect(0).out.is_empty());
+        assert!(!dump(args).expect_exit(0).out.is_empty());
     }
 }
 
@@ -258,17 +262,17 @@ fn paths_that_do_not_work() {
 fn an_empty_segment_is_clean() {
     let scratch = Scratch::new();
     let path = scratch.file("00000000000000000042.log", b"");
-    for verb in VERBS {
-        dump(verb.iter().map(OsStr::new).chain([path.as_os_str()])).expect(0);
+    for command in COMMANDS {
+        dump(command.iter().map(OsStr::new).chain([path.as_os_str()])).expect_exit(0);
     }
-    let listed = dump([OsStr::new("ls"), path.as_os_str()]).expect(0).out;
+    let listed = dump([OsStr::new("ls"), path.as_os_str()]).expect_exit(0).out;
     let line = listed.lines().nth(2).expect("a line");
     assert_eq!(line.split_whitespace().next(), Some("42"));
 }
 
 /// One path that fails does not hide the damage, or the soundness, of the others.
 #[test]
-fn failures_and_damage_together() {
+fn a_failing_path_does_not_hide_the_verdicts_of_other_paths() {
     let scratch = Scratch::new();
     let good = Segment::new(0, 0, &[1]).write(&scratch, "good");
     let mut torn = Segment::new(0, 0, &[1, 1]);
@@ -276,27 +280,27 @@ fn failures_and_damage_together() {
     let torn = torn.write(&scratch, "torn");
     let missing = scratch.path().join("missing.log");
     let args = [OsStr::new("verify"), missing.as_os_str(), torn.as_os_str(), good.as_os_str()];
-    let ran = dump(args).expect(2);
+    let ran = dump(args).expect_exit(2);
     assert!(ran.out.contains("torn_tail") && ran.out.contains("clean"), "{ran:?}");
-    dump([OsStr::new("verify"), torn.as_os_str(), good.as_os_str()]).expect(1);
+    dump([OsStr::new("verify"), torn.as_os_str(), good.as_os_str()]).expect_exit(1);
 }
 
 #[test]
-fn a_closed_pipe_ends_it_quietly() {
-    let partition = real_partition();
-    let runs = VERBS.iter().map(|verb| (*verb, partition.as_os_str()));
-    for (verb, last) in runs.chain([(&["decode", "name"][..], OsStr::new("0167"))]) {
+fn a_closed_pipe_ends_every_command_quietly() {
+    let partition = recorded_partition();
+    let runs = COMMANDS.iter().map(|command| (*command, partition.as_os_str()));
+    for (command, last) in runs.chain([(&["decode", "name"][..], OsStr::new("0167"))]) {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let output = binary()
-            .args(verb)
+            .args(command)
             .arg(last)
             .stdout(writer)
             .stderr(Stdio::piped())
             .output()
             .expect("it runs");
         let err = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(0) && err.is_empty(), "{verb:?}: {output:?}");
+        assert!(output.status.code() == Some(0) && err.is_empty(), "{command:?}: {output:?}");
     }
 }
 
@@ -304,13 +308,13 @@ fn a_closed_pipe_ends_it_quietly() {
 fn an_output_that_cannot_be_written_is_an_error() {
     let full = fs::File::options().write(true).open("/dev/full").expect("/dev/full");
     let output =
-        binary().arg("verify").arg(real_partition()).stdout(full).output().expect("it runs");
+        binary().arg("verify").arg(recorded_partition()).stdout(full).output().expect("it runs");
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("output"), "{output:?}");
 }
 
 #[test]
-fn nothing_is_ever_modified() {
+fn read_only_commands_modify_no_file() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
     segment.bytes[segment.batches[1].start + 300] ^= 1;
@@ -318,7 +322,7 @@ fn nothing_is_ever_modified() {
     segment.index.truncate(1);
     scratch.file("p/manifest", &segment.manifest_at(10));
     segment.write(&scratch, "p");
-    let picture = || -> Vec<_> {
+    let snapshot = || -> Vec<_> {
         let mut all: Vec<_> = fs::read_dir(scratch.path().join("p"))
             .expect("listed")
             .map(|entry| {
@@ -330,19 +334,19 @@ fn nothing_is_ever_modified() {
         all.sort();
         all
     };
-    let before = picture();
-    for verb in VERBS {
-        dump(verb.iter().map(OsStr::new).chain([scratch.path().join("p").as_os_str()]));
+    let before = snapshot();
+    for command in COMMANDS {
+        dump(command.iter().map(OsStr::new).chain([scratch.path().join("p").as_os_str()]));
     }
-    assert_eq!(before, picture());
+    assert_eq!(before, snapshot());
 }
 
 /// A name that would drive a terminal is shown escaped.
 #[test]
-fn hostile_names_are_escaped() {
+fn control_characters_in_file_names_are_escaped() {
     let scratch = Scratch::new();
     let path = scratch.file("a\n\u{1b}[2Jb.log", b"");
-    let ran = dump([OsStr::new("verify"), path.as_os_str()]).expect(0);
+    let ran = dump([OsStr::new("verify"), path.as_os_str()]).expect_exit(0);
     assert!(ran.out.contains("a\\n\\u{1b}[2Jb.log"), "{ran:?}");
     assert_eq!(ran.out.lines().count(), 1);
 }
@@ -354,6 +358,6 @@ fn a_stream_that_cannot_be_examined_is_an_error() {
     fs::create_dir_all(&stream).expect("created");
     // Unlike permissions, a loop stops root too.
     symlink("topics", stream.join("topics")).expect("linked");
-    let ran = dump([OsStr::new("verify"), scratch.path().as_os_str()]).expect(2);
+    let ran = dump([OsStr::new("verify"), scratch.path().as_os_str()]).expect_exit(2);
     assert!(ran.err.contains("streams/1/topics"), "{ran:?}");
 }

@@ -26,7 +26,7 @@ fn every_combination_of_flags_prints_every_row() {
                 args.extend_from_slice(payload);
             }
             args.push(path);
-            let ran = dump(&args).expect(0);
+            let ran = dump(&args).expect_exit(0);
             assert_eq!(ran.out.lines().count(), if messages { 13 } else { 4 }, "{args:?}: {ran:?}");
             // The payloads are not UTF-8, which causes one warning in JSON.
             let is_lossy = args.contains(&"text") && args.contains(&"--ndjson");

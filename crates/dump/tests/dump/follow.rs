@@ -13,8 +13,8 @@ use rustix::io::ioctl_fionread;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
 
-use crate::schema::assert_fits;
-use crate::support::{Scratch, Segment, binary, dump, logs_are_direct, with_path};
+use crate::schema::assert_matches_schema;
+use crate::support::{Scratch, Segment, binary, direct_flags_of_open_logs, dump, with_path};
 
 /// A program that follows; it ends with the test.
 pub(crate) struct Follower {
@@ -38,7 +38,7 @@ impl Follower {
     }
 
     /// The offset of the next line.
-    fn offset(&mut self) -> u64 {
+    fn next_offset(&mut self) -> u64 {
         let mut line = String::new();
         let lines = self.lines.as_mut().expect("a pipe");
         let has_output = || !lines.buffer().is_empty() || ioctl_fionread(lines.get_ref()) != Ok(0);
@@ -48,16 +48,20 @@ impl Follower {
         value["offset"].as_u64().expect("a number")
     }
 
-    pub(crate) fn expect(&mut self, offsets: std::ops::Range<u64>) {
+    pub(crate) fn expect_offsets(&mut self, offsets: std::ops::Range<u64>) {
         for offset in offsets {
-            assert_eq!(self.offset(), offset);
+            assert_eq!(self.next_offset(), offset);
         }
     }
 
     /// Waits until it has its log open with O_DIRECT, and has then polled it at least twice. A poll
     /// blocks at most three times.
-    fn until_it_has_polled(&self) {
-        until("a direct read", || logs_are_direct(&self.child), |logs| logs.contains(&true));
+    fn wait_for_two_polls(&self) {
+        until(
+            "a direct read",
+            || direct_flags_of_open_logs(&self.child),
+            |logs| logs.contains(&true),
+        );
         let blocks = || {
             let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
             let status = status.expect("it is not reaped");
@@ -78,7 +82,7 @@ impl Follower {
     }
 
     /// Ends it as Ctrl-C does; gives its exit code and what it said.
-    pub(crate) fn end(mut self) -> (Option<i32>, String) {
+    pub(crate) fn interrupt(mut self) -> (Option<i32>, String) {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::INT).expect("a signal");
         let status = self.child.wait().expect("it ends");
@@ -97,20 +101,20 @@ impl Drop for Follower {
 }
 
 /// The active segment of a partition, allocated ahead and held.
-struct Active {
+struct ActiveSegment {
     file: File,
     path: PathBuf,
     written: usize,
 }
 
-impl Active {
-    fn create(dir: &Path, first_offset: u64) -> Active {
+impl ActiveSegment {
+    fn create(dir: &Path, first_offset: u64) -> ActiveSegment {
         fs::create_dir_all(dir).expect("created");
         let path = dir.join(format!("{first_offset:020}.log"));
         let file = File::create_new(&path).expect("created");
         flock(&file, FlockOperation::LockExclusive).expect("locked");
         file.set_len(1 << 20).expect("allocated");
-        Active { file, path, written: 0 }
+        ActiveSegment { file, path, written: 0 }
     }
 
     /// Writes everything of `segment` up to byte `to` that was not written yet.
@@ -129,57 +133,57 @@ impl Active {
 }
 
 #[test]
-fn what_comes_is_printed_over_rolls() {
+fn new_messages_are_printed_across_segment_rolls() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("partitions/0");
     let first = Segment::new(0, 0, &[2, 3, 1, 2]);
-    let mut active = Active::create(&dir, 0);
+    let mut active = ActiveSegment::create(&dir, 0);
     active.write(&first, first.batches[0].end);
     let mut all = Follower::start(&dir, &["--from", "start"]);
     let mut from_four = Follower::start(&dir, &["--from", "4"]);
-    all.expect(0..2);
+    all.expect_offsets(0..2);
     // Half a batch is none, and none is lost.
     active.write(&first, first.batches[1].start + 100);
-    all.until_it_has_polled();
+    all.wait_for_two_polls();
     active.write(&first, first.batches[1].end);
-    all.expect(2..5);
-    from_four.expect(4..5);
+    all.expect_offsets(2..5);
+    from_four.expect_offsets(4..5);
     active.write(&first, first.bytes.len());
     let sealed = active.seal();
     let second = Segment::new(0, 8, &[1, 1]);
-    let mut active = Active::create(&dir, 8);
+    let mut active = ActiveSegment::create(&dir, 8);
     active.write(&second, second.bytes.len());
-    all.expect(5..10);
-    from_four.expect(5..10);
+    all.expect_offsets(5..10);
+    from_four.expect_offsets(5..10);
     let mut tail = Follower::start(&dir, &[]);
     // Everybody follows; what is behind is no matter to the one who begins at the end.
-    tail.until_it_has_polled();
+    tail.wait_for_two_polls();
     fs::remove_file(sealed).expect("retention took it");
     let third = Segment::new(0, 10, &[2]);
     let sealed = active.seal();
-    let mut active = Active::create(&dir, 10);
+    let mut active = ActiveSegment::create(&dir, 10);
     active.write(&third, third.bytes.len());
     for follower in [&mut all, &mut from_four, &mut tail] {
-        follower.expect(10..12);
+        follower.expect_offsets(10..12);
     }
     for follower in [all, from_four, tail] {
-        assert_eq!(follower.end(), (Some(0), String::new()));
+        assert_eq!(follower.interrupt(), (Some(0), String::new()));
     }
     assert!(sealed.exists());
 }
 
 #[test]
-fn offsets_that_retention_deletes_before_they_are_followed_are_named() {
+fn offsets_that_retention_deletes_before_they_are_read_are_reported() {
     let scratch = Scratch::new();
     let first = Segment::new(0, 0, &[2]).write(&scratch, ".");
     let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
-    follower.expect(0..2);
+    follower.expect_offsets(0..2);
     follower.while_stopped(|| {
         fs::remove_file(first).unwrap();
         Segment::new(0, 6, &[2]).write(&scratch, ".");
     });
-    follower.expect(6..8);
-    let (code, err) = follower.end();
+    follower.expect_offsets(6..8);
+    let (code, err) = follower.interrupt();
     assert!(code == Some(1) && err.contains("offsets 2 to 5 were deleted"), "{code:?} {err}");
 }
 
@@ -193,57 +197,57 @@ fn damage_in_a_sealed_segment_is_reported_even_without_a_batch_header() {
     sealed.write(&scratch, ".");
     Segment::new(0, 4, &[2]).write(&scratch, ".");
     let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
-    follower.expect(2..6);
-    let (code, err) = follower.end();
+    follower.expect_offsets(2..6);
+    let (code, err) = follower.interrupt();
     assert_eq!(code, Some(1));
     assert!([0, end].iter().all(|at| err.contains(&format!("damage at {at}:"))), "{err}");
 }
 
 #[test]
-fn a_purge_begins_anew() {
+fn follow_restarts_at_offset_zero_after_a_purge() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("partitions/0");
     let old = Segment::new(0, 0, &[2, 2]);
-    let mut active = Active::create(&dir, 0);
+    let mut active = ActiveSegment::create(&dir, 0);
     active.write(&old, old.bytes.len());
     let mut follower = Follower::start(&dir, &["--from", "start"]);
-    follower.expect(0..4);
+    follower.expect_offsets(0..4);
     fs::remove_file(active.seal()).expect("removed");
     let new = Segment::new(0, 0, &[3]);
-    let mut active = Active::create(&dir, 0);
+    let mut active = ActiveSegment::create(&dir, 0);
     active.write(&new, new.bytes.len());
-    follower.expect(0..3);
-    let (code, err) = follower.end();
+    follower.expect_offsets(0..3);
+    let (code, err) = follower.interrupt();
     assert!(code == Some(0) && err.contains("restarting at offset 0"), "{err}");
 }
 
 #[test]
-fn damage_that_stays_is_said_and_stepped_over() {
+fn persistent_damage_is_reported_and_skipped() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("partitions/0");
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
     segment.bytes[segment.batches[1].start + 300] ^= 1;
-    let mut active = Active::create(&dir, 0);
+    let mut active = ActiveSegment::create(&dir, 0);
     active.write(&segment, segment.bytes.len());
     let mut follower = Follower::start(&dir, &["--from", "start"]);
-    follower.expect(0..2);
-    follower.expect(4..6);
-    let (code, err) = follower.end();
+    follower.expect_offsets(0..2);
+    follower.expect_offsets(4..6);
+    let (code, err) = follower.interrupt();
     assert!(code == Some(1) && err.contains("damage at"), "{code:?} {err}");
 }
 
 /// Whoever reads goes away while nothing comes: it ends all the same, and not only with the next
 /// message.
 #[test]
-fn a_closed_pipe_ends_it_although_nothing_comes() {
+fn a_closed_pipe_ends_an_idle_follow() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("partitions/0");
     let segment = Segment::new(0, 0, &[2]);
-    let mut active = Active::create(&dir, 0);
+    let mut active = ActiveSegment::create(&dir, 0);
     active.write(&segment, segment.bytes.len());
     let mut follower = Follower::start(&dir, &["--from", "start"]);
-    follower.expect(0..2);
-    follower.until_it_has_polled();
+    follower.expect_offsets(0..2);
+    follower.wait_for_two_polls();
     assert!(follower.child.try_wait().expect("asked").is_none(), "an open pipe does not end it");
     drop(follower.lines.take());
     let status = until("it ends", || follower.child.try_wait().expect("asked"), Option::is_some);
@@ -252,45 +256,49 @@ fn a_closed_pipe_ends_it_although_nothing_comes() {
 
 /// Lines of `follow` are as their schemas say.
 #[test]
-fn lines_are_as_their_schemas_say() {
+fn follow_output_matches_its_schemas() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("partitions/0");
     Segment::new(0, 0, &[2, 2]).write(&scratch, "partitions/0");
     let limit = ["follow", "--ndjson", "--from", "start", "--limit", "2"];
-    let batches = dump(with_path(&limit, &dir)).expect(0).lines();
-    let messages = dump(with_path(&[&limit[..], &["--messages"]].concat(), &dir)).expect(0).lines();
+    let batches = dump(with_path(&limit, &dir)).expect_exit(0).json_lines();
+    let messages =
+        dump(with_path(&[&limit[..], &["--messages"]].concat(), &dir)).expect_exit(0).json_lines();
     assert_eq!((batches.len(), messages.len()), (2, 2));
-    batches.iter().for_each(|line| assert_fits(line, "follow-batch"));
-    messages.iter().for_each(|line| assert_fits(line, "follow-message"));
+    batches.iter().for_each(|line| assert_matches_schema(line, "follow-batch"));
+    messages.iter().for_each(|line| assert_matches_schema(line, "follow-message"));
 }
 
 #[test]
-fn a_limit_ends_it_and_so_does_what_is_no_partition() {
+fn follow_exits_at_its_limit_and_on_invalid_arguments() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("partitions/0");
     Segment::new(0, 0, &[2, 2]).write(&scratch, "partitions/0");
     let ran = dump(with_path(&["follow", "--from", "1", "--limit", "2", "--messages"], &dir));
-    assert_eq!(ran.expect(0).out.lines().count(), 2);
-    assert_eq!(dump(with_path(&["follow", "--from", "0", "--limit", "0"], &dir)).expect(0).out, "");
-    dump(with_path(&["follow", "--from", "soon"], &dir)).expect(2);
-    dump(with_path(&["follow"], &scratch.path().join("missing"))).expect(2);
+    assert_eq!(ran.expect_exit(0).out.lines().count(), 2);
+    assert_eq!(
+        dump(with_path(&["follow", "--from", "0", "--limit", "0"], &dir)).expect_exit(0).out,
+        ""
+    );
+    dump(with_path(&["follow", "--from", "soon"], &dir)).expect_exit(2);
+    dump(with_path(&["follow"], &scratch.path().join("missing"))).expect_exit(2);
 }
 
 #[test]
-fn a_topic_is_followed_with_the_partitions_that_it_gains() {
+fn following_a_topic_includes_newly_added_partitions() {
     let scratch = Scratch::new();
     let write =
         |id, base| Segment::new(id, base, &[2]).write(&scratch, &format!("partitions/{id}"));
     write(0, 0);
     write(1, 10);
     let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
-    follower.expect(0..2);
-    follower.expect(10..12);
+    follower.expect_offsets(0..2);
+    follower.expect_offsets(10..12);
     for (id, base) in [(1, 12), (2, 20), (0, 2)] {
         write(id, base);
-        follower.expect(base..base + 2);
+        follower.expect_offsets(base..base + 2);
     }
-    assert_eq!(follower.end(), (Some(0), String::new()));
+    assert_eq!(follower.interrupt(), (Some(0), String::new()));
 }
 
 #[test]
@@ -307,5 +315,5 @@ fn a_segment_may_be_trimmed_before_it_is_opened() {
     fs::remove_file(first).unwrap();
     let notices: Vec<_> = notices.map(Result::unwrap).collect();
     assert!(follower.child.wait().unwrap().success(), "{:?}", notices.last());
-    assert!(follower.offset() <= 2);
+    assert!(follower.next_offset() <= 2);
 }

@@ -8,19 +8,19 @@ use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use corelog_format::{index_file_name, segment_file_name};
 use corelog_testkit::{archive, copy_at_one_moment};
 
-use crate::schema::assert_fits;
-use crate::support::{Ran, Scratch, Segment, binary};
+use crate::schema::assert_matches_schema;
+use crate::support::{RunOutput, Scratch, Segment, binary};
 
 /// Commands run in the scratch directory, so they print paths of this realistic length.
-const DATA: &str = "var/lib/corelog/production";
+const DATA_DIR: &str = "var/lib/corelog/production";
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
-const FIRST: PartitionId = PartitionId::new(0, 0, 0);
+const FIRST_PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 
-const ALARMS: &str = "missing stale bad broken corrupt damage torn lost invalid differ incomplete \
+const ALARM_WORDS: &str = "missing stale bad broken corrupt damage torn lost invalid differ incomplete \
                       fail finding warning error ignor needs";
 
 /// The commands that work on any data directory.
-const READERS: &[&str] = &[
+const READ_COMMANDS: &[&str] = &[
     "ls",
     "verify",
     "index check",
@@ -36,23 +36,23 @@ const READERS: &[&str] = &[
     "follow --from start --limit 0",
 ];
 /// `repair` refuses a directory whose journal has records, and both refuse one that is in use.
-const REPAIRS: &[&str] = &["index rebuild", "repair"];
+const REPAIR_COMMANDS: &[&str] = &["index rebuild", "repair"];
 
-fn run(scratch: &Scratch, words: &str) -> Ran {
+fn run(scratch: &Scratch, words: &str) -> RunOutput {
     let output = binary().current_dir(scratch.path()).args(words.split(' ')).output().unwrap();
     let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-    Ran { code: output.status.code(), out, err }
+    RunOutput { code: output.status.code(), out, err }
 }
 
 /// Runs the commands on `dir`, and checks their exit codes, wording and width.
-fn assert_calm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str) {
+fn assert_no_alarm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str) {
     let mut faults = Vec::new();
     for command in commands {
-        let Ran { code, mut out, err } = run(scratch, &format!("{command} {dir}"));
+        let RunOutput { code, mut out, err } = run(scratch, &format!("{command} {dir}"));
         if command.starts_with("extract") {
             out.clear();
         }
-        let is_alarm = |word: &str| ALARMS.split(' ').any(|alarm| word.starts_with(alarm));
+        let is_alarm = |word: &str| ALARM_WORDS.split(' ').any(|alarm| word.starts_with(alarm));
         let alarm = out.lines().chain(err.lines()).find(|line| line.split(' ').any(is_alarm));
         // Batches and messages are printed one per line, however long that is.
         let is_table = !command.starts_with("show") && !command.ends_with("--messages");
@@ -65,14 +65,14 @@ fn assert_calm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str) {
 }
 
 fn open(scratch: &Scratch, has_journal: bool) -> Engine {
-    let dir = scratch.path().join(DATA);
+    let dir = scratch.path().join(DATA_DIR);
     fs::create_dir_all(&dir).unwrap();
     // The state "unsynced" has to last while the commands run.
     let builder = Engine::builder(dir).shards(1).sync_interval(None).journal_bytes(256 << 10);
     builder.journal_above(0).journal(has_journal).open().unwrap()
 }
 
-fn create(engine: &Engine) {
+fn create_topic(engine: &Engine) {
     let config = TopicConfig { partitions: 2, segment_bytes: 1 << 20, ..TopicConfig::default() };
     engine.client().catalog().ensure_topic("webshop", "order-events", config).wait().unwrap();
 }
@@ -80,13 +80,13 @@ fn create(engine: &Engine) {
 fn append(engine: &Engine, batches: usize, bytes: usize, ack: Ack) {
     for _ in 0..batches {
         let batch = BatchBuilder::build([Message::new(&vec![b'x'; bytes]).id(u128::MAX)]).unwrap();
-        engine.client().append_blocking(FIRST, batch, ack).unwrap();
+        engine.client().append_blocking(FIRST_PARTITION, batch, ack).unwrap();
     }
 }
 
 /// Writes segments that start at the offsets 0, 2 and 4.
-fn roll(engine: &Engine) {
-    create(engine);
+fn write_three_segments(engine: &Engine) {
+    create_topic(engine);
     append(engine, 5, 600_000, Ack::Durable);
 }
 
@@ -95,21 +95,24 @@ fn no_command_raises_an_alarm_on_a_running_killed_or_closed_engine_or_its_backup
     type Prepare = fn(&Engine);
     let states: [(&str, bool, Prepare); 5] = [
         ("unsynced", false, |engine| {
-            create(engine);
+            create_topic(engine);
             append(engine, 2, 5, Ack::Written);
         }),
         ("new", false, |_| ()),
-        ("without messages", false, create),
+        ("without messages", false, create_topic),
         ("trimmed", false, |engine| {
-            roll(engine);
-            engine.client().delete_segments(FIRST, 1).wait().unwrap();
+            write_three_segments(engine);
+            engine.client().delete_segments(FIRST_PARTITION, 1).wait().unwrap();
         }),
         ("journaled", true, |engine| {
-            create(engine);
+            create_topic(engine);
             append(engine, 3, 5, Ack::Durable);
             let client = engine.client();
             let (.., group) = client.catalog().create_group(0, 0, "billing").wait().unwrap();
-            client.store_offset(FIRST, ConsumerKey::group(group), 1, Ack::Durable).wait().unwrap();
+            client
+                .store_offset(FIRST_PARTITION, ConsumerKey::group(group), 1, Ack::Durable)
+                .wait()
+                .unwrap();
         }),
     ];
     for (state, has_journal, prepare) in states {
@@ -117,21 +120,30 @@ fn no_command_raises_an_alarm_on_a_running_killed_or_closed_engine_or_its_backup
         let engine = open(&scratch, has_journal);
         prepare(&engine);
         fs::create_dir(scratch.path().join("killed")).unwrap();
-        copy_at_one_moment(&scratch.path().join(DATA), &scratch.path().join("killed"));
-        assert_calm(state, &scratch, READERS, DATA);
+        copy_at_one_moment(&scratch.path().join(DATA_DIR), &scratch.path().join("killed"));
+        assert_no_alarm(state, &scratch, READ_COMMANDS, DATA_DIR);
         engine.client().backup(scratch.path().join("backup")).wait().unwrap();
         engine.close_blocking().unwrap();
-        for dir in ["killed", DATA, "backup"] {
-            let repairs = if has_journal && dir == "killed" { &REPAIRS[..1] } else { REPAIRS };
-            assert_calm(state, &scratch, &[READERS, repairs, &["diff backup"]].concat(), dir);
+        for dir in ["killed", DATA_DIR, "backup"] {
+            let repairs = if has_journal && dir == "killed" {
+                &REPAIR_COMMANDS[..1]
+            } else {
+                REPAIR_COMMANDS
+            };
+            assert_no_alarm(
+                state,
+                &scratch,
+                &[READ_COMMANDS, repairs, &["diff backup"]].concat(),
+                dir,
+            );
         }
         if has_journal {
             let diff = format!("diff killed/{PARTITION}");
-            assert_calm(
+            assert_no_alarm(
                 state,
                 &scratch,
                 &[&diff, "hex --offset 0"],
-                &format!("{DATA}/{PARTITION}"),
+                &format!("{DATA_DIR}/{PARTITION}"),
             );
         }
     }
@@ -139,7 +151,7 @@ fn no_command_raises_an_alarm_on_a_running_killed_or_closed_engine_or_its_backup
 
 #[test]
 fn no_command_raises_an_alarm_on_the_directories_of_earlier_releases() {
-    for (state, home, name) in [
+    for (state, crate_name, name) in [
         ("single", "engine", "format-2"),
         ("journaled", "engine", "format-3"),
         ("tiered", "tier", "format-4"),
@@ -148,16 +160,16 @@ fn no_command_raises_an_alarm_on_the_directories_of_earlier_releases() {
         ("trimmed cluster", "broker", "format-6"),
     ] {
         let scratch = Scratch::new();
-        let file = format!("../{home}/tests/fixtures/{name}.tar.gz");
+        let file = format!("../{crate_name}/tests/fixtures/{name}.tar.gz");
         archive::extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join(file), scratch.path());
         for dir in ["closed", "killed"] {
             let has_records = (state, dir) == ("journaled", "killed");
-            let repairs = if has_records { &REPAIRS[..1] } else { REPAIRS };
+            let repairs = if has_records { &REPAIR_COMMANDS[..1] } else { REPAIR_COMMANDS };
             let diff = format!("diff {dir}");
-            assert_calm(state, &scratch, &[READERS, repairs, &[&diff]].concat(), dir);
-            if home == "tier" {
+            assert_no_alarm(state, &scratch, &[READ_COMMANDS, repairs, &[&diff]].concat(), dir);
+            if crate_name == "tier" {
                 let commands = ["bucket", "bucket --verify --segments"];
-                assert_calm(state, &scratch, &commands, &format!("{dir}-bucket"));
+                assert_no_alarm(state, &scratch, &commands, &format!("{dir}-bucket"));
             }
         }
     }
@@ -166,12 +178,12 @@ fn no_command_raises_an_alarm_on_the_directories_of_earlier_releases() {
 #[test]
 fn large_offsets_fit_the_tables() {
     let scratch = Scratch::new();
-    let dir = format!("{DATA}/streams/12/topics/345/partitions/678");
+    let dir = format!("{DATA_DIR}/streams/12/topics/345/partitions/678");
     let mut segment = Segment::new(678, 123_456_789_012, &[1000, 1000]);
     segment.bytes.resize(1 << 20, 0);
     segment.write(&scratch, &dir);
     let commands = ["ls", "verify", "stats", "index check", "hex --offset 123456789012"];
-    assert_calm("large", &scratch, &commands, &dir);
+    assert_no_alarm("large", &scratch, &commands, &dir);
 }
 
 /// A command sees this state if retention overtakes it.
@@ -179,41 +191,45 @@ fn large_offsets_fit_the_tables() {
 fn segments_that_retention_is_deleting_are_not_a_loss() {
     let scratch = Scratch::new();
     let engine = open(&scratch, false);
-    roll(&engine);
-    let oldest = scratch.path().join(DATA).join(PARTITION).join(segment_file_name(0));
+    write_three_segments(&engine);
+    let oldest = scratch.path().join(DATA_DIR).join(PARTITION).join(segment_file_name(0));
     let bytes = fs::read(&oldest).unwrap();
-    engine.client().delete_segments(FIRST, 2).wait().unwrap();
+    engine.client().delete_segments(FIRST_PARTITION, 2).wait().unwrap();
     engine.close_blocking().unwrap();
     fs::write(oldest, bytes).unwrap();
-    let document = run(&scratch, &format!("verify --json {DATA}")).expect(0).json();
+    let document = run(&scratch, &format!("verify --json {DATA_DIR}")).expect_exit(0).json();
     assert_eq!(document["partitions"][0]["holes"], serde_json::json!([]));
-    assert_calm("being trimmed", &scratch, &["ls", "index check"], DATA);
+    assert_no_alarm("being trimmed", &scratch, &["ls", "index check"], DATA_DIR);
 }
 
 #[test]
 fn a_consumer_may_be_ahead_of_the_files_only_while_they_are_in_use() {
     let (scratch, copy) = (Scratch::new(), Scratch::new());
     let engine = open(&scratch, false);
-    create(&engine);
+    create_topic(&engine);
     append(&engine, 1, 5, Ack::Durable);
-    let dir = scratch.path().join(DATA).join(PARTITION);
+    let dir = scratch.path().join(DATA_DIR).join(PARTITION);
     copy_at_one_moment(&dir, copy.path());
     append(&engine, 1, 5, Ack::Durable);
-    engine.client().store_offset(FIRST, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
+    engine
+        .client()
+        .store_offset(FIRST_PARTITION, ConsumerKey::group(0), 1, Ack::Durable)
+        .wait()
+        .unwrap();
     copy.file("consumer_offsets", &fs::read(dir.join("consumer_offsets")).unwrap());
     assert!(run(&copy, "verify .").out.contains("finding: consumer offset 1 is stored"));
     let log = fs::File::open(copy.path().join(segment_file_name(0))).unwrap();
     log.lock().unwrap();
-    assert_calm("in use", &copy, &["verify"], ".");
+    assert_no_alarm("in use", &copy, &["verify"], ".");
 }
 
 #[test]
 fn only_the_active_segments_index_may_be_absent_or_short() {
     let scratch = Scratch::new();
     let engine = open(&scratch, false);
-    roll(&engine);
+    write_three_segments(&engine);
     engine.close_blocking().unwrap();
-    let run = |command: &str| run(&scratch, &format!("{command} {DATA}/{PARTITION}"));
+    let run = |command: &str| run(&scratch, &format!("{command} {DATA_DIR}/{PARTITION}"));
     for (base, content, word, in_json) in [
         (4, None, "pending", "missing"),
         (4, Some(&[][..]), "pending", "stale"),
@@ -222,7 +238,7 @@ fn only_the_active_segments_index_may_be_absent_or_short() {
         (2, None, "missing", "missing"),
         (2, Some(&[]), "stale", "stale"),
     ] {
-        let path = scratch.path().join(DATA).join(PARTITION).join(index_file_name(base));
+        let path = scratch.path().join(DATA_DIR).join(PARTITION).join(index_file_name(base));
         let sound = fs::read(&path).unwrap();
         content.map_or_else(|| fs::remove_file(&path), |it| fs::write(&path, it)).unwrap();
         let code = i32::from(word != "pending");
@@ -231,68 +247,68 @@ fn only_the_active_segments_index_may_be_absent_or_short() {
             ("verify", "verify", "files", 0),
             ("index check", "index", "indexes", code),
         ] {
-            assert!(run(command).expect(code).out.contains(word), "{command}: {word}");
+            assert!(run(command).expect_exit(code).out.contains(word), "{command}: {word}");
             let document = run(&format!("{command} --json")).json();
-            assert_fits(&document, schema);
+            assert_matches_schema(&document, schema);
             let row = &document[list][base as usize / 2];
             assert_eq!(row["index"], in_json);
             assert_eq!(row["index_pending"] == true, word == "pending");
         }
-        run("repair").expect(code);
-        run("index rebuild --apply").expect(0);
+        run("repair").expect_exit(code);
+        run("index rebuild --apply").expect_exit(0);
         assert_eq!(fs::read(&path).unwrap(), sound);
     }
 }
 
 #[test]
-fn diff_tells_retention_and_new_messages_from_a_loss() {
+fn diff_distinguishes_retention_and_new_messages_from_a_loss() {
     let scratch = Scratch::new();
     let engine = open(&scratch, false);
-    roll(&engine);
+    write_three_segments(&engine);
     engine.client().backup(scratch.path().join("backup")).wait().unwrap();
-    engine.client().delete_segments(FIRST, 1).wait().unwrap();
+    engine.client().delete_segments(FIRST_PARTITION, 1).wait().unwrap();
     append(&engine, 2, 5, Ack::Durable);
     engine.close_blocking().unwrap();
-    let levels = ["", PARTITION].map(|dir| format!("{DATA}/{dir} backup/{dir}"));
+    let levels = ["", PARTITION].map(|dir| format!("{DATA_DIR}/{dir} backup/{dir}"));
     for paths in &levels {
-        let ran = run(&scratch, &format!("diff {paths}")).expect(1);
+        let ran = run(&scratch, &format!("diff {paths}")).expect_exit(1);
         let lines: Vec<_> = ran.out.lines().collect();
         assert!(lines[0].ends_with("0 to 1 are only in B (A no longer retains them)"), "{ran:?}");
         assert!(lines[1].ends_with("5 to 6 are only in A (B ends before them)"), "{ran:?}");
         assert!(lines[2].starts_with("all 3 compared messages match"), "{ran:?}");
         assert!(ran.err.contains("not compared: names, settings, users"), "{ran:?}");
-        assert_calm("trimmed", &scratch, &["diff --shared"], paths);
+        assert_no_alarm("trimmed", &scratch, &["diff --shared"], paths);
         let document = run(&scratch, &format!("diff --json {paths}")).json();
-        assert_fits(&document, "diff");
+        assert_matches_schema(&document, "diff");
         assert!(document["equal"] == false && document["shared_equal"] == true, "{document}");
     }
-    for (dir, base) in [(DATA, 2), (DATA, 4), ("backup", 4)] {
+    for (dir, base) in [(DATA_DIR, 2), (DATA_DIR, 4), ("backup", 4)] {
         let log = scratch.path().join(dir).join(PARTITION).join(segment_file_name(base));
         let aside = scratch.path().join("aside");
         fs::rename(&log, &aside).unwrap();
         for paths in &levels {
-            let ran = run(&scratch, &format!("diff --shared {paths}")).expect(1);
+            let ran = run(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
             assert!(ran.out.contains("logs differ") && ran.err.contains("missing"), "{ran:?}");
         }
         fs::rename(aside, log).unwrap();
     }
     // Without its manifest, nothing shows that the log was trimmed and has not lost a file.
-    let dir = scratch.path().join(DATA).join(PARTITION);
+    let dir = scratch.path().join(DATA_DIR).join(PARTITION);
     fs::remove_file(dir.join("manifest")).unwrap();
     for paths in &levels {
-        let ran = run(&scratch, &format!("diff --shared {paths}")).expect(1);
+        let ran = run(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
         assert!(ran.out.contains("0 to 1 are only in B\n"), "{ran:?}");
     }
     fs::remove_dir_all(dir).unwrap();
-    let ran = run(&scratch, &format!("diff --shared {DATA} backup")).expect(1);
+    let ran = run(&scratch, &format!("diff --shared {DATA_DIR} backup")).expect_exit(1);
     assert!(ran.out.contains("(A has no such partition)"), "{ran:?}");
 }
 
 #[test]
-fn other_messages_at_shared_offsets_are_a_difference() {
+fn different_messages_at_shared_offsets_are_a_difference() {
     let scratch = Scratch::new();
     Segment::new(0, 0, &[2, 2]).write(&scratch, "a");
     Segment::new(0, 2, &[3]).write(&scratch, "b");
-    let out = run(&scratch, "diff --shared a b").expect(1).out;
+    let out = run(&scratch, "diff --shared a b").expect_exit(1).out;
     assert!(out.contains("offsets 2 to 3 differ") && !out.contains("base_offset"), "{out}");
 }

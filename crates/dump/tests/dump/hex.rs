@@ -7,29 +7,31 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::{Ran, Scratch, Segment, binary, dump, real_partition, with_path};
+use crate::support::{RunOutput, Scratch, Segment, binary, dump, recorded_partition, with_path};
 
-fn hex(args: &[&str], path: &Path) -> Ran {
+fn hex(args: &[&str], path: &Path) -> RunOutput {
     dump(with_path(&[&["hex"], args].concat(), path))
 }
 
-fn field<'a>(document: &'a Value, name: &str) -> Vec<&'a Value> {
+fn fields_named<'a>(document: &'a Value, name: &str) -> Vec<&'a Value> {
     let fields = document["fields"].as_array().expect("a list");
     fields.iter().filter(|field| field["field"] == name).collect()
 }
 
 #[test]
-fn a_message_by_its_offset_and_its_byte() {
-    let real = real_partition();
+fn a_message_is_found_by_offset_or_by_byte_position() {
+    let real = recorded_partition();
     let shown = dump(with_path(&["show", "--messages", "--ndjson", "--offset", "23"], &real));
-    let message = shown.expect(0).lines().remove(0);
+    let message = shown.expect_exit(0).json_lines().remove(0);
     for all in [&[][..], &["--all"]] {
         let args = [&["--json", "--offset", "23"], all].concat();
-        let document = hex(&args, &real).expect(0).json();
+        let document = hex(&args, &real).expect_exit(0).json();
         assert_eq!(document["schema"], 1);
         assert_eq!(document["position"], message["batch_position"]);
-        let ids: Vec<&str> =
-            field(&document, "id").iter().map(|id| id["value"].as_str().expect("text")).collect();
+        let ids: Vec<&str> = fields_named(&document, "id")
+            .iter()
+            .map(|id| id["value"].as_str().expect("text"))
+            .collect();
         let id = message["id"].as_str().expect("text");
         match all.is_empty() {
             true => assert_eq!(ids, [id]),
@@ -40,60 +42,60 @@ fn a_message_by_its_offset_and_its_byte() {
         );
     }
     // The same message by a byte of its payload, in one file.
-    let document = hex(&["--json", "--offset", "23"], &real).expect(0).json();
-    let at = field(&document, "payload")[0]["position"].as_u64().expect("a number") + 1;
-    let by_byte = hex(&["--json", "--at", &at.to_string()], &real).expect(0);
+    let document = hex(&["--json", "--offset", "23"], &real).expect_exit(0).json();
+    let at = fields_named(&document, "payload")[0]["position"].as_u64().expect("a number") + 1;
+    let by_byte = hex(&["--json", "--at", &at.to_string()], &real).expect_exit(0);
     assert_eq!(by_byte.json(), document);
 }
 
 #[test]
-fn damage_is_shown_where_it_stands() {
+fn the_damaged_field_is_marked() {
     let scratch = Scratch::new();
     let good = Segment::new(3, 100, &[2, 2, 2]);
     let second = good.batches[1].clone();
-    let wrong_in = |change: &dyn Fn(&mut [u8]), field_name: &str| {
+    let assert_marked = |change: &dyn Fn(&mut [u8]), field_name: &str| {
         let mut segment = good.clone();
         change(&mut segment.bytes[second.clone()]);
         let path = segment.write(&scratch, "partitions/3");
         for args in [["--json", "--offset", "102"], ["--json", "--at", &second.start.to_string()]] {
-            let ran = hex(&args, &path).expect(1);
+            let ran = hex(&args, &path).expect_exit(1);
             assert!(ran.err.contains("damage at"), "{ran:?}");
             let document = ran.json();
             assert_eq!(document["position"], second.start as u64);
-            let marked = field(&document, field_name);
+            let marked = fields_named(&document, field_name);
             assert!(marked.iter().any(|field| field["wrong"].is_string()), "{field_name}: {ran:?}");
         }
     };
     // What the header says, what the checksums say, and rubbish.
-    wrong_in(&|batch| batch[0] ^= 1, "batch_checksum");
-    wrong_in(&|batch| batch[8] ^= 1, "batch_checksum");
-    wrong_in(&|batch| batch[33] ^= 0x40, "batch_length");
-    wrong_in(&|batch| batch[39] ^= 0x80, "batch_length");
-    wrong_in(&|batch| batch[40] ^= 1, "batch_checksum");
-    wrong_in(&|batch| batch[48] ^= 1, "message_count");
-    wrong_in(&|batch| batch[60] ^= 1, "reserved");
-    wrong_in(&|batch| batch[52] ^= 1, "idempotent_producer");
-    wrong_in(&|batch| batch[256] ^= 1, "checksum");
-    wrong_in(&|batch| batch[310] ^= 1, "checksum");
-    wrong_in(&|batch| batch[296] ^= 1, "reserved");
+    assert_marked(&|batch| batch[0] ^= 1, "batch_checksum");
+    assert_marked(&|batch| batch[8] ^= 1, "batch_checksum");
+    assert_marked(&|batch| batch[33] ^= 0x40, "batch_length");
+    assert_marked(&|batch| batch[39] ^= 0x80, "batch_length");
+    assert_marked(&|batch| batch[40] ^= 1, "batch_checksum");
+    assert_marked(&|batch| batch[48] ^= 1, "message_count");
+    assert_marked(&|batch| batch[60] ^= 1, "reserved");
+    assert_marked(&|batch| batch[52] ^= 1, "idempotent_producer");
+    assert_marked(&|batch| batch[256] ^= 1, "checksum");
+    assert_marked(&|batch| batch[310] ^= 1, "checksum");
+    assert_marked(&|batch| batch[296] ^= 1, "reserved");
     // A sound batch in a place where another belongs.
     let mut misplaced = good.clone();
     let other = crate::support::batch(9, 102, 1, &[b"x".to_vec()]);
     drop(misplaced.bytes.splice(second.clone(), other));
     let path = misplaced.write(&scratch, "partitions/3");
-    let document = hex(&["--json", "--offset", "102"], &path).expect(1).json();
-    let wrong = field(&document, "partition_id")[0]["wrong"].as_str().expect("marked");
+    let document = hex(&["--json", "--offset", "102"], &path).expect_exit(1).json();
+    let wrong = fields_named(&document, "partition_id")[0]["wrong"].as_str().expect("marked");
     assert!(wrong.contains("expected 3, found 9"), "{wrong}");
-    wrong_in(&|batch| batch.fill(0xA5), "batch_length");
+    assert_marked(&|batch| batch.fill(0xA5), "batch_length");
     // For people: carets and the word, whatever the colours.
     let text = hex(&["--at", &second.start.to_string()], &scratch.path().join("partitions/3"));
-    assert!(text.expect(1).out.contains("^^ ^^ ^^ ^^ ^^ ^^ ^^ ^^"));
+    assert!(text.expect_exit(1).out.contains("^^ ^^ ^^ ^^ ^^ ^^ ^^ ^^"));
 }
 
 /// Damage that takes several batches: of them the one is shown that was asked for, where those in front
 /// of it say how long they are.
 #[test]
-fn the_right_one_of_several_damaged_batches() {
+fn the_requested_batch_is_shown_among_several_damaged_ones() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(3, 100, &[2, 2, 2, 2]);
     let batches = segment.batches.clone();
@@ -105,63 +107,68 @@ fn the_right_one_of_several_damaged_batches() {
         let by_offset = offsets.map(|offset| ["--offset".to_string(), offset.to_string()]);
         let by_byte = [batch.start, batch.end - 1].map(|at| ["--at".to_string(), at.to_string()]);
         for [flag, value] in by_offset.into_iter().chain(by_byte) {
-            let ran = hex(&["--json", &flag, &value], &path).expect(1);
+            let ran = hex(&["--json", &flag, &value], &path).expect_exit(1);
             assert!(ran.err.contains(&format!("damage at {}", batches[1].start)), "{ran:?}");
             let document = ran.json();
             assert_eq!(document["position"], batch.start as u64, "{flag} {value}");
-            assert!(field(&document, "checksum").iter().any(|field| field["wrong"].is_string()));
+            assert!(
+                fields_named(&document, "checksum").iter().any(|field| field["wrong"].is_string())
+            );
         }
     }
 }
 
 #[test]
-fn what_is_not_there_is_said() {
+fn a_missing_or_ambiguous_target_is_an_error() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 0, &[2, 2]);
     let path = segment.write(&scratch, "p");
     for args in [["--offset", "4"], ["--at", "1000000"]] {
-        let ran = hex(&args, &path).expect(2);
+        let ran = hex(&args, &path).expect_exit(2);
         assert!(ran.out.is_empty() && ran.err.contains(args[1]), "{ran:?}");
     }
     // A byte of which file?
     Segment::new(0, 4, &[1]).write(&scratch, "p");
     assert!(
         hex(&["--at", "0"], &scratch.path().join("p"))
-            .expect(2)
+            .expect_exit(2)
             .err
             .contains("a single segment file")
     );
-    hex(&["--offset", "4"], &scratch.path().join("p")).expect(0);
+    hex(&["--offset", "4"], &scratch.path().join("p")).expect_exit(0);
     for args in [&[][..], &["--offset", "1", "--at", "1"]] {
-        assert!(hex(args, &path).expect(2).err.contains("--offset"));
+        assert!(hex(args, &path).expect_exit(2).err.contains("--offset"));
     }
 }
 
 #[test]
-fn records_of_an_index_and_a_manifest() {
+fn index_entries_and_manifest_slots_are_annotated() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 0, &[2, 2, 2]);
     let index = segment.write(&scratch, "p").with_extension("index");
-    let document = hex(&["--json", "--at", "47"], &index).expect(0).json();
+    let document = hex(&["--json", "--at", "47"], &index).expect_exit(0).json();
     assert_eq!(document["position"], 24);
-    assert_eq!(field(&document, "base_offset")[0]["value"], "2");
-    assert_eq!(field(&document, "position")[0]["value"], segment.batches[1].start.to_string());
+    assert_eq!(fields_named(&document, "base_offset")[0]["value"], "2");
+    assert_eq!(
+        fields_named(&document, "position")[0]["value"],
+        segment.batches[1].start.to_string()
+    );
     let manifest = scratch.file("p/manifest", &segment.manifest_at(77));
-    let document = hex(&["--json", "--at", "0"], &manifest).expect(0).json();
-    assert_eq!(field(&document, "mark_position")[0]["value"], "77");
-    hex(&["--at", "9999"], &manifest).expect(2);
+    let document = hex(&["--json", "--at", "0"], &manifest).expect_exit(0).json();
+    assert_eq!(fields_named(&document, "mark_position")[0]["value"], "77");
+    hex(&["--at", "9999"], &manifest).expect_exit(2);
 }
 
 /// What is printed was read before: a file that is cut meanwhile does not turn into zeros on the way
 /// out, and is no reason to fail.
 #[test]
-fn a_file_that_is_cut_while_it_is_printed() {
+fn truncation_during_printing_does_not_change_the_output() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[]);
     segment.push(0, &[vec![0xA7; 400_000], vec![0xB8; 400_000]]);
     let path = segment.write(&scratch, "p");
     let args = ["--all", "--offset", "1"];
-    let undisturbed = hex(&args, &path).expect(0);
+    let undisturbed = hex(&args, &path).expect_exit(0);
     let mut child = binary()
         .args(with_path(&[&["hex"], &args[..]].concat(), &path))
         .stdout(Stdio::piped())

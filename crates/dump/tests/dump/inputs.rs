@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use crate::schema::assert_fits;
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, binary, dump, dump_with_input, with_path};
 
 pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -17,7 +17,7 @@ pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn every_form_of_a_segment_reads_alike() {
+fn plain_gzipped_and_piped_segments_give_the_same_output() {
     let scratch = Scratch::new();
     // This partition id begins with the gzip signature.
     let mut segment = Segment::new(0x08_8b1f, 5, &[2, 3, 1]);
@@ -34,16 +34,16 @@ fn every_form_of_a_segment_reads_alike() {
         &["extract"],
         &["diff", plain.to_str().unwrap()],
     ] {
-        let expected = dump(with_path(args, &plain)).expect(0).unfolded();
+        let expected = dump(with_path(args, &plain)).expect_exit(0).unfolded();
         let expected = |name: &str| expected.replace(plain.to_str().unwrap(), name);
         for bytes in &forms {
             let path = scratch.file("any name", bytes);
             assert_eq!(
-                dump(with_path(args, &path)).expect(0).unfolded(),
+                dump(with_path(args, &path)).expect_exit(0).unfolded(),
                 expected(path.to_str().unwrap())
             );
             for name in ["-", "/dev/stdin"] {
-                let ran = dump_with_input([args, &[name]].concat(), bytes).expect(0);
+                let ran = dump_with_input([args, &[name]].concat(), bytes).expect_exit(0);
                 assert_eq!(ran.unfolded(), expected(name), "{args:?}");
             }
         }
@@ -56,19 +56,22 @@ fn quarantined_files_can_be_read() {
     let mut segment = Segment::new(0, 0, &[2, 3, 1]);
     segment.bytes[..300].fill(0xA5);
     segment.write(&scratch, "p");
-    dump(with_path(&["repair", "--apply"], &scratch.path().join("p"))).expect(0);
+    dump(with_path(&["repair", "--apply"], &scratch.path().join("p"))).expect_exit(0);
     let kept = |kind| scratch.path().join(format!("p/quarantine/{:020}.{kind}.0", 0));
     for path in [kept("log"), scratch.file("renamed", &segment.bytes)] {
-        assert_eq!(dump(with_path(&["show", "--ndjson"], &path)).expect(1).lines().len(), 2);
+        assert_eq!(
+            dump(with_path(&["show", "--ndjson"], &path)).expect_exit(1).json_lines().len(),
+            2
+        );
     }
     assert_eq!(
-        dump(with_path(&["index", "show"], &kept("index"))).expect(0).out.lines().count(),
+        dump(with_path(&["index", "show"], &kept("index"))).expect_exit(0).out.lines().count(),
         3
     );
 }
 
 #[test]
-fn other_content_is_not_a_segment() {
+fn text_archives_and_other_formats_are_refused_with_a_reason() {
     let scratch = Scratch::new();
     let text = "12:00:01 started\n".repeat(100).into_bytes();
     let tar = [&[0; 257][..], b"ustar", &[0; 250], &Segment::new(0, 0, &[1]).bytes].concat();
@@ -81,7 +84,7 @@ fn other_content_is_not_a_segment() {
         ("a.tgz", &gzip(&tar), "tar archive"),
         ("entries", &Segment::new(0, 0, &[1, 1]).index_bytes(), "index show"),
     ] {
-        let ran = dump(with_path(&["verify"], &scratch.file(name, bytes))).expect(2);
+        let ran = dump(with_path(&["verify"], &scratch.file(name, bytes))).expect_exit(2);
         assert!(ran.err.contains("not a segment: ") && ran.err.contains(cause), "{ran:?}");
         assert_eq!(ran.out, "");
     }
@@ -102,42 +105,42 @@ fn an_endless_pipe_of_text_is_refused() {
 #[test]
 fn a_truncated_gzip_is_read_as_far_as_it_goes() {
     let packed = gzip(&Segment::new(0, 0, &[2, 3]).bytes);
-    let ran = dump_with_input(["show", "-"], &packed[..packed.len() - 4]).expect(2);
+    let ran = dump_with_input(["show", "-"], &packed[..packed.len() - 4]).expect_exit(2);
     assert!(ran.err.contains("cannot decompress") && ran.out.lines().count() == 2, "{ran:?}");
 }
 
 #[test]
-fn streams_that_cannot_be_used_name_the_cause() {
+fn unusable_pipes_and_compressed_inputs_report_the_cause() {
     let scratch = Scratch::new();
     let bytes = Segment::new(0, 0, &[2]).bytes;
     let packed = scratch.file("00000000000000000000.log", &gzip(&bytes));
     for args in [&["repair", "--apply"][..], &["index", "rebuild", "--apply"], &["follow"]] {
-        assert!(dump(with_path(args, &packed)).expect(2).err.contains("compressed"));
-        assert!(dump([args, &["-"]].concat()).expect(2).err.contains("standard input"));
+        assert!(dump(with_path(args, &packed)).expect_exit(2).err.contains("compressed"));
+        assert!(dump([args, &["-"]].concat()).expect_exit(2).err.contains("standard input"));
     }
-    assert!(dump_with_input(["diff", "-", "-"], &bytes).expect(2).err.contains("only once"));
-    assert!(dump(["verify", "-"]).expect(0).err.contains("empty"));
+    assert!(dump_with_input(["diff", "-", "-"], &bytes).expect_exit(2).err.contains("only once"));
+    assert!(dump(["verify", "-"]).expect_exit(0).err.contains("empty"));
     let output = binary().arg("ls").arg(&packed).env("TMPDIR", scratch.path().join("no")).output();
     assert!(String::from_utf8_lossy(&output.unwrap().stderr).contains("set TMPDIR"));
     let fifo = scratch.path().join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-    assert!(dump(with_path(&["ls"], &fifo)).expect(2).err.contains("nothing writes"));
+    assert!(dump(with_path(&["ls"], &fifo)).expect_exit(2).err.contains("nothing writes"));
 }
 
 #[test]
-fn index_commands_take_an_index() {
+fn index_commands_accept_an_index_file() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 0, &[2, 3, 1]);
     let log = segment.write(&scratch, "p");
     let index = log.with_extension("index");
-    assert!(dump(with_path(&["index", "check"], &index)).expect(0).out.starts_with("ok"));
-    let expected = dump(with_path(&["index", "show"], &log)).expect(0).out;
+    assert!(dump(with_path(&["index", "check"], &index)).expect_exit(0).out.starts_with("ok"));
+    let expected = dump(with_path(&["index", "show"], &log)).expect_exit(0).out;
     fs::remove_file(log).unwrap();
-    assert_eq!(dump(with_path(&["index", "show"], &index)).expect(0).out, expected);
+    assert_eq!(dump(with_path(&["index", "show"], &index)).expect_exit(0).out, expected);
     let piped = dump_with_input(["index", "show", "-"], &gzip(&segment.index_bytes()));
-    assert_eq!(piped.expect(0).out, expected);
-    let document = dump(with_path(&["index", "show", "--json"], &index)).expect(0).json();
-    assert_fits(&document, "index-show");
+    assert_eq!(piped.expect_exit(0).out, expected);
+    let document = dump(with_path(&["index", "show", "--json"], &index)).expect_exit(0).json();
+    assert_matches_schema(&document, "index-show");
     assert_eq!(document["entries"][2]["base_offset"], 5);
 }
 

@@ -12,12 +12,12 @@ use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 
 use crate::follow::Follower;
-use crate::schema::assert_fits;
-use crate::support::{Ran, Scratch, Segment, batch, dump, dump_with_input, with_path};
+use crate::schema::assert_matches_schema;
+use crate::support::{RunOutput, Scratch, Segment, batch, dump, dump_with_input, with_path};
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
-const RING: usize = 8192;
-const SIZE: u64 = 256 << 10;
+const RING_START: usize = 8192;
+const RING_BYTES: u64 = 256 << 10;
 
 /// A journal file with one record per group of 4 KiB.
 struct Journal {
@@ -29,9 +29,16 @@ struct Journal {
 impl Journal {
     fn new() -> Journal {
         let (sequence, salt, is_closed) = (1, 0x5a17, false);
-        let head =
-            JournalHead { sequence, salt, size: SIZE, start: 0, synced: 0, shards: 1, is_closed };
-        Journal { head, bytes: vec![0; RING + SIZE as usize], end: 0 }
+        let head = JournalHead {
+            sequence,
+            salt,
+            size: RING_BYTES,
+            start: 0,
+            synced: 0,
+            shards: 1,
+            is_closed,
+        };
+        Journal { head, bytes: vec![0; RING_START + RING_BYTES as usize], end: 0 }
     }
 
     /// Adds a group. It states the `synced` of the head.
@@ -40,31 +47,32 @@ impl Journal {
         let record = self.head.record_header(self.end + 28, incarnation, &header);
         let group = self.head.group_header(self.end, 76 + batch.len() as u32, self.head.synced);
         let bytes = [&group[..], &record, batch].concat();
-        self.bytes[RING + (self.end % SIZE) as usize..][..bytes.len()].copy_from_slice(&bytes);
+        self.bytes[RING_START + (self.end % RING_BYTES) as usize..][..bytes.len()]
+            .copy_from_slice(&bytes);
         self.end = self.head.next_group(self.end + bytes.len() as u64);
     }
 
     /// Flips a bit at byte `at` of the group with this number.
     fn flip(&mut self, group: usize, at: usize) {
-        self.bytes[RING + group * 4096 + at] ^= 1;
+        self.bytes[RING_START + group * 4096 + at] ^= 1;
     }
 
     fn file(&self) -> Vec<u8> {
-        [&self.head.encode()[..], &self.head.encode(), &self.bytes[RING..]].concat()
+        [&self.head.encode()[..], &self.head.encode(), &self.bytes[RING_START..]].concat()
     }
 }
 
 /// A partition of five batches with two messages each. The mark covers the first and the segment also
 /// has the second. The journal has all but the first, then one batch of a deleted partition.
-struct Data {
+struct Fixture {
     scratch: Scratch,
     log: Segment,
     journal: Journal,
 }
 
-impl Data {
+impl Fixture {
     /// The first `synced` of the journal's five groups are synced.
-    fn new(synced: u64) -> Data {
+    fn new(synced: u64) -> Fixture {
         let (scratch, log) = (Scratch::new(), Segment::new(0, 0, &[2; 5]));
         Segment::new(0, 0, &[2; 2]).write(&scratch, PARTITION);
         let marked = Segment::new(0, 0, &[2]);
@@ -81,35 +89,36 @@ impl Data {
         write.open_table(meta).unwrap().insert("version", 4).unwrap();
         write.open_table(redb::TableDefinition::<u64, &[u8]>::new("partitions")).unwrap();
         write.commit().unwrap();
-        let data = Data { scratch, log, journal };
-        data.store();
+        let data = Fixture { scratch, log, journal };
+        data.write_journal();
         data
     }
 
-    fn store(&self) -> PathBuf {
+    fn write_journal(&self) -> PathBuf {
         self.scratch.file("journal/0.journal", &self.journal.file())
     }
 
-    fn run(&self, args: &[&str], path: &str, code: i32) -> Ran {
-        dump(with_path(args, &self.scratch.path().join(path))).expect(code)
+    fn run(&self, args: &[&str], path: &str, code: i32) -> RunOutput {
+        dump(with_path(args, &self.scratch.path().join(path))).expect_exit(code)
     }
 
-    fn report(&self, code: i32) -> Value {
-        report(self.scratch.path(), code)
+    fn journal_report(&self, code: i32) -> Value {
+        journal_report(self.scratch.path(), code)
     }
 
     /// The offsets that `show --messages` prints of the partition.
-    fn shown(&self, flags: &[&str], code: i32) -> Vec<u64> {
+    fn shown_offsets(&self, flags: &[&str], code: i32) -> Vec<u64> {
         let rows =
             self.run(&[&["show", "--messages", "--ndjson"], flags].concat(), PARTITION, code);
-        rows.lines().iter().map(|row| row["offset"].as_u64().unwrap()).collect()
+        rows.json_lines().iter().map(|row| row["offset"].as_u64().unwrap()).collect()
     }
 }
 
 /// The report on the only journal behind `path`, with its records.
-pub(crate) fn report(path: &Path, code: i32) -> Value {
-    let document = dump(with_path(&["journal", "--json", "--records"], path)).expect(code).json();
-    assert_fits(&document, "journal");
+pub(crate) fn journal_report(path: &Path, code: i32) -> Value {
+    let document =
+        dump(with_path(&["journal", "--json", "--records"], path)).expect_exit(code).json();
+    assert_matches_schema(&document, "journal");
     assert_eq!(document["journals"].as_array().unwrap().len(), 1, "{document}");
     document["journals"][0].clone()
 }
@@ -124,11 +133,14 @@ fn span(extent: &Value) -> Value {
 
 #[test]
 fn records_are_compared_with_their_segments() {
-    let data = Data::new(5);
+    let data = Fixture::new(5);
     for path in ["", "journal", "journal/0.journal"] {
-        let report = report(&data.scratch.path().join(path), 0);
+        let report = journal_report(&data.scratch.path().join(path), 0);
         assert_eq!((&report["verdict"], &report["state"]), (&json!("clean"), &json!("not_closed")));
-        assert_eq!((&report["used_bytes"], &report["head"]["size"]), (&json!(20480), &json!(SIZE)));
+        assert_eq!(
+            (&report["used_bytes"], &report["head"]["size"]),
+            (&json!(20480), &json!(RING_BYTES))
+        );
         let states = ["in_segment", "journal_only", "journal_only", "journal_only", "no_partition"];
         assert_eq!(column(&report["records"], "state"), json!(states));
         let partition = &report["partitions"][0];
@@ -144,121 +156,127 @@ fn records_are_compared_with_their_segments() {
 
 #[test]
 fn records_of_a_former_history_are_not_part_of_the_log() {
-    let (data, mut old) = (Data::new(5), Journal::new());
+    let (data, mut old) = (Fixture::new(5), Journal::new());
     for offset in 2..6 {
         old.push(1, &batch(0, offset, offset, &[b"old".to_vec()]));
     }
     data.scratch.file("journal/1.journal", &old.file());
-    assert_eq!(data.shown(&[], 0), Vec::from_iter(0..10));
+    assert_eq!(data.shown_offsets(&[], 0), Vec::from_iter(0..10));
     fs::remove_file(data.scratch.path().join("journal/0.journal")).unwrap();
-    assert_eq!(data.shown(&[], 0), [0, 1, 2, 3]);
+    assert_eq!(data.shown_offsets(&[], 0), [0, 1, 2, 3]);
     data.scratch.file(&format!("{PARTITION}/00000000000000000003-1.fork"), &[]);
     let states = ["in_segment", "not_replayed", "not_replayed", "not_replayed"];
-    assert_eq!(column(&data.report(0)["records"], "state"), json!(states));
+    assert_eq!(column(&data.journal_report(0)["records"], "state"), json!(states));
 }
 
 #[test]
-fn a_copy_is_read_under_any_name_and_from_a_pipe() {
-    let data = Data::new(5);
+fn a_journal_copy_is_read_under_any_name_and_from_a_pipe() {
+    let data = Fixture::new(5);
     let copy = data.scratch.file("copy", &data.journal.file());
-    assert_eq!(column(&report(&copy, 0)["records"], "state"), json!(["unknown"; 5].to_vec()));
+    assert_eq!(
+        column(&journal_report(&copy, 0)["records"], "state"),
+        json!(["unknown"; 5].to_vec())
+    );
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&data.journal.file()).unwrap();
     let args = ["journal", "--messages", "--ndjson", "--payload", "text", "-"];
-    let rows = dump_with_input(args, &gzip.finish().unwrap()).expect(0).lines();
-    rows.iter().for_each(|row| assert_fits(row, "show-message"));
+    let rows = dump_with_input(args, &gzip.finish().unwrap()).expect_exit(0).json_lines();
+    rows.iter().for_each(|row| assert_matches_schema(row, "show-message"));
     assert_eq!(rows.len(), 9);
     assert_eq!(
         (&rows[8]["payload"], &rows[8]["journal"]["incarnation"]),
         (&json!("deleted"), &json!(99))
     );
-    assert_fits(&data.run(&["journal", "--messages", "--json"], "copy", 0).json(), "show");
+    assert_matches_schema(
+        &data.run(&["journal", "--messages", "--json"], "copy", 0).json(),
+        "show",
+    );
 }
 
 #[test]
-fn the_same_break_is_torn_above_synced_and_damage_below() {
+fn damage_is_torn_above_the_synced_position_and_corrupt_below() {
     // In a payload, a record header and a group header of the batch with offsets 6 and 7.
     for (at, what) in [(400, "record"), (40, "unidentified"), (3, "unidentified")] {
-        let mut torn = Data::new(2);
+        let mut torn = Fixture::new(2);
         torn.journal.flip(2, at);
-        torn.store();
-        let report = torn.report(1);
+        torn.write_journal();
+        let report = torn.journal_report(1);
         assert_eq!(report["verdict"], "torn_tail");
         assert_eq!(column(&report["faults"], "what"), json!([what]));
         assert_eq!(report["faults"][0]["torn"], true);
         assert_eq!(report["partitions"][0]["not_replayed"]["last_offset"], 9);
-        assert_eq!(torn.shown(&[], 0), [0, 1, 2, 3, 4, 5]);
+        assert_eq!(torn.shown_offsets(&[], 0), [0, 1, 2, 3, 4, 5]);
         torn.run(&["verify"], "", 1);
 
-        let mut rotten = Data::new(3);
-        rotten.journal.flip(2, at);
-        rotten.journal.head.synced = 5 * 4096;
-        rotten.store();
-        let report = rotten.report(1);
+        let mut corrupt = Fixture::new(3);
+        corrupt.journal.flip(2, at);
+        corrupt.journal.head.synced = 5 * 4096;
+        corrupt.write_journal();
+        let report = corrupt.journal_report(1);
         assert_eq!(report["verdict"], "corrupt");
         assert_eq!(column(&report["faults"], "torn"), json!([false]));
-        assert_eq!(rotten.shown(&[], 1), [0, 1, 2, 3, 4, 5, 8, 9]);
-        let verified = rotten.run(&["verify", "--json"], PARTITION, 1).json();
-        assert_fits(&verified, "verify");
+        assert_eq!(corrupt.shown_offsets(&[], 1), [0, 1, 2, 3, 4, 5, 8, 9]);
+        let verified = corrupt.run(&["verify", "--json"], PARTITION, 1).json();
+        assert_matches_schema(&verified, "verify");
         assert_eq!(verified["partitions"][0]["holes"], json!([{"from": 6, "to": 8}]));
     }
 }
 
 #[test]
 fn damage_to_a_batch_that_the_segment_has_loses_nothing() {
-    let mut data = Data::new(5);
+    let mut data = Fixture::new(5);
     data.journal.flip(0, 400);
-    data.store();
-    let report = data.report(1);
+    data.write_journal();
+    let report = data.journal_report(1);
     let record = &report["records"][0];
     assert_eq!((&record["intact"], &record["state"]), (&json!(false), &json!("in_segment")));
-    assert_eq!(data.shown(&[], 0), Vec::from_iter(0..10));
+    assert_eq!(data.shown_offsets(&[], 0), Vec::from_iter(0..10));
 }
 
 #[test]
-fn one_head_slot_is_enough_and_none_is_a_loss() {
-    let data = Data::new(5);
+fn one_valid_head_slot_suffices_and_losing_both_is_a_fault() {
+    let data = Fixture::new(5);
     let mut file = data.journal.file();
     file[..4096].fill(7);
-    let copy = report(&data.scratch.file("copy", &file), 0);
+    let copy = journal_report(&data.scratch.file("copy", &file), 0);
     assert_eq!(copy["record_count"], 5);
     assert_eq!(column(&copy["findings"], "finding"), json!(["head_slot_damaged"]));
     for junk in [7, 0] {
-        file[..RING].fill(junk);
+        file[..RING_START].fill(junk);
         let path = data.scratch.file("journal/0.journal", &file);
-        assert_eq!(column(&report(&path, 1)["faults"], "what"), json!(["head"]));
+        assert_eq!(column(&journal_report(&path, 1)["faults"], "what"), json!(["head"]));
         assert!(data.run(&["verify"], "", 1).out.contains("corelog-broker losses"));
         assert!(data.run(&["show"], PARTITION, 1).err.contains("may be missing"));
     }
 }
 
 #[test]
-fn a_write_in_flight_is_no_damage_but_rot_in_a_held_journal_is() {
+fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
     // The last group was read after a sync that covers a group which was read before it landed.
-    let mut data = Data::new(2);
+    let mut data = Fixture::new(2);
     data.journal.flip(2, 3);
     data.journal.head.synced = 5 * 4096;
     data.journal.push(99, &batch(3, 1, 6, &[b"late".to_vec()]));
     data.journal.head.synced = 2 * 4096;
-    let engine = File::open(data.store()).unwrap();
-    assert_eq!(data.report(1)["verdict"], "corrupt");
+    let engine = File::open(data.write_journal()).unwrap();
+    assert_eq!(data.journal_report(1)["verdict"], "corrupt");
     flock(&engine, FlockOperation::LockExclusive).unwrap();
-    let report = data.report(0);
+    let report = data.journal_report(0);
     assert_eq!((&report["state"], &report["record_count"]), (&json!("live"), &json!(2)));
     data.journal.flip(1, 400);
-    data.store();
-    assert_eq!(data.report(1)["verdict"], "corrupt");
+    data.write_journal();
+    assert_eq!(data.journal_report(1)["verdict"], "corrupt");
 }
 
 #[test]
 fn ls_and_verify_label_the_backlog() {
-    let data = Data::new(5);
+    let data = Fixture::new(5);
     for path in ["", "streams/0", PARTITION] {
         let listed = data.run(&["ls", "--json"], path, 0).json();
-        assert_fits(&listed, "ls");
+        assert_matches_schema(&listed, "ls");
         assert_eq!(span(&listed["backlogs"][0]["journal_only"]), json!([3, 4, 9]));
         let verified = data.run(&["verify", "--json"], path, 0).json();
-        assert_fits(&verified, "verify");
+        assert_matches_schema(&verified, "verify");
         assert_eq!(span(&verified["partitions"][0]["journal_only"]), json!([3, 4, 9]));
     }
     let table = data.run(&["ls"], "", 0).out;
@@ -275,21 +293,21 @@ fn ls_and_verify_label_the_backlog() {
 
 #[test]
 fn show_extract_and_stats_include_the_backlog() {
-    let data = Data::new(3);
-    assert_eq!(data.shown(&[], 0), Vec::from_iter(0..10));
-    assert_eq!(data.shown(&["--reverse"], 0), Vec::from_iter((0..10).rev()));
-    assert_eq!(data.shown(&["--offset", "3..7"], 0), [3, 4, 5, 6]);
-    assert_eq!(data.shown(&["--skip", "4", "--limit", "1"], 0), [4]);
-    assert_eq!(data.shown(&["--reverse", "--limit", "1"], 0), [9]);
-    assert_eq!(data.shown(&["--time", "1700000000000005.."], 0), [8, 9]);
+    let data = Fixture::new(3);
+    assert_eq!(data.shown_offsets(&[], 0), Vec::from_iter(0..10));
+    assert_eq!(data.shown_offsets(&["--reverse"], 0), Vec::from_iter((0..10).rev()));
+    assert_eq!(data.shown_offsets(&["--offset", "3..7"], 0), [3, 4, 5, 6]);
+    assert_eq!(data.shown_offsets(&["--skip", "4", "--limit", "1"], 0), [4]);
+    assert_eq!(data.shown_offsets(&["--reverse", "--limit", "1"], 0), [9]);
+    assert_eq!(data.shown_offsets(&["--time", "1700000000000005.."], 0), [8, 9]);
     let text = data.run(&["show"], PARTITION, 0).out;
     let labelled: Vec<_> = text.lines().map(|line| line.starts_with("journal @")).collect();
     assert_eq!(labelled, [false, false, true, true, true]);
-    let row = data.run(&["show", "--ndjson"], "", 0).lines().remove(2);
-    assert_fits(&row, "show-batch");
+    let row = data.run(&["show", "--ndjson"], "", 0).json_lines().remove(2);
+    assert_matches_schema(&row, "show-batch");
     assert_eq!(
         (&row["position"], &row["journal"]["incarnation"]),
-        (&json!(RING + 4096 + 76), &json!(1))
+        (&json!(RING_START + 4096 + 76), &json!(1))
     );
     let elsewhere = Scratch::new();
     let copy = elsewhere.path().join("copy");
@@ -300,21 +318,21 @@ fn show_extract_and_stats_include_the_backlog() {
 
 #[test]
 fn the_journal_fills_the_hole_of_a_torn_drain() {
-    let data = Data::new(5);
+    let data = Fixture::new(5);
     let mut drained = Segment::new(0, 0, &[2; 4]);
     drained.bytes[drained.batches[2].start + 320] ^= 1;
     drained.write(&data.scratch, PARTITION);
-    assert_eq!(data.shown(&[], 1), Vec::from_iter(0..10));
-    assert_eq!(data.shown(&["--reverse"], 1), Vec::from_iter((0..10).rev()));
+    assert_eq!(data.shown_offsets(&[], 1), Vec::from_iter(0..10));
+    assert_eq!(data.shown_offsets(&["--reverse"], 1), Vec::from_iter((0..10).rev()));
 }
 
 #[test]
-fn follow_names_damage_in_a_journal_and_continues_after_it() {
-    let mut data = Data::new(5);
+fn follow_reports_damage_in_a_journal_and_continues_after_it() {
+    let mut data = Fixture::new(5);
     data.journal.flip(2, 3);
-    data.store();
+    data.write_journal();
     let ran = data.run(&["follow", "--json", "--from", "start", "--limit", "4"], PARTITION, 1);
-    assert_eq!(column(&json!(ran.lines()), "base_offset"), json!([0, 2, 4, 8]));
+    assert_eq!(column(&json!(ran.json_lines()), "base_offset"), json!([0, 2, 4, 8]));
     assert!(
         ran.err.contains("0.journal: damaged") && ran.err.contains("6 to 7 are missing"),
         "{ran:?}"
@@ -323,20 +341,20 @@ fn follow_names_damage_in_a_journal_and_continues_after_it() {
 
 #[test]
 fn follow_waits_for_a_journal_write_in_flight() {
-    let mut data = Data::new(2);
+    let mut data = Fixture::new(2);
     let complete = data.journal.file();
     data.journal.flip(2, 400);
-    let engine = File::options().write(true).open(data.store()).unwrap();
+    let engine = File::options().write(true).open(data.write_journal()).unwrap();
     let mut follower = Follower::start(&data.scratch.path().join(PARTITION), &["--from", "5"]);
-    follower.expect(5..6);
+    follower.expect_offsets(5..6);
     engine.write_all_at(&complete, 0).unwrap();
-    follower.expect(6..10);
-    assert_eq!(follower.end(), (Some(0), String::new()));
+    follower.expect_offsets(6..10);
+    assert_eq!(follower.interrupt(), (Some(0), String::new()));
 }
 
 #[test]
-fn commands_that_read_only_segments_say_what_they_leave_out() {
-    let data = Data::new(5);
+fn commands_that_read_only_segments_report_the_omitted_backlog() {
+    let data = Fixture::new(5);
     let other = data.scratch.path().join(PARTITION);
     for args in [&["diff", other.to_str().unwrap()][..], &["hex", "--offset", "0"]] {
         let err = data.run(args, PARTITION, 0).err;
@@ -345,8 +363,8 @@ fn commands_that_read_only_segments_say_what_they_leave_out() {
 }
 
 #[test]
-fn a_named_segment_is_shown_as_without_a_journal() {
-    let (data, log) = (Data::new(5), format!("{PARTITION}/00000000000000000000.log"));
+fn the_output_for_a_named_segment_ignores_the_journal() {
+    let (data, log) = (Fixture::new(5), format!("{PARTITION}/00000000000000000000.log"));
     let outputs = || {
         [
             &["ls"][..],
@@ -366,8 +384,8 @@ fn a_named_segment_is_shown_as_without_a_journal() {
 }
 
 #[test]
-fn the_wrong_command_names_the_right_one() {
-    let data = Data::new(5);
+fn using_the_wrong_command_suggests_the_right_one() {
+    let data = Fixture::new(5);
     data.scratch.file("copy.log", &data.journal.file());
     for path in ["journal/0.journal", "journal", "copy.log"] {
         for command in ["ls", "show", "verify", "hex --at=0", "stats", "follow", "repair"] {
@@ -381,8 +399,8 @@ fn the_wrong_command_names_the_right_one() {
 }
 
 #[test]
-fn repair_waits_for_the_replay() {
-    let mut data = Data::new(5);
+fn repair_is_refused_until_the_journal_is_replayed() {
+    let mut data = Fixture::new(5);
     let mut torn = Segment::new(0, 0, &[2; 2]);
     torn.bytes.pop();
     let log = torn.write(&data.scratch, PARTITION);
@@ -394,14 +412,14 @@ fn repair_waits_for_the_replay() {
     assert!(fs::read(&log).unwrap() == torn.bytes);
     // Only the record of another partition is left.
     data.journal.head.start = 4 * 4096;
-    data.store();
+    data.write_journal();
     data.run(&["repair", "--apply"], "", 0);
     assert_eq!(fs::read(&log).unwrap().len(), torn.batches[0].end);
 }
 
 #[test]
-fn a_partition_without_a_manifest_may_own_any_record() {
-    let data = Data::new(5);
+fn without_a_manifest_show_warns_and_repair_is_refused() {
+    let data = Fixture::new(5);
     fs::remove_file(data.scratch.path().join(PARTITION).join("manifest")).unwrap();
     assert!(data.run(&["show"], PARTITION, 0).err.contains("cannot be identified"));
     data.run(&["repair"], PARTITION, 3);
@@ -409,7 +427,7 @@ fn a_partition_without_a_manifest_may_own_any_record() {
 
 #[test]
 fn quarantined_journals_and_batches_are_read_only_when_named() {
-    let mut data = Data::new(5);
+    let mut data = Fixture::new(5);
     data.journal.flip(2, 400);
     data.scratch.file("journal/quarantine/0.journal.1795983746000000", &data.journal.file());
     fs::create_dir(data.scratch.path().join("journal/accept-loss")).unwrap();
@@ -419,25 +437,28 @@ fn quarantined_journals_and_batches_are_read_only_when_named() {
     assert_eq!(data.run(&["verify"], "", 0).err, "");
     let err = data.run(&["journal"], "", 0).err;
     assert!(err.lines().count() == 1 && err.contains("damaged journals"), "{err}");
-    assert_eq!(report(&data.scratch.path().join("journal/quarantine"), 1)["verdict"], "corrupt");
+    assert_eq!(
+        journal_report(&data.scratch.path().join("journal/quarantine"), 1)["verdict"],
+        "corrupt"
+    );
     assert_eq!(data.run(&["show", "--messages"], &strays, 0).out.lines().count(), 4);
 }
 
 #[test]
-fn a_head_that_promises_too_much_costs_nothing() {
+fn a_head_with_an_oversized_ring_is_reported_as_damage() {
     let (scratch, mut journal) = (Scratch::new(), Journal::new());
     (journal.head.size, journal.head.synced) = (JOURNAL_BYTES_MAX, JOURNAL_BYTES_MAX);
-    let report_of_short = report(&scratch.file("short", &journal.file()), 1);
+    let report_of_short = journal_report(&scratch.file("short", &journal.file()), 1);
     assert_eq!(column(&report_of_short["faults"], "what"), json!(["unidentified"]));
     assert_eq!(report_of_short["findings"][0]["finding"], "truncated");
     journal.head.size = u64::MAX;
-    assert_eq!(report(&scratch.file("vast", &journal.file()), 1)["state"], "lost");
+    assert_eq!(journal_report(&scratch.file("vast", &journal.file()), 1)["state"], "lost");
 }
 
 #[test]
 fn only_the_first_faults_are_listed() {
     let (scratch, mut journal) = (Scratch::new(), Journal::new());
-    journal.head.synced = SIZE;
+    journal.head.synced = RING_BYTES;
     let path = scratch.file("many", &journal.file());
     let mut empty = BatchHeader::parse(&batch(0, 0, 1, &[vec![1]])).unwrap();
     empty.batch_length = 0;
@@ -445,9 +466,14 @@ fn only_the_first_faults_are_listed() {
     for incarnation in 0..5000 {
         group.extend(journal.head.record_header(group.len() as u64, incarnation, &empty));
     }
-    File::options().write(true).open(&path).unwrap().write_all_at(&group, RING as u64).unwrap();
+    File::options()
+        .write(true)
+        .open(&path)
+        .unwrap()
+        .write_all_at(&group, RING_START as u64)
+        .unwrap();
     let args = ["journal", "--json", "--incarnation", "7"];
-    let report = &dump(with_path(&args, &path)).expect(1).json()["journals"][0];
+    let report = &dump(with_path(&args, &path)).expect_exit(1).json()["journals"][0];
     assert_eq!(
         (report["faults"].as_array().unwrap().len(), &report["more_faults"]),
         (1000, &json!(4000))
@@ -455,26 +481,26 @@ fn only_the_first_faults_are_listed() {
 }
 
 #[test]
-fn a_recorded_tear_applies_to_its_own_journal() {
-    let mut data = Data::new(3);
+fn a_recorded_tear_applies_only_to_the_journal_with_its_salt() {
+    let mut data = Fixture::new(3);
     data.journal.flip(2, 400);
     data.journal.head.synced = 5 * 4096;
-    data.store();
+    data.write_journal();
     let salt = data.journal.head.salt;
     for (salt, last) in [(salt + 1, json!(null)), (salt, json!(9))] {
         let name =
             format!("{PARTITION}/quarantine/{:020}.log.journal-7-1-torn-{:020}-{salt}.0", 8, 6);
         data.scratch.file(&name, &data.log.bytes[data.log.batches[4].start..]);
-        assert_eq!(data.report(1)["partitions"][0]["not_replayed"]["last_offset"], last);
+        assert_eq!(data.journal_report(1)["partitions"][0]["not_replayed"]["last_offset"], last);
     }
 }
 
 #[test]
 fn a_quarantine_that_cannot_be_listed_is_reported() {
-    let data = Data::new(3);
-    data.store();
+    let data = Fixture::new(3);
+    data.write_journal();
     let quarantine = data.scratch.path().join(PARTITION).join("quarantine");
     std::os::unix::fs::symlink(&quarantine, &quarantine).unwrap();
-    let output = dump(with_path(&["journal"], data.scratch.path())).expect(2);
+    let output = dump(with_path(&["journal"], data.scratch.path())).expect_exit(2);
     assert!(output.err.contains("quarantine"), "{}", output.err);
 }

@@ -9,9 +9,9 @@ use corelog_testkit::wait::until;
 use serde_json::json;
 
 use crate::follow::Follower;
-use crate::journal::report;
+use crate::journal::journal_report;
 use crate::missing::with_slow_reader;
-use crate::schema::assert_fits;
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, dump, with_path};
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
@@ -23,7 +23,7 @@ fn open(scratch: &Scratch) -> Engine {
 }
 
 /// An engine with two partitions, of which the second has no directory until it is used.
-fn created(scratch: &Scratch) -> Engine {
+fn open_with_topic(scratch: &Scratch) -> Engine {
     with_topic(open(scratch))
 }
 
@@ -47,38 +47,46 @@ fn send(client: &Client, partition: u32, bytes: usize, ack: Ack) {
         .unwrap();
 }
 
-fn shown(scratch: &Scratch) -> Vec<u64> {
+fn shown_offsets(scratch: &Scratch) -> Vec<u64> {
     let args = with_path(&["show", "--ndjson"], scratch.path());
-    dump(args).expect(0).lines().iter().map(|row| row["base_offset"].as_u64().unwrap()).collect()
+    dump(args)
+        .expect_exit(0)
+        .json_lines()
+        .iter()
+        .map(|row| row["base_offset"].as_u64().unwrap())
+        .collect()
 }
 
 #[test]
 fn a_crash_leaves_a_backlog_that_opening_and_closing_removes() {
     let (scratch, crashed) = (Scratch::new(), Scratch::new());
-    let engine = created(&scratch);
+    let engine = open_with_topic(&scratch);
     let client = engine.client();
     (0..5).for_each(|_| append(&client, Ack::Durable));
     let id = PartitionId::new(0, 0, 0);
     client.store_offset(id, ConsumerKey::group(0), 4, Ack::Durable).wait().unwrap();
-    assert_eq!(report(scratch.path(), 0)["state"], "live");
+    assert_eq!(journal_report(scratch.path(), 0)["state"], "live");
     assert!(
-        dump(with_path(&["repair"], scratch.path())).expect(3).err.contains("close the engine")
+        dump(with_path(&["repair"], scratch.path()))
+            .expect_exit(3)
+            .err
+            .contains("close the engine")
     );
     corelog_testkit::copy_at_one_moment(scratch.path(), crashed.path());
 
-    let verified = dump(with_path(&["verify", "--json"], crashed.path())).expect(0).json();
-    assert_fits(&verified, "verify");
+    let verified = dump(with_path(&["verify", "--json"], crashed.path())).expect_exit(0).json();
+    assert_matches_schema(&verified, "verify");
     let partition = &verified["partitions"][0];
     assert_eq!(partition["journal_only"]["last_offset"], 4, "{verified}");
     assert_eq!(partition["findings"], json!([]), "the stored offset is in the backlog");
-    assert_eq!(shown(&crashed), [0, 1, 2, 3, 4]);
-    dump(with_path(&["repair"], &crashed.path().join(PARTITION))).expect(3);
+    assert_eq!(shown_offsets(&crashed), [0, 1, 2, 3, 4]);
+    dump(with_path(&["repair"], &crashed.path().join(PARTITION))).expect_exit(3);
 
     open(&crashed).close_blocking().unwrap();
-    let report = report(crashed.path(), 0);
+    let report = journal_report(crashed.path(), 0);
     assert_eq!((&report["state"], &report["record_count"]), (&json!("closed"), &json!(0)));
-    assert_eq!(shown(&crashed), [0, 1, 2, 3, 4]);
-    dump(with_path(&["repair"], crashed.path())).expect(0);
+    assert_eq!(shown_offsets(&crashed), [0, 1, 2, 3, 4]);
+    dump(with_path(&["repair"], crashed.path())).expect_exit(0);
 }
 
 #[test]
@@ -86,63 +94,63 @@ fn a_catalog_that_is_older_than_the_journal_is_a_fault() {
     let (scratch, crashed) = (Scratch::new(), Scratch::new());
     open(&scratch).close_blocking().unwrap();
     let older = fs::read(scratch.path().join("catalog.redb")).unwrap();
-    let engine = created(&scratch);
+    let engine = open_with_topic(&scratch);
     append(&engine.client(), Ack::Durable);
     corelog_testkit::copy_at_one_moment(scratch.path(), crashed.path());
     crashed.file("catalog.redb", &older);
-    let out = dump(with_path(&["verify"], crashed.path())).expect(1).out;
+    let out = dump(with_path(&["verify"], crashed.path())).expect_exit(1).out;
     assert!(out.contains("older than the journals"), "{out}");
     assert!(Engine::builder(crashed.path()).shards(1).open().is_err());
 }
 
 #[test]
-fn a_journal_that_the_catalog_lists_is_missed() {
+fn a_missing_journal_that_the_catalog_lists_is_reported() {
     let scratch = Scratch::new();
-    created(&scratch).close_blocking().unwrap();
-    dump(with_path(&["verify"], scratch.path())).expect(0);
-    let is_missed = || {
-        assert_eq!(report(scratch.path(), 1)["state"], "lost");
-        let out = dump(with_path(&["verify"], scratch.path())).expect(1).out;
+    open_with_topic(&scratch).close_blocking().unwrap();
+    dump(with_path(&["verify"], scratch.path())).expect_exit(0);
+    let assert_reported_missing = || {
+        assert_eq!(journal_report(scratch.path(), 1)["state"], "lost");
+        let out = dump(with_path(&["verify"], scratch.path())).expect_exit(1).out;
         assert!(out.contains("the file is missing or empty"), "{out}");
     };
     scratch.file("journal/0.journal", b"");
-    is_missed();
+    assert_reported_missing();
     fs::remove_dir_all(scratch.path().join("journal")).unwrap();
-    is_missed();
+    assert_reported_missing();
 }
 
 #[test]
 fn a_ring_that_is_reused_during_the_read_is_not_damaged() {
     /// Stops the producer even if an assertion fails.
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
+    struct StopOnDrop<'a>(&'a AtomicBool);
+    impl Drop for StopOnDrop<'_> {
         fn drop(&mut self) {
             self.0.store(true, Ordering::Relaxed);
         }
     }
     let scratch = Scratch::new();
-    let engine = created(&scratch);
+    let engine = open_with_topic(&scratch);
     let (client, is_stopped) = (engine.client(), &AtomicBool::new(false));
     append(&client, Ack::Durable);
     std::thread::scope(|scope| {
-        let _stop = Stop(is_stopped);
+        let _stop = StopOnDrop(is_stopped);
         scope.spawn(move || {
             while !is_stopped.load(Ordering::Relaxed) {
                 append(&client, Ack::Written);
             }
         });
-        let mut looks = 0;
-        let look = || {
-            looks += 1;
-            let report = report(&scratch.path().join("journal"), 0);
+        let mut checks = 0;
+        let check = || {
+            checks += 1;
+            let report = journal_report(&scratch.path().join("journal"), 0);
             assert_eq!(report["faults"], json!([]));
-            if looks <= 5 {
-                let offsets = shown(&scratch);
+            if checks <= 5 {
+                let offsets = shown_offsets(&scratch);
                 assert!(offsets.iter().copied().eq(0..offsets.len() as u64), "{offsets:?}");
             }
-            (looks, report["head"]["start"].as_u64())
+            (checks, report["head"]["start"].as_u64())
         };
-        until("five laps", look, |(looks, at)| *looks > 20 && *at > Some(5 * RING_BYTES as u64));
+        until("five laps", check, |(checks, at)| *checks > 20 && *at > Some(5 * RING_BYTES as u64));
     });
 }
 
@@ -152,7 +160,7 @@ fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced(
     let mut engine = with_topic(Engine::builder(scratch.path()).shards(1).open().unwrap());
     append(&engine.client(), Ack::Written);
     let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
-    follower.expect(0..1);
+    follower.expect_offsets(0..1);
     let mut next = 1;
     for _ in 0..2 {
         engine.close_blocking().unwrap();
@@ -163,46 +171,49 @@ fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced(
         for sizes in [&[5][..], &[5; 30], &[5; 30], &[5; 110], &[5], &[5, 600_000, 600_000, 5]] {
             follower
                 .while_stopped(|| sizes.iter().for_each(|it| send(&client, 0, *it, Ack::Written)));
-            follower.expect(next..next + sizes.len() as u64);
+            follower.expect_offsets(next..next + sizes.len() as u64);
             next += sizes.len() as u64;
         }
-        assert!(report(scratch.path(), 0)["head"]["start"].as_u64() > Some(2 * RING_BYTES as u64));
+        assert!(
+            journal_report(scratch.path(), 0)["head"]["start"].as_u64()
+                > Some(2 * RING_BYTES as u64)
+        );
     }
-    assert_eq!(follower.end(), (Some(0), String::new()));
+    assert_eq!(follower.interrupt(), (Some(0), String::new()));
 }
 
 #[test]
 fn follow_finds_the_journaled_messages_of_new_and_purged_partitions() {
     let scratch = Scratch::new();
-    let engine = created(&scratch);
+    let engine = open_with_topic(&scratch);
     let client = engine.client();
     (0..5).for_each(|_| append(&client, Ack::Written));
     let flags = [["--topic=t", "--tail=2"], ["--topic=t", "--from=3"]];
     let mut followers = flags.map(|flags| Follower::start(scratch.path(), &flags));
-    followers.iter_mut().for_each(|it| it.expect(3..5));
+    followers.iter_mut().for_each(|it| it.expect_offsets(3..5));
     let mut check = |partition, offset| {
         send(&client, partition, 5, Ack::Written);
-        followers.iter_mut().for_each(|it| it.expect(offset..offset + 1));
+        followers.iter_mut().for_each(|it| it.expect_offsets(offset..offset + 1));
     };
     check(0, 5);
     check(1, 0);
     client.catalog().purge_topic("s", "t").wait().unwrap();
     check(0, 0);
     check(0, 1);
-    for (code, err) in followers.map(Follower::end) {
+    for (code, err) in followers.map(Follower::interrupt) {
         assert!(code == Some(0) && err.contains("restarting at offset 0"), "{err}");
     }
 }
 
 #[test]
-fn follow_names_what_retention_took_from_a_new_or_purged_partition() {
+fn follow_reports_offsets_trimmed_from_a_new_or_purged_partition() {
     for partition in [1, 0] {
         let scratch = Scratch::new();
-        let engine = created(&scratch);
+        let engine = open_with_topic(&scratch);
         let client = engine.client();
         append(&client, Ack::Written);
         let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
-        follower.expect(0..1);
+        follower.expect_offsets(0..1);
         follower.while_stopped(|| {
             if partition == 0 {
                 client.catalog().purge_topic("s", "t").wait().unwrap();
@@ -210,8 +221,8 @@ fn follow_names_what_retention_took_from_a_new_or_purged_partition() {
             (0..3).for_each(|_| send(&client, partition, 600_000, Ack::Durable));
             client.delete_segments(PartitionId::new(0, 0, partition), 1).wait().unwrap();
         });
-        follower.expect(2..3);
-        let (code, err) = follower.end();
+        follower.expect_offsets(2..3);
+        let (code, err) = follower.interrupt();
         assert!(code == Some(1) && err.contains("offsets 0 to 1 were deleted"), "{code:?} {err}");
     }
 }
@@ -223,17 +234,20 @@ fn a_backlog_that_is_drained_under_a_slow_reader_is_read_from_the_segment() {
     let engine = with_topic(engine.journal_bytes(1 << 20).open().unwrap());
     let fill = |id, count| (0..count).for_each(|_| send(&engine.client(), id, 300, Ack::Written));
     fill(0, 100);
-    assert_eq!(report(scratch.path(), 0)["partitions"][0]["journal_only"]["last_offset"], 99);
+    assert_eq!(
+        journal_report(scratch.path(), 0)["partitions"][0]["journal_only"]["last_offset"],
+        99
+    );
     let ran =
         with_slow_reader("show --ndjson --payload text --partition 0", scratch.path(), || {
             let advance = || {
                 fill(1, 100);
-                report(scratch.path(), 0)["head"]["start"].as_u64()
+                journal_report(scratch.path(), 0)["head"]["start"].as_u64()
             };
             until("two laps", advance, |start| *start > Some(2 << 20));
         });
     assert_eq!(ran.err, "");
-    let rows = ran.expect(0).lines();
+    let rows = ran.expect_exit(0).json_lines();
     assert!(rows.iter().map(|row| row["offset"].as_u64().unwrap()).eq(0..100));
     assert!(rows[99]["journal"].is_null());
 }

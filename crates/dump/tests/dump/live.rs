@@ -8,17 +8,17 @@ use std::process::{Child, Stdio};
 use corelog_testkit::wait::until;
 use rustix::fs::{FlockOperation, flock};
 
-use crate::support::{Scratch, Segment, binary, logs_are_direct, verify_one};
+use crate::support::{Scratch, Segment, binary, direct_flags_of_open_logs, verify_one};
 
 /// A child that another test starts just now has this process's files until it runs its program.
-fn wait_until_free(path: &Path) {
+fn wait_until_unlocked(path: &Path) {
     let other = File::open(path).expect("opened");
     let lock = || flock(&other, FlockOperation::NonBlockingLockExclusive).err();
     until("the lock is free", lock, Option::is_none);
 }
 
 #[test]
-fn a_held_file_is_verified_and_said_to_be_in_motion() {
+fn a_locked_file_is_verified_and_reported_as_held() {
     let scratch = Scratch::new();
     let path = Segment::new(0, 0, &[2, 2]).write(&scratch, "p");
     let engine = File::open(&path).expect("opened");
@@ -28,15 +28,15 @@ fn a_held_file_is_verified_and_said_to_be_in_motion() {
     assert_eq!(report["findings"][0]["finding"], "held");
     // Looking took no lock and left none.
     drop(engine);
-    wait_until_free(&path);
+    wait_until_unlocked(&path);
     assert_eq!(verify_one(&path, 0)["findings"], serde_json::json!([]));
-    wait_until_free(&path);
+    wait_until_unlocked(&path);
 }
 
 /// The second look at a tail that an engine may be writing begins in the middle of the log: it must
 /// expect what continues it, and not the segment's first batch once more.
 #[test]
-fn a_second_look_at_a_held_tail_expects_what_continues_it() {
+fn rereading_a_locked_tail_expects_the_next_offset() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[2, 2]);
     let end = segment.bytes.len();
@@ -55,7 +55,7 @@ fn a_second_look_at_a_held_tail_expects_what_continues_it() {
 /// A page cache may hold old pages of what an engine writes around it: a file that is held is read
 /// around it too, by every command, and one that nobody holds is mapped.
 #[test]
-fn a_held_file_is_read_around_the_cache() {
+fn a_locked_file_is_read_with_o_direct() {
     let scratch = Scratch::new();
     // More than a pipe and a buffer hold: nobody reads, so it waits with the file open.
     let path = Segment::new(0, 0, &[100; 40]).write(&scratch, "p");
@@ -64,29 +64,30 @@ fn a_held_file_is_read_around_the_cache() {
         if let Some(engine) = &engine {
             flock(engine, FlockOperation::LockExclusive).expect("locked");
         }
-        let Waiting(child) = &mut Waiting::start(args, &path);
+        let BlockedProcess(child) = &mut BlockedProcess::start(args, &path);
         // Once it prints, it has chosen how to read.
         child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it prints");
-        until("the log is open", || logs_are_direct(child), |logs| !logs.is_empty()).contains(&true)
+        until("the log is open", || direct_flags_of_open_logs(child), |logs| !logs.is_empty())
+            .contains(&true)
     };
     for args in [&["show", "--messages"][..], &["extract", "--format", "ndjson"]] {
         assert!(is_direct(true, args), "{args:?}");
-        wait_until_free(&path);
+        wait_until_unlocked(&path);
         assert!(!is_direct(false, args), "{args:?}: mapped where nobody holds it");
     }
 }
 
 /// A program whose output nobody reads; it ends with the test.
-struct Waiting(Child);
+struct BlockedProcess(Child);
 
-impl Waiting {
-    fn start(args: &[&str], path: &Path) -> Waiting {
+impl BlockedProcess {
+    fn start(args: &[&str], path: &Path) -> BlockedProcess {
         let child = binary().args(args).arg(path).stdout(Stdio::piped()).spawn();
-        Waiting(child.expect("it starts"))
+        BlockedProcess(child.expect("it starts"))
     }
 }
 
-impl Drop for Waiting {
+impl Drop for BlockedProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

@@ -7,15 +7,15 @@ use corelog::{Ack, Message, PartitionId, TopicConfig};
 use corelog_format::tier::MANIFEST_COPY_FILE;
 use serde_json::{Value, json};
 
-use crate::bucket::unpack;
-use crate::diff::{interrupted, sparse_log};
-use crate::names::{run, written};
-use crate::schema::assert_fits;
-use crate::support::{Ran, Scratch, Segment, dump, with_path};
+use crate::bucket::unpack_tiered_fixture;
+use crate::diff::{run_paused_midway, write_log_with_gaps};
+use crate::names::{populated_engine, run};
+use crate::schema::assert_matches_schema;
+use crate::support::{RunOutput, Scratch, Segment, dump, with_path};
 
-fn summary(ran: Ran) -> Value {
-    let document = ran.expect(0).json();
-    assert_fits(&document, "ls");
+fn summary(ran: RunOutput) -> Value {
+    let document = ran.expect_exit(0).json();
+    assert_matches_schema(&document, "ls");
     document["summary"].clone()
 }
 
@@ -31,10 +31,10 @@ fn message_bytes_are_listed_apart_from_preallocated_bytes() {
     let log = segment.write(&scratch, "partitions/0");
     for (zeros, shown) in [(68_032, "68032"), (1 << 30, "1.07GB")] {
         fs::File::options().write(true).open(&log).unwrap().set_len(used + zeros).unwrap();
-        let out = run(&scratch, "ls").expect(0).out;
+        let out = run(&scratch, "ls").expect_exit(0).out;
         let row = words(out.lines().last());
         assert_eq!([row[4], row[8]], [&used.to_string(), shown], "{out}");
-        let document = run(&scratch, "ls --json --summary").expect(0).json();
+        let document = run(&scratch, "ls --json --summary").expect_exit(0).json();
         let (row, total) = (&document["segments"][0], &document["summary"]["total"]);
         assert_eq!([&row["bytes"], &row["message_bytes"]], [used + zeros, used]);
         assert_eq!([&total["message_bytes"], &total["preallocated_bytes"]], [used, zeros]);
@@ -49,7 +49,7 @@ fn message_bytes_are_listed_apart_from_preallocated_bytes() {
 #[test]
 fn the_summary_shows_which_topic_fills_the_disk() {
     for has_journal in [false, true] {
-        let (scratch, engine) = written(has_journal);
+        let (scratch, engine) = populated_engine(has_journal);
         let client = engine.client();
         client.catalog().create_topic("lab", "unused", TopicConfig::default()).wait().unwrap();
         let all = summary(run(&scratch, "ls --summary --json"));
@@ -63,7 +63,7 @@ fn the_summary_shows_which_topic_fills_the_disk() {
         let runs = PartitionId::new(1, 0, 1);
         client.append_messages(runs, [Message::new(&large)], Ack::Durable).wait().unwrap();
         engine.close_blocking().unwrap();
-        let out = run(&scratch, "ls --summary").expect(0).out;
+        let out = run(&scratch, "ls --summary").expect_exit(0).out;
         let first = words(out.lines().nth(1));
         assert_eq!(first[..5], ["2", "2", "3", "1.05", "MB"], "{out}");
         assert_eq!(first.last(), Some(&"lab/runs"));
@@ -74,7 +74,7 @@ fn the_summary_shows_which_topic_fills_the_disk() {
         let after = summary(run(&scratch, "ls --summary --json --topic runs"));
         let [before, after] = [before, after].map(|it| it["total"]["disk_bytes"].as_u64().unwrap());
         assert!(after > before, "the quarantine counts");
-        let out = run(&scratch, "ls --summary --wide --topic runs").expect(0).out;
+        let out = run(&scratch, "ls --summary --wide --topic runs").expect_exit(0).out;
         let row = words(out.lines().nth(1));
         assert!(row[5] == after.to_string() && row[9].ends_with("streams/1/topics/0"), "{out}");
     }
@@ -82,10 +82,10 @@ fn the_summary_shows_which_topic_fills_the_disk() {
 
 #[test]
 fn evicted_messages_are_counted_separately() {
-    let (scratch, bucket) = unpack();
+    let (scratch, bucket) = unpack_tiered_fixture();
     let dir = scratch.path().join("closed/streams/0/topics/0/partitions/0");
     let total = || summary(dump(with_path(&["ls", "--summary", "--json"], &dir)))["total"].clone();
-    let stored = dump(with_path(&["bucket", "--json"], &bucket)).expect(0).json();
+    let stored = dump(with_path(&["bucket", "--json"], &bucket)).expect_exit(0).json();
     let evicted = |total: Value| json!([total["evicted_messages"], total["evicted_bytes"]]);
     assert_eq!(evicted(total()), json!([8, stored["partitions"][0]["bytes"]]));
     assert_eq!(total()["messages"], 3);
@@ -97,7 +97,9 @@ fn evicted_messages_are_counted_separately() {
 fn a_partition_that_is_deleted_while_it_is_listed_is_not_damage() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("partitions/0");
-    sparse_log(&dir);
-    let ran = interrupted("ls .", scratch.path(), || fs::remove_dir_all(&dir).unwrap());
-    assert!(ran.expect(0).err.ends_with("not listed; it was just created, purged or deleted\n"));
+    write_log_with_gaps(&dir);
+    let ran = run_paused_midway("ls .", scratch.path(), || fs::remove_dir_all(&dir).unwrap());
+    assert!(
+        ran.expect_exit(0).err.ends_with("not listed; it was just created, purged or deleted\n")
+    );
 }

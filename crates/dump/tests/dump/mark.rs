@@ -17,7 +17,7 @@ fn torn_with_mark(mark: impl Fn(&Segment) -> usize) -> (Scratch, std::path::Path
 }
 
 #[test]
-fn damage_at_the_tail_is_judged_by_the_mark() {
+fn tail_damage_is_corrupt_below_the_mark_and_torn_above() {
     for (below, verdict) in [(false, "torn_tail"), (true, "corrupt")] {
         let (scratch, path) =
             torn_with_mark(|s| if below { s.bytes.len() } else { s.batches[2].start });
@@ -49,7 +49,7 @@ fn a_log_that_ends_before_its_mark_is_corrupt() {
 }
 
 #[test]
-fn all_of_an_earlier_segment_is_durable_and_nothing_of_a_later_one() {
+fn segments_before_the_marks_segment_are_durable_and_later_ones_are_not() {
     let scratch = Scratch::new();
     let first = Segment::new(0, 0, &[2, 2]);
     let second = Segment::new(0, 4, &[2]);
@@ -76,7 +76,7 @@ fn all_of_an_earlier_segment_is_durable_and_nothing_of_a_later_one() {
 
 /// What stands in the place of a segment is none: a directory, say.
 #[test]
-fn a_segment_whose_name_something_else_has_is_reported() {
+fn a_directory_in_place_of_a_durable_segment_is_corruption() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 0, &[2]);
     scratch.file("p/manifest", &segment.manifest_at(segment.bytes.len()));
@@ -107,7 +107,7 @@ fn a_missing_first_segment_is_reported() {
 }
 
 #[test]
-fn a_durable_segment_that_is_gone_is_reported() {
+fn a_missing_durable_segment_is_reported() {
     let scratch = Scratch::new();
     let first = Segment::new(0, 0, &[2]);
     let second = Segment::new(0, 2, &[2]);
@@ -127,19 +127,19 @@ fn a_durable_segment_that_is_gone_is_reported() {
 fn a_log_that_ends_before_the_marks_segment_is_corrupt() {
     let mark = Mark { segment: 6, position: 0, next_offset: 6, last_timestamp: 0 };
     let manifest = Manifest { sequence: 1, incarnation: 1, first_offset: 0, adopted_end: 0, mark };
-    for (batches, ends, is_there) in
+    for (batches, ends, exists) in
         [(&[2, 2, 2][..], 6, false), (&[2, 2], 4, false), (&[2, 2], 4, true), (&[], 0, true)]
     {
         let scratch = Scratch::new();
         scratch.file("p/manifest", &[manifest.encode(), [0; 4096]].concat());
         Segment::new(0, 0, batches).write(&scratch, "p");
-        if is_there {
+        if exists {
             Segment::new(0, 6, &[]).write(&scratch, "p");
         }
         let dir = scratch.path().join("p");
         let dir = dir.to_str().expect("UTF-8");
         let code = i32::from(ends < 6);
-        let document = dump(["verify", "--json", dir]).expect(code).json();
+        let document = dump(["verify", "--json", dir]).expect_exit(code).json();
         let holes = &document["partitions"][0]["holes"];
         let lost = dump(["repair", "--json", dir]).json()["partitions"][0]["lost"].clone();
         let file = &document["files"][0];
@@ -147,16 +147,16 @@ fn a_log_that_ends_before_the_marks_segment_is_corrupt() {
             assert_eq!((&file["verdict"], holes, &lost), (&json!("clean"), &json!([]), &json!([])));
             continue;
         }
-        assert_eq!(file["verdict"], "corrupt", "{ends} {is_there}");
+        assert_eq!(file["verdict"], "corrupt", "{ends} {exists}");
         let fault = &file["faults"][0];
         assert_eq!((&fault["field"], &fault["offset"]), (&json!("next_segment"), &json!(ends)));
-        assert_eq!(holes, &json!([{ "from": ends, "to": 6 }]), "{is_there}");
-        assert_eq!(&lost, holes, "{is_there}");
+        assert_eq!(holes, &json!([{ "from": ends, "to": 6 }]), "{exists}");
+        assert_eq!(&lost, holes, "{exists}");
     }
 }
 
 #[test]
-fn the_newer_slot_counts_and_a_torn_one_is_passed_over() {
+fn the_newer_manifest_slot_is_used_unless_it_is_torn() {
     let mark = |sequence, position| {
         let mark = Mark { segment: 0, position, next_offset: 6, last_timestamp: 1 };
         Manifest { sequence, incarnation: 1, first_offset: 0, adopted_end: 0, mark }.encode()
@@ -175,19 +175,19 @@ fn the_newer_slot_counts_and_a_torn_one_is_passed_over() {
 }
 
 #[test]
-fn a_manifest_that_tells_nothing_is_said() {
+fn an_empty_manifest_is_ignored_and_a_damaged_one_is_reported() {
     let (scratch, path) = torn_with_mark(|s| s.bytes.len());
     let manifest = scratch.path().join("p/manifest");
     let args = ["verify", "--json", path.to_str().expect("UTF-8")];
     // Never written: as if there were none.
     for empty in [&[][..], &[0; 8192]] {
         std::fs::write(&manifest, empty).expect("written");
-        let ran = dump(args).expect(1);
+        let ran = dump(args).expect_exit(1);
         assert!(ran.err.is_empty() && ran.out.contains("torn_tail"), "{ran:?}");
     }
     // Damaged in both slots: recovery has no mark either, and neither have we.
     std::fs::write(&manifest, [7; 8192]).expect("written");
-    let ran = dump(args).expect(1);
+    let ran = dump(args).expect_exit(1);
     assert!(ran.err.contains("manifest") && ran.out.contains("torn_tail"), "{ran:?}");
 }
 
@@ -200,7 +200,7 @@ fn a_manifest_of_a_newer_version_is_an_error() {
     let sum = corelog_format::checksum::xxh3(&slot[16..4096]);
     slot[8..16].copy_from_slice(&sum.to_le_bytes());
     std::fs::write(scratch.path().join("p/manifest"), slot).expect("written");
-    let ran = dump(["verify", path.to_str().expect("UTF-8")]).expect(2);
+    let ran = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(2);
     assert!(ran.err.contains("manifest") && ran.err.contains("version 3"), "{ran:?}");
 }
 
@@ -221,7 +221,7 @@ fn leftovers_below_the_first_retained_offset_are_a_finding() {
 
 /// Recovery refuses both: a mark inside of a batch, and an engine's clock that went back.
 #[test]
-fn what_cannot_stand_beside_its_mark() {
+fn a_mark_inside_a_batch_or_a_timestamp_regression_above_it_is_corruption() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[2, 2]);
     segment.last_timestamp -= 1000;

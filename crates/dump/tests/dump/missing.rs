@@ -10,12 +10,12 @@ use corelog_testkit::wait::until;
 use rustix::io::ioctl_fionread;
 use serde_json::json;
 
-use crate::names::{run, written};
-use crate::schema::assert_fits;
-use crate::support::{Ran, Scratch, Segment, binary, dump};
+use crate::names::{populated_engine, run};
+use crate::schema::assert_matches_schema;
+use crate::support::{RunOutput, Scratch, Segment, binary, dump};
 
 /// A partition with the durable offsets 0 to 11 in three segments, without the one at `base`.
-fn without(base: u64) -> Scratch {
+fn partition_without_segment(base: u64) -> Scratch {
     let scratch = Scratch::new();
     for segment in [0, 4, 8].map(|base| Segment::new(0, base, &[2, 2])) {
         segment.write(&scratch, ".");
@@ -26,25 +26,31 @@ fn without(base: u64) -> Scratch {
 }
 
 #[test]
-fn every_reader_names_a_missing_segment() {
+fn every_read_command_reports_a_missing_segment() {
     for base in [0, 4, 8] {
-        let (scratch, text) =
-            (without(base), format!("offsets {base} to {} are missing", base + 3));
+        let (scratch, text) = (
+            partition_without_segment(base),
+            format!("offsets {base} to {} are missing", base + 3),
+        );
         for command in ["ls", "show", "show --reverse", "stats", "extract", "extract --pipe cat"] {
-            let err = run(&scratch, command).expect(1).err;
+            let err = run(&scratch, command).expect_exit(1).err;
             assert_eq!(err.matches(&text).count(), 1, "{command}: {err}");
         }
         assert!(
-            dump([Path::new("diff"), scratch.path(), scratch.path()]).expect(0).err.contains(&text)
+            dump([Path::new("diff"), scratch.path(), scratch.path()])
+                .expect_exit(0)
+                .err
+                .contains(&text)
         );
     }
-    let err = run(&without(0), "follow --from start --limit 1").expect(1).err;
+    let err =
+        run(&partition_without_segment(0), "follow --from start --limit 1").expect_exit(1).err;
     assert!(err.contains("offsets 0 to 3 are missing"), "{err}");
 }
 
 #[test]
 fn only_selected_offsets_count_as_missing() {
-    let scratch = without(4);
+    let scratch = partition_without_segment(4);
     for show in ["show", "show --reverse"] {
         let run = |filter| run(&scratch, &format!("{show} {filter}"));
         for filter in [
@@ -55,44 +61,44 @@ fn only_selected_offsets_count_as_missing() {
             "--time 1700000000000009..",
             "--time 1700000000000010.. --offset ..9",
         ] {
-            run(filter).expect(0);
+            run(filter).expect_exit(0);
         }
-        assert!(run("--offset 5..7").expect(1).err.contains("offsets 5 to 6 are missing"));
-        run("--time 1700000000000005..1700000000000006").expect(1);
+        assert!(run("--offset 5..7").expect_exit(1).err.contains("offsets 5 to 6 are missing"));
+        run("--time 1700000000000005..1700000000000006").expect_exit(1);
     }
 }
 
 #[test]
-fn a_missing_partition_or_journal_is_named() {
-    let (scratch, engine) = written(false);
+fn a_missing_partition_or_journal_is_reported() {
+    let (scratch, engine) = populated_engine(false);
     engine.close_blocking().unwrap();
     fs::remove_dir_all(scratch.path().join("streams/0/topics/0/partitions/1")).unwrap();
     for command in ["extract", "verify --stream shop"] {
-        assert!(run(&scratch, command).expect(1).err.contains("partitions/1: missing"));
+        assert!(run(&scratch, command).expect_exit(1).err.contains("partitions/1: missing"));
     }
-    run(&scratch, "extract --partition 0").expect(0);
-    run(&scratch, "verify --stream lab").expect(0);
+    run(&scratch, "extract --partition 0").expect_exit(0);
+    run(&scratch, "verify --stream lab").expect_exit(0);
     let extract = |dir| dump([Path::new("extract"), &scratch.path().join(dir)]);
-    extract("streams/0").expect(1);
-    extract("streams/1").expect(0);
+    extract("streams/0").expect_exit(1);
+    extract("streams/1").expect_exit(0);
     scratch.file(corelog_format::INCOMPLETE_BACKUP_FILE, b"");
-    assert!(extract("streams/1").expect(1).err.contains("incomplete backup"));
-    let (scratch, _engine) = written(true);
+    assert!(extract("streams/1").expect_exit(1).err.contains("incomplete backup"));
+    let (scratch, _engine) = populated_engine(true);
     fs::remove_dir_all(scratch.path().join("journal")).unwrap();
-    assert!(run(&scratch, "extract").expect(1).err.contains(".journal: missing"));
+    assert!(run(&scratch, "extract").expect_exit(1).err.contains(".journal: missing"));
 }
 
 #[test]
-fn a_loss_is_labelled_once_all_of_it_is_accepted() {
-    let scratch = without(4);
+fn a_loss_is_labelled_accepted_only_when_all_of_it_is_accepted() {
+    let scratch = partition_without_segment(4);
     scratch.file(&gap_file_name(&(4..6)), b"");
-    assert!(!run(&scratch, "verify").expect(1).out.contains("accepted"));
+    assert!(!run(&scratch, "verify").expect_exit(1).out.contains("accepted"));
     scratch.file(&gap_file_name(&(6..8)), b"");
-    let out = run(&scratch, "verify").expect(1).out;
+    let out = run(&scratch, "verify").expect_exit(1).out;
     assert!(out.contains("4 to 7 lost or unreadable (accepted loss)\nsummary   failed"), "{out}");
-    assert!(run(&scratch, "show").expect(1).err.contains("(accepted loss)"));
+    assert!(run(&scratch, "show").expect_exit(1).err.contains("(accepted loss)"));
     let document = run(&scratch, "verify --json").json();
-    assert_fits(&document, "verify");
+    assert_matches_schema(&document, "verify");
     assert_eq!(document["partitions"][0]["accepted_losses"], json!([{"from": 4, "to": 8}]));
 }
 
@@ -115,39 +121,41 @@ fn a_closed_pipe_does_not_hide_damage() {
 }
 
 #[test]
-fn verify_of_a_topic_names_its_missing_partitions() {
-    let (scratch, engine) = written(false);
+fn verify_of_a_topic_reports_its_missing_partitions() {
+    let (scratch, engine) = populated_engine(false);
     engine.close_blocking().unwrap();
     let topic = scratch.path().join("streams/0/topics/0");
     for dir in ["partitions/0", "partitions/1"] {
         fs::remove_dir_all(topic.join(dir)).unwrap();
         for command in ["verify", "ls"] {
-            let err = dump([Path::new(command), &topic]).expect(1).err;
+            let err = dump([Path::new(command), &topic]).expect_exit(1).err;
             assert!(err.contains(&format!("{dir}: missing")), "{err}");
         }
     }
 }
 
 #[test]
-fn a_gap_between_named_files_refers_to_their_directory() {
-    let scratch = without(4);
+fn a_gap_between_named_files_suggests_verifying_their_directory() {
+    let scratch = partition_without_segment(4);
     let [a, b] = [0, 8].map(|base| scratch.path().join(segment_file_name(base)));
-    assert!(dump([Path::new("show"), &a, &b]).expect(1).err.contains("verify on this directory"));
-    run(&scratch, "verify").expect(1);
+    assert!(
+        dump([Path::new("show"), &a, &b]).expect_exit(1).err.contains("verify on this directory")
+    );
+    run(&scratch, "verify").expect_exit(1);
 }
 
 #[test]
-fn follow_names_the_loss_of_every_segment() {
-    let scratch = without(4);
+fn follow_reports_the_loss_of_all_segments() {
+    let scratch = partition_without_segment(4);
     for base in [0, 8] {
         fs::remove_file(scratch.path().join(segment_file_name(base))).unwrap();
     }
-    let err = run(&scratch, "follow --from start --limit 0").expect(1).err;
+    let err = run(&scratch, "follow --from start --limit 0").expect_exit(1).err;
     assert!(err.contains("offsets 0 to 11 are missing"), "{err}");
 }
 
 #[test]
-fn only_a_shared_gap_is_no_difference() {
+fn diff_accepts_a_gap_only_if_both_sides_have_it() {
     let (a, b) = (Scratch::new(), Scratch::new());
     let segments = [0, 4].map(|base| Segment::new(0, base, &[2]));
     for scratch in [&a, &b] {
@@ -158,12 +166,12 @@ fn only_a_shared_gap_is_no_difference() {
     let diff = |dir| dump([Path::new("diff"), &a.path().join(dir), &b.path().join(dir)]);
     let identical = format!("identical, {} bytes\n", 2 * segments[0].bytes.len());
     for dir in ["", "partitions/0"] {
-        assert_eq!(diff(dir).expect(0).out, identical);
+        assert_eq!(diff(dir).expect_exit(0).out, identical);
     }
     let lost = Segment::new(0, 6, &[2]);
     a.file("partitions/0/manifest", &lost.manifest_at(lost.bytes.len()));
     for dir in ["", "partitions/0"] {
-        assert!(diff(dir).expect(1).out.starts_with("incomplete"));
+        assert!(diff(dir).expect_exit(1).out.starts_with("incomplete"));
     }
 }
 
@@ -177,14 +185,14 @@ fn requested_offsets_that_were_trimmed_get_a_notice() {
         "stats --offset 0..7",
         "follow --from 0 --limit 1",
     ] {
-        let err = run(&scratch, command).expect(0).err;
+        let err = run(&scratch, command).expect_exit(0).err;
         assert_eq!(err.matches("offsets 0 to 6 are no longer retained").count(), 1, "{command}");
     }
-    assert_eq!(run(&scratch, "show").expect(0).err, "");
+    assert_eq!(run(&scratch, "show").expect_exit(0).err, "");
 }
 
 /// Runs `command`, and calls `meanwhile` after it has begun to fill its output pipe.
-pub(crate) fn with_slow_reader(command: &str, path: &Path, meanwhile: impl FnOnce()) -> Ran {
+pub(crate) fn with_slow_reader(command: &str, path: &Path, meanwhile: impl FnOnce()) -> RunOutput {
     let mut program = binary();
     program.args(command.split(' ')).arg(path).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = program.spawn().unwrap();
@@ -192,11 +200,11 @@ pub(crate) fn with_slow_reader(command: &str, path: &Path, meanwhile: impl FnOnc
     meanwhile();
     let output = child.wait_with_output().unwrap();
     let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into());
-    Ran { code: output.status.code(), out, err }
+    RunOutput { code: output.status.code(), out, err }
 }
 
 #[test]
-fn offsets_that_are_deleted_under_a_slow_reader_are_named() {
+fn offsets_that_are_deleted_under_a_slow_reader_are_reported() {
     let forwards = &["0: offsets 1 to 1", "1: offsets 0 to 1"][..];
     for (command, is_purge, gaps) in [
         ("extract", false, forwards),
@@ -217,7 +225,7 @@ fn offsets_that_are_deleted_under_a_slow_reader_are_named() {
             batch.push(Message::new(&vec![b'x'; 1 << 20])).unwrap();
             client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
         }
-        let Ran { code, err, .. } = with_slow_reader(command, scratch.path(), || {
+        let RunOutput { code, err, .. } = with_slow_reader(command, scratch.path(), || {
             match is_purge {
                 true => client.catalog().purge_topic("s", "t").wait().unwrap(),
                 false => ids.iter().for_each(|id| _ = client.trim_to(*id, 2).wait().unwrap()),

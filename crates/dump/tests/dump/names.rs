@@ -4,11 +4,11 @@ use std::fs;
 
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 
-use crate::schema::assert_fits;
-use crate::support::{Ran, Scratch, dump, real_partition, with_path};
+use crate::schema::assert_matches_schema;
+use crate::support::{RunOutput, Scratch, dump, recorded_partition, with_path};
 
 /// An open engine with one message in each partition, whose payload is the three ids.
-pub(crate) fn written(has_journal: bool) -> (Scratch, Engine) {
+pub(crate) fn populated_engine(has_journal: bool) -> (Scratch, Engine) {
     let scratch = Scratch::new();
     let builder = Engine::builder(scratch.path()).shards(1).journal_bytes(256 << 10);
     let engine = builder.journal_above(0).journal(has_journal).open().unwrap();
@@ -28,25 +28,30 @@ pub(crate) fn written(has_journal: bool) -> (Scratch, Engine) {
     (scratch, engine)
 }
 
-pub(crate) fn run(scratch: &Scratch, words: &str) -> Ran {
+pub(crate) fn run(scratch: &Scratch, words: &str) -> RunOutput {
     dump(with_path(&words.split_whitespace().collect::<Vec<_>>(), scratch.path()))
 }
 
 pub(crate) fn payloads(scratch: &Scratch, filter: &str) -> String {
-    let ran = run(scratch, &format!("show --messages --ndjson --payload text {filter}")).expect(0);
-    ran.lines().iter().map(|row| row["payload"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
+    let ran =
+        run(scratch, &format!("show --messages --ndjson --payload text {filter}")).expect_exit(0);
+    ran.json_lines()
+        .iter()
+        .map(|row| row["payload"].as_str().unwrap())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]
 fn names_select_partitions_of_an_open_or_closed_directory() {
     for has_journal in [false, true] {
-        let (scratch, engine) = written(has_journal);
+        let (scratch, engine) = populated_engine(has_journal);
         let check = || {
             assert_eq!(payloads(&scratch, "--stream lab"), "100 101 110 111");
             assert_eq!(payloads(&scratch, "--topic orders"), "000 001 110 111");
             assert_eq!(payloads(&scratch, "--stream lab --topic orders --partition 1"), "111");
             assert_eq!(payloads(&scratch, "--topic 0"), "010 011");
-            assert_fits(&run(&scratch, "ls --json").expect(0).json(), "ls");
+            assert_matches_schema(&run(&scratch, "ls --json").expect_exit(0).json(), "ls");
         };
         check();
         engine.close_blocking().unwrap();
@@ -58,14 +63,14 @@ fn names_select_partitions_of_an_open_or_closed_directory() {
 }
 
 #[test]
-fn a_topic_is_selected_as_ls_prints_it() {
-    let (scratch, engine) = written(false);
+fn a_topic_is_selected_by_the_name_that_ls_prints() {
+    let (scratch, engine) = populated_engine(false);
     let follow = "follow --from start --limit 1";
     for command in ["ls", "show", "stats", "offsets", "extract", "verify", follow] {
-        run(&scratch, &format!("{command} --topic lab/orders")).expect(0);
-        run(&scratch, &format!("{command} --topic shop/runs")).expect(2);
+        run(&scratch, &format!("{command} --topic lab/orders")).expect_exit(0);
+        run(&scratch, &format!("{command} --topic shop/runs")).expect_exit(2);
     }
-    run(&scratch, "show --stream shop --topic lab/orders").expect(2);
+    run(&scratch, "show --stream shop --topic lab/orders").expect_exit(2);
     let selected = |topic| payloads(&scratch, &format!("--topic {topic}"));
     assert_eq!(selected("shop/orders"), "000 001");
     assert_eq!(selected("1/0"), "100 101");
@@ -80,11 +85,12 @@ fn a_topic_is_selected_as_ls_prints_it() {
 }
 
 #[test]
-fn names_are_printed_and_cannot_drive_the_terminal() {
+fn names_are_printed_with_control_characters_escaped() {
     const NAME: &str = "a/b\n\u{1b}[2J";
-    let (scratch, engine) = written(false);
+    let (scratch, engine) = populated_engine(false);
     engine.client().catalog().rename_stream("lab", NAME).wait().unwrap();
-    let one = |command| run(&scratch, &format!("{command} --topic runs --partition 1")).expect(0);
+    let one =
+        |command| run(&scratch, &format!("{command} --topic runs --partition 1")).expect_exit(0);
     for command in ["ls", "show", "show --messages", "follow --from start --limit 1"] {
         let out = one(command).out;
         assert_eq!(out.matches(r#" "a/b\n\u{1b}[2J"/runs"#).count(), 1, "{out}");
@@ -96,12 +102,12 @@ fn names_are_printed_and_cannot_drive_the_terminal() {
     }
     assert_eq!(one("stats --json").json()["messages"], 1);
     let log = scratch.path().join(format!("streams/0/topics/0/partitions/1/{:020}.log", 0));
-    assert!(dump(with_path(&["ls", "--wide"], &log)).expect(0).out.contains(" shop/orders "));
+    assert!(dump(with_path(&["ls", "--wide"], &log)).expect_exit(0).out.contains(" shop/orders "));
 }
 
 #[test]
 fn names_are_read_while_the_catalog_changes() {
-    let (scratch, engine) = written(false);
+    let (scratch, engine) = populated_engine(false);
     let catalog = engine.client().catalog();
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
@@ -115,24 +121,24 @@ fn names_are_read_while_the_catalog_changes() {
 
 #[test]
 fn a_name_that_cannot_be_resolved_is_an_error() {
-    let (scratch, engine) = written(false);
+    let (scratch, engine) = populated_engine(false);
     engine.close_blocking().unwrap();
-    let refused = |ran: Ran, why| {
-        let ran = ran.expect(2);
+    let refused = |ran: RunOutput, why| {
+        let ran = ran.expect_exit(2);
         assert!(ran.out.is_empty() && ran.err.contains(why), "{ran:?}");
     };
     refused(run(&scratch, "show --stream shop --topic runs"), "no topic named \"runs\" in a");
     refused(run(&scratch, "follow --topic walks"), "no topic named");
-    refused(dump(with_path(&["ls", "--topic", "t"], &real_partition())), "names are unknown");
+    refused(dump(with_path(&["ls", "--topic", "t"], &recorded_partition())), "names are unknown");
     scratch.file("catalog.redb", b"redb, but damaged");
     refused(run(&scratch, "show --topic runs"), "catalog.redb: is damaged");
-    let ran = run(&scratch, "show").expect(0);
+    let ran = run(&scratch, "show").expect_exit(0);
     assert_eq!((ran.out.lines().count(), &*ran.err), (8, ""));
 }
 
 #[test]
-fn an_outdated_catalog_does_not_name_the_successor_of_a_topic() {
-    let (scratch, engine) = written(false);
+fn an_outdated_catalog_does_not_name_a_new_topic_with_a_reused_id() {
+    let (scratch, engine) = populated_engine(false);
     let outdated = fs::read(scratch.path().join("catalog.redb")).unwrap();
     let (client, mut batch) = (engine.client(), BatchBuilder::new());
     client.catalog().delete_topic("lab", "runs").wait().unwrap();
@@ -142,14 +148,15 @@ fn an_outdated_catalog_does_not_name_the_successor_of_a_topic() {
     client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
     engine.close_blocking().unwrap();
     scratch.file("catalog.redb", &outdated);
-    let ran = run(&scratch, "show --topic runs --partition 0").expect(0);
+    let ran = run(&scratch, "show --topic runs --partition 0").expect_exit(0);
     assert!(ran.out.is_empty() && ran.err.contains("the catalog does not list it"), "{ran:?}");
 }
 
 #[test]
-fn the_messages_of_a_journal_have_their_names() {
-    let (scratch, _engine) = written(true);
-    let rows = run(&scratch, "journal --messages --ndjson --payload text").expect(0).lines();
+fn journal_messages_include_their_stream_and_topic_names() {
+    let (scratch, _engine) = populated_engine(true);
+    let rows =
+        run(&scratch, "journal --messages --ndjson --payload text").expect_exit(0).json_lines();
     let last = rows.iter().find(|row| row["payload"] == "111").unwrap();
     assert!(last["stream_name"] == "lab" && last["topic_name"] == "orders", "{last}");
 }

@@ -7,7 +7,7 @@ use corelog_format::checksum::xxh3;
 use crate::support::{Scratch, Segment, dump, with_path};
 
 /// Two plain batches, and a third with a producer section.
-fn with_section() -> Segment {
+fn segment_with_producer_section() -> Segment {
     let mut segment = Segment::new(0, 0, &[1, 1, 1]);
     let last = &mut segment.bytes[segment.batches[2].clone()];
     (last[52], last[56], last[64], last[68]) = (1, 7, 8, 9);
@@ -19,7 +19,7 @@ fn with_section() -> Segment {
 
 #[test]
 fn every_command_reports_a_newer_format_and_no_damage() {
-    let segment = with_section();
+    let segment = segment_with_producer_section();
     for mark in [None, Some(segment.bytes.len())] {
         let scratch = Scratch::new();
         let log = segment.write(&scratch, "p");
@@ -47,12 +47,12 @@ fn every_command_reports_a_newer_format_and_no_damage() {
 }
 
 #[test]
-fn a_repair_changes_nothing_even_after_a_damaged_batch() {
+fn repair_leaves_a_newer_format_segment_unchanged_even_if_damaged() {
     let damages: [fn(&mut [u8]); 4] =
         [|_| {}, |batch| batch[310] ^= 1, |batch| batch[52] ^= 1, |batch| batch.fill(0)];
     for (kind, damage) in damages.into_iter().enumerate() {
         for (damaged, has_manifest) in [(0, false), (1, false), (0, true), (1, true)] {
-            let (scratch, mut segment) = (Scratch::new(), with_section());
+            let (scratch, mut segment) = (Scratch::new(), segment_with_producer_section());
             damage(&mut segment.bytes[segment.batches[damaged].clone()]);
             segment.write(&scratch, "p");
             if has_manifest {
@@ -67,17 +67,17 @@ fn a_repair_changes_nothing_even_after_a_damaged_batch() {
             };
             let (before, ran) = (files(), dump(with_path(&["repair", "--apply"], &dir)));
             assert!(files() == before, "damage {kind} in batch {damaged}: {ran:?}");
-            assert!(ran.expect(2).err.contains("newer format"));
+            assert!(ran.expect_exit(2).err.contains("newer format"));
         }
     }
 }
 
 #[test]
-fn a_section_that_does_not_verify_is_damage() {
-    let (scratch, mut segment) = (Scratch::new(), with_section());
+fn a_producer_section_that_does_not_verify_is_damage() {
+    let (scratch, mut segment) = (Scratch::new(), segment_with_producer_section());
     segment.bytes[segment.batches[2].start + 56] ^= 1;
     let log = segment.write(&scratch, "p");
     for command in ["verify", "show", "ls"] {
-        assert!(!dump(with_path(&[command], &log)).expect(1).err.contains("newer format"));
+        assert!(!dump(with_path(&[command], &log)).expect_exit(1).err.contains("newer format"));
     }
 }

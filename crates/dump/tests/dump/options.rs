@@ -1,11 +1,11 @@
 //! An option that has no effect causes a warning, and changes neither the output nor the exit code.
 
-use crate::names::{run, written};
+use crate::names::{populated_engine, run};
 use crate::support::{Scratch, Segment, dump, dump_with_input, with_path};
 
 #[test]
-fn an_option_without_effect_is_reported_with_the_form_that_works() {
-    let (data, engine) = written(true);
+fn an_option_without_effect_causes_a_warning_with_advice() {
+    let (data, engine) = populated_engine(true);
     engine.close_blocking().unwrap();
     for (command, option, advice) in [
         ("extract", "--payload text", "--format ndjson"),
@@ -22,8 +22,8 @@ fn an_option_without_effect_is_reported_with_the_form_that_works() {
         ("index check", "--color always", "omit"),
         ("repair", "--direct", "verify --direct"),
     ] {
-        let plain = run(&data, command).expect(0);
-        let ran = run(&data, &format!("{command} {option}")).expect(0);
+        let plain = run(&data, command).expect_exit(0);
+        let ran = run(&data, &format!("{command} {option}")).expect_exit(0);
         let warning = format!("warning: {} ", option.split(' ').next().unwrap());
         let line = ran.err.lines().find(|line| line.contains(&warning));
         assert!(line.is_some_and(|line| line.contains(advice)), "{command} {option}: {}", ran.err);
@@ -37,18 +37,19 @@ fn an_option_without_effect_is_reported_with_the_form_that_works() {
         "show -i --not-grep x --wide --color always --direct",
         "verify --json --color never --no-mmap",
     ] {
-        assert_eq!(run(&data, command).expect(0).err, "", "{command}");
+        assert_eq!(run(&data, command).expect_exit(0).err, "", "{command}");
     }
-    assert!(dump(["--direct", "schema", "ls"]).expect(0).err.contains("warning: --direct"));
+    assert!(dump(["--direct", "schema", "ls"]).expect_exit(0).err.contains("warning: --direct"));
     let piped = dump_with_input(["show", "--direct", "-"], &Segment::new(0, 0, &[1]).bytes);
-    assert!(piped.expect(0).err.contains("warning: --direct"));
+    assert!(piped.expect_exit(0).err.contains("warning: --direct"));
 }
 
 #[test]
-fn extract_reports_what_its_format_cannot_honour() {
+fn extract_reports_options_that_its_format_cannot_honour() {
     let scratch = Scratch::new();
     let log = Segment::new(0, 0, &[3, 3]).write(&scratch, "p");
-    let err = |flags: &[&str]| dump(with_path(&[&["extract"], flags].concat(), &log)).expect(0).err;
+    let err =
+        |flags: &[&str]| dump(with_path(&[&["extract"], flags].concat(), &log)).expect_exit(0).err;
     assert!(err(&["--offset", "1..4"]).contains("3 messages outside the selection"));
     assert!(err(&["--tail", "2"]).contains("1 message outside the selection"));
     assert_eq!(err(&["--offset", "3.."]), "");

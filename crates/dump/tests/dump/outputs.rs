@@ -6,8 +6,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use crate::names::written;
-use crate::schema::assert_fits;
+use crate::names::populated_engine;
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, binary, dump, with_path};
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
@@ -31,8 +31,8 @@ fn assert_refused(output: &Output) {
 }
 
 #[test]
-fn no_stored_name_is_added_to_an_input_a_partition_or_a_data_directory() {
-    let (data, engine) = written(false);
+fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
+    let (data, engine) = populated_engine(false);
     engine.close_blocking().unwrap();
     let (other, partition) = (Scratch::new(), data.path().join(PARTITION));
     let segment = Segment::new(0, 0, &[2, 2]);
@@ -111,15 +111,15 @@ fn json_keeps_the_bytes_of_a_payload_that_is_not_utf8() {
         "follow --json --from start --limit 3",
     ] {
         let words: Vec<_> = command.split(' ').chain(["--payload", "text"]).collect();
-        let ran = dump(with_path(&words, &log)).expect(0);
+        let ran = dump(with_path(&words, &log)).expect_exit(0);
         let rows = match command {
             "show --json" => ran.json()["messages"].as_array().unwrap().clone(),
-            _ => ran.lines(),
+            _ => ran.json_lines(),
         };
         assert_eq!(rows[0].get("payload_base64"), None);
         assert_eq!(rows[1]["payload"], "a\u{fffd}");
         assert!(rows[1]["payload_base64"] == "Yf8=" && rows[2]["payload_base64"] == "ww==");
-        assert_fits(&rows[1], "show-message");
+        assert_matches_schema(&rows[1], "show-message");
         assert_eq!(ran.err.matches("not UTF-8").count(), 1, "{ran:?}");
     }
 }

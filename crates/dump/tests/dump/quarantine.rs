@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use crate::support::{Scratch, Segment, dump, verify, with_path};
 
 #[test]
-fn every_finished_copy_is_read_and_none_is_changed() {
+fn every_finished_quarantine_copy_is_read_and_none_is_changed() {
     let (scratch, segment) = (Scratch::new(), Segment::new(0, 5, &[2]));
     segment.write(&scratch, "p");
     let dir = scratch.path().join("p/quarantine");
@@ -16,23 +16,26 @@ fn every_finished_copy_is_read_and_none_is_changed() {
     scratch.file(&name("index.0"), &segment.index_bytes());
     symlink(scratch.path().join(name("log.0")), scratch.path().join(name("log.2"))).unwrap();
 
-    let ran = dump(with_path(&["show"], &dir)).expect(0);
+    let ran = dump(with_path(&["show"], &dir)).expect_exit(0);
     assert_eq!((ran.out.lines().count(), ran.err.lines().count()), (5, 2), "{ran:?}");
     assert!(ran.err.contains("log.tmp: ignored") && ran.err.contains("log.2: ignored"));
     assert_eq!(verify(&dir, 0).len(), 5);
-    assert_eq!(dump(with_path(&["index", "show", "--ndjson"], &dir)).expect(0).lines().len(), 1);
+    assert_eq!(
+        dump(with_path(&["index", "show", "--ndjson"], &dir)).expect_exit(0).json_lines().len(),
+        1
+    );
     assert_eq!(verify(&scratch.path().join("p"), 0).len(), 1);
     for command in [&["repair", "--apply"][..], &["index", "rebuild", "--apply"]] {
-        assert!(dump(with_path(command, &dir)).expect(2).err.contains("can only be read"));
+        assert!(dump(with_path(command, &dir)).expect_exit(2).err.contains("can only be read"));
     }
 }
 
 #[test]
-fn the_original_of_a_repair_shows_its_damage() {
+fn the_quarantined_original_of_a_repaired_segment_shows_its_damage() {
     let (scratch, mut segment) = (Scratch::new(), Segment::new(0, 0, &[1, 1, 1]));
     segment.bytes[segment.batches[1].end - 1] ^= 1;
     let log = segment.write(&scratch, "p");
-    dump(with_path(&["repair", "--apply"], log.parent().unwrap())).expect(0);
-    let ran = dump(with_path(&["show"], &log.with_file_name("quarantine"))).expect(1);
+    dump(with_path(&["repair", "--apply"], log.parent().unwrap())).expect_exit(0);
+    let ran = dump(with_path(&["show"], &log.with_file_name("quarantine"))).expect_exit(1);
     assert!(ran.out.lines().count() == 2 && ran.err.contains(".log.0: damage"), "{ran:?}");
 }

@@ -5,13 +5,13 @@ use std::ffi::OsStr;
 use corelog_format::segment_file_name;
 use serde_json::json;
 
-use crate::support::{dump, real_partition, verify_one};
+use crate::support::{dump, recorded_partition, verify_one};
 
 #[test]
-fn it_verifies_clean() {
-    let report = verify_one(&real_partition(), 0);
+fn the_recorded_segment_verifies_as_clean() {
+    let report = verify_one(&recorded_partition(), 0);
     let expected = json!({
-        "path": real_partition().join(segment_file_name(0)),
+        "path": recorded_partition().join(segment_file_name(0)),
         "verdict": "clean", "batches": 20, "messages": 1548, "first_offset": 0,
         "last_offset": 1547, "bytes": 705_197, "zero_tail": 0, "index": "ok",
         "findings": [], "faults": [], "level": "full",
@@ -23,9 +23,9 @@ fn it_verifies_clean() {
 }
 
 #[test]
-fn ls_counts_the_same() {
-    let ran =
-        dump([OsStr::new("ls"), OsStr::new("--wide"), real_partition().as_os_str()]).expect(0);
+fn ls_reports_the_recorded_segments_offsets_and_counts() {
+    let ran = dump([OsStr::new("ls"), OsStr::new("--wide"), recorded_partition().as_os_str()])
+        .expect_exit(0);
     let line = ran.out.lines().nth(1).expect("a line below the title");
     let words: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(words[..2], ["0", "1547"]);
@@ -36,8 +36,8 @@ fn ls_counts_the_same() {
 
 /// Whatever flags are combined, the lines are as many as what they stand for (kafka PR 4396).
 #[test]
-fn show_prints_all_of_it_with_any_flags() {
-    let partition = real_partition();
+fn show_prints_every_batch_or_message_with_any_flags() {
+    let partition = recorded_partition();
     for (flags, lines) in [
         (&[][..], 20),
         (&["--ndjson"][..], 20),
@@ -49,7 +49,7 @@ fn show_prints_all_of_it_with_any_flags() {
         (&["--limit", "0"][..], 0),
     ] {
         let args = ["show"].iter().chain(flags).map(OsStr::new).chain([partition.as_os_str()]);
-        let ran = dump(args).expect(0);
+        let ran = dump(args).expect_exit(0);
         assert_eq!(ran.out.lines().count(), lines, "{flags:?}");
         assert!(ran.err.is_empty(), "{ran:?}");
     }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use crate::support::{Scratch, Segment, dump, dump_with_input, real_log, vectors};
+use crate::support::{Scratch, Segment, dump, dump_with_input, recorded_log, vectors_dir};
 
 /// A schema that the program prints, compiled.
 struct Schema(boon::Schemas, boon::SchemaIndex);
@@ -14,33 +14,38 @@ impl Schema {
     fn of(output: &str) -> Schema {
         const ID: &str = "urn:corelog-dump:schema";
         let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
-        compiler.add_resource(ID, dump(["schema", output]).expect(0).json()).expect("a schema");
+        compiler
+            .add_resource(ID, dump(["schema", output]).expect_exit(0).json())
+            .expect("a schema");
         let index = compiler.compile(ID, &mut schemas).expect("a valid schema");
         Schema(schemas, index)
     }
 
     /// Why `value` is invalid, if it is.
-    fn refusal(&self, value: &Value) -> Option<String> {
+    fn validation_error(&self, value: &Value) -> Option<String> {
         self.0.validate(value, self.1).err().map(|error| format!("{error:#}"))
     }
 }
 
 /// Fails where `value` is not as the schema of `output` says.
-pub(crate) fn assert_fits(value: &Value, output: &str) {
+pub(crate) fn assert_matches_schema(value: &Value, output: &str) {
     thread_local!(static COMPILED: RefCell<HashMap<String, Schema>> = RefCell::default());
-    let refusal = COMPILED.with_borrow_mut(|compiled| {
-        compiled.entry(output.to_owned()).or_insert_with(|| Schema::of(output)).refusal(value)
+    let error = COMPILED.with_borrow_mut(|compiled| {
+        compiled
+            .entry(output.to_owned())
+            .or_insert_with(|| Schema::of(output))
+            .validation_error(value)
     });
-    if let Some(why) = refusal {
+    if let Some(why) = error {
         panic!("the output of {output} is not as its schema says: {why}\n{value}");
     }
 }
 
 #[test]
-fn the_validator_refuses_what_does_not_fit() {
+fn the_validator_rejects_invalid_documents() {
     let schema = Schema::of("verify");
     let good = json!({"schema": 1, "files": [], "partitions": [], "data": []});
-    assert_eq!(schema.refusal(&good), None);
+    assert_eq!(schema.validation_error(&good), None);
     for (name, value) in [
         ("schema", json!(2)),
         ("files", json!({})),
@@ -50,17 +55,17 @@ fn the_validator_refuses_what_does_not_fit() {
     ] {
         let mut bad = good.clone();
         bad[name] = value;
-        assert!(schema.refusal(&bad).is_some(), "{bad}");
+        assert!(schema.validation_error(&bad).is_some(), "{bad}");
     }
     for name in ["schema", "files", "partitions", "data"] {
         let mut bad = good.clone();
         bad.as_object_mut().expect("an object").remove(name);
-        assert!(schema.refusal(&bad).is_some(), "{bad}");
+        assert!(schema.validation_error(&bad).is_some(), "{bad}");
     }
 }
 
 /// A data directory with everything that an output can speak of.
-fn damaged_data() -> (Scratch, String) {
+fn damaged_data_dir() -> (Scratch, String) {
     let scratch = Scratch::new();
     let dir = "streams/0/topics/0/partitions/7";
     let mut first = Segment::new(7, 0, &[2, 3, 1]);
@@ -82,13 +87,13 @@ fn damaged_data() -> (Scratch, String) {
 }
 
 #[test]
-fn verify_is_as_its_schema_says() {
-    let (_scratch, path) = damaged_data();
+fn verify_output_matches_its_schema() {
+    let (_scratch, path) = damaged_data_dir();
     for level in ["layout", "batch", "full"] {
         let ran = dump(["verify", "--json", "--level", level, &path]);
         let document = ran.json();
-        assert_fits(&document, "verify");
-        let (files, about) = (&document["files"], &document["partitions"][0]);
+        assert_matches_schema(&document, "verify");
+        let (files, partition) = (&document["files"], &document["partitions"][0]);
         assert_eq!(files[0]["level"], level);
         // A payload's byte shows only where every frame's checksum is compared.
         let verdict = if level == "full" { "corrupt" } else { "clean" };
@@ -96,11 +101,11 @@ fn verify_is_as_its_schema_says() {
         assert_eq!(ran.code, Some(1), "the records are junk at every level");
         assert_eq!(files[1]["index"], "stale");
         let unchecked = ["checksums", "frame_checksums"];
-        let said = files[0]["not_checked"][0]["what"].as_str().unwrap_or("nothing");
-        assert_eq!(unchecked.contains(&said), level != "full", "{document}");
-        let words: Vec<_> = about["findings"].as_array().expect("a list").iter().collect();
-        assert_eq!(words.len(), 3, "{about}");
-        assert_eq!(about["ignored"].as_array().map(Vec::len), Some(1));
+        let reported = files[0]["not_checked"][0]["what"].as_str().unwrap_or("nothing");
+        assert_eq!(unchecked.contains(&reported), level != "full", "{document}");
+        let words: Vec<_> = partition["findings"].as_array().expect("a list").iter().collect();
+        assert_eq!(words.len(), 3, "{partition}");
+        assert_eq!(partition["ignored"].as_array().map(Vec::len), Some(1));
         assert_eq!(document["data"][0]["clock"]["state"], "damaged");
     }
     let holes = dump(["verify", "--json", &path]).json()["partitions"][0]["holes"].clone();
@@ -108,46 +113,55 @@ fn verify_is_as_its_schema_says() {
 }
 
 #[test]
-fn repair_and_index_are_as_their_schemas_say() {
-    let (_scratch, path) = damaged_data();
-    assert_fits(&dump(["index", "check", "--json", &path]).expect(1).json(), "index");
-    assert_fits(&dump(["index", "rebuild", "--json", &path]).expect(1).json(), "index");
-    let plan = dump(["repair", "--json", &path]).expect(1).json();
-    assert_fits(&plan, "repair");
+fn repair_and_index_output_match_their_schemas() {
+    let (_scratch, path) = damaged_data_dir();
+    assert_matches_schema(
+        &dump(["index", "check", "--json", &path]).expect_exit(1).json(),
+        "index",
+    );
+    assert_matches_schema(
+        &dump(["index", "rebuild", "--json", &path]).expect_exit(1).json(),
+        "index",
+    );
+    let plan = dump(["repair", "--json", &path]).expect_exit(1).json();
+    assert_matches_schema(&plan, "repair");
     assert_eq!(plan["partitions"][0]["applied"], false);
-    let done = dump(["repair", "--json", "--apply", &path]).expect(0).json();
-    assert_fits(&done, "repair");
+    let done = dump(["repair", "--json", "--apply", &path]).expect_exit(0).json();
+    assert_matches_schema(&done, "repair");
     assert_eq!(done["partitions"][0]["actions"], plan["partitions"][0]["actions"]);
     assert_eq!(done["partitions"][0]["applied"], true);
-    let again = dump(["repair", "--json", &path]).expect(0).json();
-    assert_fits(&again, "repair");
+    let again = dump(["repair", "--json", &path]).expect_exit(0).json();
+    assert_matches_schema(&again, "repair");
     assert_eq!(again["partitions"][0]["actions"], json!([]));
-    assert_fits(&dump(["index", "check", "--json", &path]).expect(0).json(), "index");
+    assert_matches_schema(
+        &dump(["index", "check", "--json", &path]).expect_exit(0).json(),
+        "index",
+    );
 }
 
 #[test]
-fn rows_are_as_their_schemas_say() {
+fn show_and_extract_rows_match_their_schemas() {
     let scratch = Scratch::new();
-    let path = scratch.file("00000000000000000000.log", &real_log());
+    let path = scratch.file("00000000000000000000.log", &recorded_log());
     let path = path.to_str().expect("UTF-8");
     for (args, output) in
         [(&["--ndjson"][..], "show-batch"), (&["--messages", "--ndjson"], "show-message")]
     {
-        let rows = dump([&["show"], args, &[path]].concat()).expect(0).lines();
+        let rows = dump([&["show"], args, &[path]].concat()).expect_exit(0).json_lines();
         assert!(rows.len() >= 20);
-        rows.iter().for_each(|row| assert_fits(row, output));
+        rows.iter().for_each(|row| assert_matches_schema(row, output));
     }
     for payload in ["text", "hex", "base64", "none"] {
         let args = ["extract", "--format", "ndjson", "--payload", payload, path];
-        let rows = dump(args).expect(0).lines();
+        let rows = dump(args).expect_exit(0).json_lines();
         assert!(rows.len() >= 20);
-        rows.iter().for_each(|row| assert_fits(row, "extract"));
+        rows.iter().for_each(|row| assert_matches_schema(row, "extract"));
     }
 }
 
 #[test]
-fn readings_are_as_their_schemas_say() {
-    let (_scratch, path) = damaged_data();
+fn ls_stats_hex_and_diff_output_match_their_schemas() {
+    let (_scratch, path) = damaged_data_dir();
     let log = format!("{path}/streams/0/topics/0/partitions/7/00000000000000000000.log");
     let other = format!("{path}/streams/0/topics/0/partitions/7/00000000000000000006.log");
     for (args, output) in [
@@ -160,13 +174,13 @@ fn readings_are_as_their_schemas_say() {
     ] {
         let ran = dump(args);
         assert!(ran.code < Some(2), "{args:?}: {ran:?}");
-        assert_fits(&ran.json(), output);
+        assert_matches_schema(&ran.json(), output);
     }
 }
 
 #[test]
-fn decoded_values_are_as_their_schema_says() {
-    let rows = std::fs::read_to_string(vectors().join("wire.jsonl")).expect("the vectors");
+fn decoded_values_match_their_schema() {
+    let rows = std::fs::read_to_string(vectors_dir().join("wire.jsonl")).expect("the vectors");
     let schema = Schema::of("decode");
     let mut by_type = std::collections::BTreeMap::<String, String>::new();
     for row in rows.lines() {
@@ -178,8 +192,10 @@ fn decoded_values_are_as_their_schema_says() {
     }
     assert_eq!(by_type.len(), 9);
     for (name, lines) in by_type {
-        for value in dump_with_input(["decode", &name], lines.as_bytes()).expect(0).lines() {
-            assert_eq!(schema.refusal(&value), None, "{name}: {value}");
+        for value in
+            dump_with_input(["decode", &name], lines.as_bytes()).expect_exit(0).json_lines()
+        {
+            assert_eq!(schema.validation_error(&value), None, "{name}: {value}");
         }
     }
 }

@@ -8,16 +8,16 @@ use corelog_format::{IndexEntry, segment_file_name};
 use corelog_testkit::{campaign_part, campaign_size};
 use serde_json::Value;
 
-use crate::support::{Ran, Scratch, Segment, batch, dump, real_partition};
+use crate::support::{RunOutput, Scratch, Segment, batch, dump, recorded_partition};
 
 /// `show --ndjson` with these flags.
-fn show(path: &Path, flags: &[&str]) -> Ran {
+fn show(path: &Path, flags: &[&str]) -> RunOutput {
     let args = ["show", "--ndjson"].iter().chain(flags).map(OsStr::new);
-    dump(args.chain([path.as_os_str()])).expect(0)
+    dump(args.chain([path.as_os_str()])).expect_exit(0)
 }
 
 fn messages(path: &Path, flags: &[&str]) -> Vec<Value> {
-    show(path, &[&["--messages"], flags].concat()).lines()
+    show(path, &[&["--messages"], flags].concat()).json_lines()
 }
 
 fn number(line: &Value, name: &str) -> u64 {
@@ -26,19 +26,19 @@ fn number(line: &Value, name: &str) -> u64 {
 
 #[test]
 fn offsets_are_half_open_and_choose_batches_by_overlap() {
-    let real = real_partition();
+    let real = recorded_partition();
     let all = messages(&real, &[]);
     for (flag, range) in
         [("10..20", 10..20), ("0..1", 0..1), ("1540..", 1540..1548), ("..3", 0..3), ("77", 77..78)]
     {
         let some = messages(&real, &["--offset", flag]);
         assert_eq!(some, all[range.clone()], "{flag}");
-        let batches = show(&real, &["--offset", flag]).lines();
+        let batches = show(&real, &["--offset", flag]).json_lines();
         let overlaps = |line: &&Value| {
             let first = number(line, "base_offset");
             first < range.end as u64 && first + number(line, "message_count") > range.start as u64
         };
-        let every = show(&real, &[]).lines();
+        let every = show(&real, &[]).json_lines();
         let expected: Vec<&Value> = every.iter().filter(overlaps).collect();
         assert_eq!(batches.iter().collect::<Vec<_>>(), expected, "{flag}");
     }
@@ -47,8 +47,8 @@ fn offsets_are_half_open_and_choose_batches_by_overlap() {
 }
 
 #[test]
-fn times_are_those_of_the_server() {
-    let real = real_partition();
+fn the_time_filter_uses_the_server_timestamp() {
+    let real = recorded_partition();
     let all = messages(&real, &[]);
     let times: Vec<u64> = all.iter().map(|line| number(line, "base_timestamp")).collect();
     let (from, to) = (times[300], times[900]);
@@ -64,8 +64,8 @@ fn times_are_those_of_the_server() {
 }
 
 #[test]
-fn ids_keys_and_payloads() {
-    let real = real_partition();
+fn id_key_and_grep_filters_select_the_matching_messages() {
+    let real = recorded_partition();
     let all = messages(&real, &["--payload", "hex"]);
     let id = all[5]["id"].as_str().expect("text");
     let by_id = messages(&real, &["--id", id, "--payload", "hex"]);
@@ -112,7 +112,7 @@ fn ids_keys_and_payloads() {
     let others = messages(&real, &["--not-grep", &pattern, "--payload", "hex"]);
     assert!(others.iter().all(|line| line["payload"] != payload));
     assert_eq!(found.len() + others.len(), 1548);
-    let batches = show(&real, &["--grep", &pattern]).lines();
+    let batches = show(&real, &["--grep", &pattern]).json_lines();
     let holds_700 = |line: &Value| {
         let first = number(line, "base_offset");
         (first..first + number(line, "message_count")).contains(&700)
@@ -122,7 +122,7 @@ fn ids_keys_and_payloads() {
 }
 
 #[test]
-fn payloads_in_every_shape() {
+fn payloads_are_printed_as_hex_base64_or_escaped_text() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[]);
     segment.push(0, &[b"a\x1b\xffz".to_vec(), Vec::new()]);
@@ -141,14 +141,14 @@ fn payloads_in_every_shape() {
             .into_iter()
             .chain([path.as_os_str()]),
     )
-    .expect(0);
+    .expect_exit(0);
     assert!(text.out.contains(r#" "a\u{1b}"#) && !text.out.contains('\u{1b}'), "{text:?}");
     let implied = ["show", "--payload", "text"].map(OsStr::new).into_iter();
-    assert_eq!(dump(implied.chain([path.as_os_str()])).expect(0).out, text.out);
+    assert_eq!(dump(implied.chain([path.as_os_str()])).expect_exit(0).out, text.out);
 }
 
 #[test]
-fn reverse_is_the_other_way_round_whatever_is_selected() {
+fn reverse_prints_the_same_rows_backwards_for_any_selection() {
     let scratch = Scratch::new();
     let mut next = 0;
     for batches in [&[3, 1, 4][..], &[1, 5], &[], &[9, 2, 6]] {
@@ -157,7 +157,7 @@ fn reverse_is_the_other_way_round_whatever_is_selected() {
         segment.write(&scratch, "p");
     }
     let ours = scratch.path().join("p");
-    for path in [ours, real_partition()] {
+    for path in [ours, recorded_partition()] {
         for flags in [
             &[][..],
             &["--messages"],
@@ -167,12 +167,15 @@ fn reverse_is_the_other_way_round_whatever_is_selected() {
             &["--messages", "--id", "7"],
             &["--time", "1700000000000003..", "--messages"],
         ] {
-            let forwards = show(&path, flags).lines();
-            let mut backwards = show(&path, &[flags, &["--reverse"]].concat()).lines();
+            let forwards = show(&path, flags).json_lines();
+            let mut backwards = show(&path, &[flags, &["--reverse"]].concat()).json_lines();
             // What is skipped and what is left out are counted from where it begins.
             let some =
                 show(&path, &[flags, &["--reverse", "--skip", "2", "--limit", "3"]].concat());
-            assert_eq!(some.lines(), backwards.iter().skip(2).take(3).cloned().collect::<Vec<_>>());
+            assert_eq!(
+                some.json_lines(),
+                backwards.iter().skip(2).take(3).cloned().collect::<Vec<_>>()
+            );
             backwards.reverse();
             assert_eq!(forwards, backwards, "{flags:?}");
         }
@@ -180,27 +183,27 @@ fn reverse_is_the_other_way_round_whatever_is_selected() {
 }
 
 #[test]
-fn damage_is_said_once_in_reverse_as_well() {
+fn damage_is_reported_once_in_reverse_order() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[2, 2, 2, 2]);
     segment.bytes[segment.batches[1].start + 300] ^= 1;
     let path = segment.write(&scratch, "p");
     let args = ["show", "--ndjson", "--messages", "--reverse"].map(OsStr::new);
-    let ran = dump(args.into_iter().chain([path.as_os_str()])).expect(1);
-    let offsets: Vec<u64> = ran.lines().iter().map(|line| number(line, "offset")).collect();
+    let ran = dump(args.into_iter().chain([path.as_os_str()])).expect_exit(1);
+    let offsets: Vec<u64> = ran.json_lines().iter().map(|line| number(line, "offset")).collect();
     assert_eq!(offsets, [7, 6, 5, 4, 1, 0]);
     assert_eq!(ran.err.matches("damage at").count(), 1, "{ran:?}");
 }
 
 /// A log of 40 batches, of which one holds whole batches in its payloads (as a mirror's log does)
 /// that even go on where the log does; and the entries that name those.
-struct Mirror {
+struct MirrorLog {
     segment: Segment,
-    inner: Vec<IndexEntry>,
+    embedded_entries: Vec<IndexEntry>,
 }
 
-impl Mirror {
-    fn new() -> Mirror {
+impl MirrorLog {
+    fn new() -> MirrorLog {
         let mut segment = Segment::new(5, 0, &[3; 20]);
         let outer = segment.next_offset;
         let time = segment.last_timestamp;
@@ -216,7 +219,7 @@ impl Mirror {
         segment.push(5, &[b"x".to_vec(), b"y".to_vec(), b"z".to_vec(), chain.clone()]);
         let inside = segment.bytes.len() - chain.len();
         assert!(inside > position);
-        let inner = starts
+        let embedded_entries = starts
             .iter()
             .zip(0..)
             .map(|((at, base_offset), number)| IndexEntry {
@@ -228,29 +231,29 @@ impl Mirror {
         for _ in 0..20 {
             segment.push(5, &[b"behind".to_vec(), b"it".to_vec()]);
         }
-        Mirror { segment, inner }
+        MirrorLog { segment, embedded_entries }
     }
 }
 
 /// Whatever stands in an index, every question has the answer that it has without one.
 #[test]
-fn a_lying_index_hides_nothing() {
-    let Mirror { segment, inner } = Mirror::new();
-    let honest = segment.index.clone();
+fn an_incorrect_index_does_not_change_query_results() {
+    let MirrorLog { segment, embedded_entries } = MirrorLog::new();
+    let correct = segment.index.clone();
     let changed = |change: &dyn Fn(&mut Vec<IndexEntry>)| {
-        let mut entries = honest.clone();
+        let mut entries = correct.clone();
         change(&mut entries);
         entries
     };
     let each =
         |change: &dyn Fn(&mut IndexEntry)| changed(&|entries| entries.iter_mut().for_each(change));
-    let lies = [
-        ("honest", honest.clone()),
-        ("every third", honest.iter().step_by(3).copied().collect()),
-        ("one inside a payload", changed(&|e| e[20] = inner[2])),
-        ("all inside a payload", inner.clone()),
-        ("honest, then inside", [&honest[..18], &inner].concat()),
-        ("inside, then honest", [&inner, &honest[21..]].concat()),
+    let indexes = [
+        ("honest", correct.clone()),
+        ("every third", correct.iter().step_by(3).copied().collect()),
+        ("one inside a payload", changed(&|e| e[20] = embedded_entries[2])),
+        ("all inside a payload", embedded_entries.clone()),
+        ("honest, then inside", [&correct[..18], &embedded_entries].concat()),
+        ("inside, then honest", [&embedded_entries, &correct[21..]].concat()),
         ("positions up", each(&|e| e.position += 1)),
         ("positions down", each(&|e| e.position = e.position.saturating_sub(256))),
         ("offsets down", each(&|e| e.base_offset = e.base_offset.saturating_sub(3))),
@@ -280,46 +283,46 @@ fn a_lying_index_hides_nothing() {
     let log = scratch.file(&format!("partitions/5/{name}"), &segment.bytes);
     // A manifest that says that all is ours lets times be looked up as well.
     scratch.file("partitions/5/manifest", &segment.manifest_at(0));
-    let questions = questions(&segment);
+    let queries = build_queries(&segment);
     fs::write(log.with_extension("index"), b"").expect("written");
-    let answers: Vec<String> = questions.iter().map(|q| ask(&log, q)).collect();
-    assert!(answers.iter().any(|answer| answer.is_empty()) && answers[0].lines().count() > 60);
+    let results: Vec<String> = queries.iter().map(|q| run_query(&log, q)).collect();
+    assert!(results.iter().any(|result| result.is_empty()) && results[0].lines().count() > 60);
     let stride = campaign_size(3, 1);
-    for (turn, (lie, entries)) in lies.into_iter().enumerate() {
+    for (case_number, (case, entries)) in indexes.into_iter().enumerate() {
         let bytes: Vec<u8> = entries.iter().flat_map(IndexEntry::encode).collect();
         fs::write(log.with_extension("index"), bytes).expect("written");
-        let first = (turn + campaign_part(stride)) % stride;
-        let asked = questions.iter().zip(&answers).skip(first).step_by(stride);
-        for (question, answer) in asked {
-            assert_eq!(&ask(&log, question), answer, "{lie}: {question:?}");
+        let first = (case_number + campaign_part(stride)) % stride;
+        let sampled = queries.iter().zip(&results).skip(first).step_by(stride);
+        for (query, result) in sampled {
+            assert_eq!(&run_query(&log, query), result, "{case}: {query:?}");
         }
     }
 }
 
-fn ask(log: &Path, question: &[String]) -> String {
+fn run_query(log: &Path, query: &[String]) -> String {
     let flags = ["show", "--ndjson", "--messages"].map(OsStr::new).into_iter();
-    dump(flags.chain(question.iter().map(OsStr::new)).chain([log.as_os_str()])).expect(0).out
+    dump(flags.chain(query.iter().map(OsStr::new)).chain([log.as_os_str()])).expect_exit(0).out
 }
 
-fn questions(segment: &Segment) -> Vec<Vec<String>> {
-    let mut questions = vec![vec!["--reverse".to_string()]];
+fn build_queries(segment: &Segment) -> Vec<Vec<String>> {
+    let mut queries = vec![vec!["--reverse".to_string()]];
     let offsets = [0, 1, 3, 50, 52, 53, 55, 58, 59, 60, 61, 63, 64, 65, 66, 90, 102, 103, 104, 200];
     for offset in offsets {
-        questions.push(vec!["--offset".into(), format!("{offset}")]);
-        questions.push(vec!["--offset".into(), format!("..{offset}"), "--reverse".into()]);
+        queries.push(vec!["--offset".into(), format!("{offset}")]);
+        queries.push(vec!["--offset".into(), format!("..{offset}"), "--reverse".into()]);
     }
     for number in [0, 1, 17, 19, 20, 21, 22, 39, 40] {
         let time = segment.index.get(number).map_or(u64::MAX, |entry| entry.base_timestamp);
-        questions.push(vec!["--time".into(), format!("{time}..")]);
-        questions.push(vec!["--time".into(), format!("..{time}"), "--reverse".into()]);
+        queries.push(vec!["--time".into(), format!("{time}..")]);
+        queries.push(vec!["--time".into(), format!("..{time}"), "--reverse".into()]);
     }
-    questions
+    queries
 }
 
 /// The reference server's clock may go back: its index is not asked for times, and nothing is left
 /// out behind a batch that is later than what was asked for.
 #[test]
-fn time_that_went_back_hides_nothing() {
+fn the_time_filter_finds_batches_with_unordered_timestamps() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[]);
     for time in [100, 300, 50, 200, 400] {
@@ -336,8 +339,8 @@ fn time_that_went_back_hides_nothing() {
 }
 
 #[test]
-fn what_cannot_be_asked_is_a_usage_error() {
-    let real = real_partition();
+fn an_invalid_flag_value_is_a_usage_error() {
+    let real = recorded_partition();
     for flags in [
         ["--offset", "9..3"],
         ["--offset", "x"],
@@ -350,18 +353,18 @@ fn what_cannot_be_asked_is_a_usage_error() {
         ["--color", "blue"],
     ] {
         let args = ["show"].iter().chain(&flags).map(OsStr::new).chain([real.as_os_str()]);
-        let ran = dump(args).expect(2);
+        let ran = dump(args).expect_exit(2);
         assert!(ran.out.is_empty() && ran.err.contains(flags[0]), "{ran:?}");
     }
 }
 
 /// Colours on demand, never in a pipe by themselves.
 #[test]
-fn colours() {
-    let real = real_partition();
+fn piped_output_is_coloured_only_on_request() {
+    let real = recorded_partition();
     let coloured = |flags: &[&str]| {
         let args = ["show", "--limit", "1"].iter().chain(flags).map(OsStr::new);
-        dump(args.chain([real.as_os_str()])).expect(0).out.contains('\u{1b}')
+        dump(args.chain([real.as_os_str()])).expect_exit(0).out.contains('\u{1b}')
     };
     assert!(!coloured(&[]));
     assert!(coloured(&["--color", "always"]));

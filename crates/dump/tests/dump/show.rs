@@ -6,10 +6,10 @@ use corelog_format::{BatchBuilder, HeaderValue, Message, admit, segment_file_nam
 use serde_json::json;
 
 use crate::names::run;
-use crate::support::{Scratch, Segment, dump, real_log};
+use crate::support::{Scratch, Segment, dump, recorded_log};
 
 #[test]
-fn the_lines_of_a_batch_and_of_its_messages() {
+fn batch_and_message_lines_have_the_expected_fields() {
     let scratch = Scratch::new();
     let mut builder = BatchBuilder::new();
     let headers = [("k", HeaderValue::Uint8(7)), ("text", HeaderValue::String("a\u{1b}[0m"))];
@@ -22,7 +22,7 @@ fn the_lines_of_a_batch_and_of_its_messages() {
     let path = scratch.file(&segment_file_name(50), &bytes);
     let path = path.to_str().expect("UTF-8");
 
-    let batch = dump(["show", "--ndjson", path]).expect(0).lines();
+    let batch = dump(["show", "--ndjson", path]).expect_exit(0).json_lines();
     let checksum = u64::from_le_bytes(bytes[40..48].try_into().expect("eight bytes"));
     let expected = json!({
         "schema": 1, "path": path, "position": 0, "partition_id": 3, "base_offset": 50,
@@ -31,8 +31,8 @@ fn the_lines_of_a_batch_and_of_its_messages() {
     });
     assert_eq!(batch, [expected]);
 
-    let messages = dump(["show", "--ndjson", "--messages", path]).expect(0).lines();
-    let place =
+    let messages = dump(["show", "--ndjson", "--messages", path]).expect_exit(0).json_lines();
+    let common_fields =
         json!({"schema": 1, "partition_id": 3, "batch_position": 0, "base_timestamp": 5_000_000});
     let mut expected = [
         json!({
@@ -48,65 +48,65 @@ fn the_lines_of_a_batch_and_of_its_messages() {
         }),
     ];
     for message in &mut expected {
-        for (name, value) in place.as_object().expect("an object") {
+        for (name, value) in common_fields.as_object().expect("an object") {
             message[name] = value.clone();
         }
     }
     assert_eq!(messages, expected);
 
     // For people: times as dates, and nothing that drives a terminal.
-    let text = dump(["show", "--messages", path]).expect(0).out;
+    let text = dump(["show", "--messages", path]).expect_exit(0).out;
     assert!(text.starts_with("offset 50 time 1970-01-01T00:00:05.000000Z "), "{text}");
     assert!(text.contains("\"k\"=7") && !text.contains('\u{1b}'), "{text}");
 }
 
 #[test]
-fn damage_is_said_and_passed() {
+fn damage_is_reported_and_skipped() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[3, 3, 3, 3]);
     segment.bytes[segment.batches[1].start + 300] ^= 1;
     let path = segment.write(&scratch, "p");
     let path = path.to_str().expect("UTF-8");
-    let ran = dump(["show", "--ndjson", "--messages", path]).expect(1);
+    let ran = dump(["show", "--ndjson", "--messages", path]).expect_exit(1);
     let offsets: Vec<u64> =
-        ran.lines().iter().map(|line| line["offset"].as_u64().expect("a number")).collect();
+        ran.json_lines().iter().map(|line| line["offset"].as_u64().expect("a number")).collect();
     assert_eq!(offsets, [0, 1, 2, 6, 7, 8, 9, 10, 11]);
     let damage = format!("damage at {}", segment.batches[1].start);
     assert!(ran.err.contains(path) && ran.err.contains(&damage), "{ran:?}");
     // What stands before the damage is shown without ever meeting it.
-    assert!(dump(["show", "--messages", "--limit", "3", path]).expect(0).err.is_empty());
+    assert!(dump(["show", "--messages", "--limit", "3", path]).expect_exit(0).err.is_empty());
 }
 
 /// 64 MiB of segment through an address space of 32 MiB: what is shown does not stay in memory.
 #[test]
 fn memory_does_not_grow_with_the_file() {
     let scratch = Scratch::new();
-    let one = real_log();
+    let one = recorded_log();
     let mut segment = Segment::new(0, 0, &[]);
     while segment.bytes.len() < 64 << 20 {
         let payloads: Vec<Vec<u8>> = one.chunks(60_000).take(8).map(<[u8]>::to_vec).collect();
         segment.push(0, &payloads);
     }
     let path = segment.write(&scratch, "p");
-    for verb in ["show", "verify", "ls"] {
+    for command in ["show", "verify", "ls"] {
         // Of writable memory, which leaves out the program's code; verify's threads have stacks as well.
-        let limit = if verb == "verify" { 57_344 } else { 24_576 };
+        let limit = if command == "verify" { 57_344 } else { 24_576 };
         let script = format!("ulimit -d {limit} && exec \"$@\"");
         let output = Command::new("sh")
-            .args(["-c", &script, "sh", env!("CARGO_BIN_EXE_corelog-dump"), verb])
+            .args(["-c", &script, "sh", env!("CARGO_BIN_EXE_corelog-dump"), command])
             .arg(&path)
             .args(["--no-mmap"])
             .output()
             .expect("it runs");
         let err = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{verb}: {:?} {err}", output.status);
+        assert!(output.status.success(), "{command}: {:?} {err}", output.status);
         let lines = String::from_utf8_lossy(&output.stdout).replace(":\n", ":").lines().count();
-        let expected = match verb {
+        let expected = match command {
             "show" => segment.batches.len(),
             "verify" => 1,
             _ => 2,
         };
-        assert_eq!(lines, expected, "{verb}");
+        assert_eq!(lines, expected, "{command}");
     }
 }
 
@@ -127,12 +127,12 @@ fn tail_gives_the_last_selected_messages_of_all_partitions_oldest_first() {
     ] {
         let follow = format!("follow --json --limit {}", expected.len());
         for command in ["show --ndjson", "extract --format ndjson", &follow] {
-            let rows = run(&scratch, &format!("{command} {flags}")).expect(0).lines();
+            let rows = run(&scratch, &format!("{command} {flags}")).expect_exit(0).json_lines();
             let offsets = Vec::from_iter(rows.iter().map(|row| row["offset"].as_u64().unwrap()));
             assert_eq!(offsets, expected, "{command} {flags}");
         }
     }
     for refused in ["show --tail 1 --reverse", "follow --tail 1 --from 0", "stats --tail 1"] {
-        assert!(run(&scratch, refused).expect(2).err.contains("--tail"));
+        assert!(run(&scratch, refused).expect_exit(2).err.contains("--tail"));
     }
 }

@@ -4,18 +4,18 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::support::{Scratch, Segment, dump, real_partition};
+use crate::support::{Scratch, Segment, dump, recorded_partition};
 
 /// Runs `corelog-dump ARGS` (`REAL` and `OURS` stand for the recorded partition and for one of
 /// ours) and compares what it printed, its messages and its exit code with the file of this name.
-fn snapshot(name: &str, ours: &Path, args: &[&str]) {
-    let real = real_partition();
-    let place = |arg: &&str| match *arg {
+fn assert_snapshot(name: &str, ours: &Path, args: &[&str]) {
+    let real = recorded_partition();
+    let substitute = |arg: &&str| match *arg {
         "REAL" => real.clone().into_os_string(),
         "OURS" => ours.as_os_str().to_os_string(),
         arg => arg.into(),
     };
-    let ran = dump(args.iter().map(place));
+    let ran = dump(args.iter().map(substitute));
     let mut text = format!("$ corelog-dump {}\n{}", args.join(" "), ran.out);
     for line in ran.err.lines() {
         text.push_str(&format!("stderr: {line}\n"));
@@ -37,7 +37,7 @@ fn snapshot(name: &str, ours: &Path, args: &[&str]) {
 }
 
 /// Two segments: the first sealed, the second with zeros behind its last batch.
-fn ours(scratch: &Scratch) -> PathBuf {
+fn write_generated_partition(scratch: &Scratch) -> PathBuf {
     let first = Segment::new(4, 0, &[1, 2, 3]);
     first.write(scratch, "partitions/4");
     let mut second = Segment::new(4, first.next_offset, &[2]);
@@ -47,7 +47,7 @@ fn ours(scratch: &Scratch) -> PathBuf {
 }
 
 #[test]
-fn of_the_real_segment() {
+fn output_for_the_recorded_segment_matches_the_snapshots() {
     let none = Path::new("/nowhere");
     let commands: [(&str, &[&str]); 14] = [
         ("real-ls", &["ls", "REAL"]),
@@ -69,14 +69,14 @@ fn of_the_real_segment() {
         ("real-diff", &["diff", "REAL", "REAL"]),
     ];
     for (name, args) in commands {
-        snapshot(name, none, args);
+        assert_snapshot(name, none, args);
     }
 }
 
 #[test]
-fn of_ours() {
+fn output_for_a_generated_partition_matches_the_snapshots() {
     let scratch = Scratch::new();
-    let ours = ours(&scratch);
+    let ours = write_generated_partition(&scratch);
     let commands: [(&str, &[&str]); 8] = [
         ("ours-ls", &["ls", "OURS"]),
         ("ours-ls-json", &["ls", "--json", "OURS"]),
@@ -88,12 +88,12 @@ fn of_ours() {
         ("ours-hex-nothing", &["hex", "--offset", "99", "OURS"]),
     ];
     for (name, args) in commands {
-        snapshot(name, &ours, args);
+        assert_snapshot(name, &ours, args);
     }
 }
 
 #[test]
-fn of_a_damaged_segment() {
+fn output_for_a_damaged_segment_matches_the_snapshots() {
     let scratch = Scratch::new();
     let mut segment = Segment::new(4, 0, &[1, 2, 3]);
     segment.bytes[segment.batches[1].start + 300] ^= 1;
@@ -106,14 +106,14 @@ fn of_a_damaged_segment() {
         ("damaged-extract", &["extract", "--format", "ndjson", "--payload", "none", "OURS"]),
     ];
     for (name, args) in commands {
-        snapshot(name, &ours, args);
+        assert_snapshot(name, &ours, args);
     }
 }
 
 #[test]
-fn of_the_help() {
+fn help_texts_match_the_snapshots() {
     for command in ["ls", "show", "follow", "hex", "stats", "diff", "extract"] {
-        snapshot(&format!("help-{command}"), Path::new("/nowhere"), &[command, "--help"]);
+        assert_snapshot(&format!("help-{command}"), Path::new("/nowhere"), &[command, "--help"]);
         let help = dump([command, "--help"]).out;
         assert!(help.contains("Example: corelog-dump"), "{command}");
     }

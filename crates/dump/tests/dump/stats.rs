@@ -2,18 +2,19 @@
 
 use serde_json::Value;
 
-use crate::support::{Scratch, Segment, dump, real_partition, with_path};
+use crate::support::{Scratch, Segment, dump, recorded_partition, with_path};
 
 fn numbers(lines: &[Value], name: &str) -> Vec<u64> {
     lines.iter().map(|line| line[name].as_u64().expect("a number")).collect()
 }
 
 #[test]
-fn figures_agree_with_what_is_shown() {
-    let real = real_partition();
-    let stats = dump(with_path(&["stats", "--json"], &real)).expect(0).json();
-    let batches = dump(with_path(&["show", "--ndjson"], &real)).expect(0).lines();
-    let messages = dump(with_path(&["show", "--ndjson", "--messages"], &real)).expect(0).lines();
+fn statistics_agree_with_the_output_of_show() {
+    let real = recorded_partition();
+    let stats = dump(with_path(&["stats", "--json"], &real)).expect_exit(0).json();
+    let batches = dump(with_path(&["show", "--ndjson"], &real)).expect_exit(0).json_lines();
+    let messages =
+        dump(with_path(&["show", "--ndjson", "--messages"], &real)).expect_exit(0).json_lines();
     assert_eq!((&stats["schema"], &stats["batches"]), (&1.into(), &20.into()));
     assert_eq!((&stats["messages"], &stats["bytes"]), (&1548.into(), &705_197.into()));
     assert_eq!((&stats["first_offset"], &stats["last_offset"]), (&0.into(), &1547.into()));
@@ -62,10 +63,10 @@ fn figures_agree_with_what_is_shown() {
 }
 
 #[test]
-fn a_selection_counts_what_it_selects() {
-    let real = real_partition();
+fn statistics_count_only_the_selected_messages() {
+    let real = recorded_partition();
     let stats = |flags: &[&str]| {
-        dump(with_path(&[&["stats", "--json"], flags].concat(), &real)).expect(0).json()
+        dump(with_path(&[&["stats", "--json"], flags].concat(), &real)).expect_exit(0).json()
     };
     let some = stats(&["--offset", "10..20"]);
     assert_eq!((&some["messages"], &some["batches"]), (&10.into(), &1.into()));
@@ -75,12 +76,12 @@ fn a_selection_counts_what_it_selects() {
 }
 
 #[test]
-fn a_drawing_is_written_once_and_over_nothing() {
+fn the_svg_chart_is_written_and_never_overwrites_a_file() {
     let scratch = Scratch::new();
     let log = Segment::new(0, 0, &[1, 2, 3, 4]).write(&scratch, "p");
     let svg = scratch.path().join("out.svg");
     let name = svg.to_str().expect("UTF-8");
-    dump(with_path(&["stats", "--svg", name], &log)).expect(0);
+    dump(with_path(&["stats", "--svg", name], &log)).expect_exit(0);
     let drawing = std::fs::read_to_string(&svg).expect("written");
     assert!(drawing.starts_with("<svg ") && drawing.ends_with("</svg>\n"));
     assert_eq!(drawing.matches("<rect").count(), drawing.matches("</title></rect>").count() + 1);
@@ -89,11 +90,13 @@ fn a_drawing_is_written_once_and_over_nothing() {
     for label in ["batches", "messages", "throughput", "server time (UTC)", "0", "22:13:20.000"] {
         assert!(drawing.contains(&format!(">{label}</text>")), "no axis label {label}");
     }
-    assert_eq!(dump(with_path(&["stats", "--svg", "-"], &log)).expect(0).out, drawing);
+    assert_eq!(dump(with_path(&["stats", "--svg", "-"], &log)).expect_exit(0).out, drawing);
     // Neither over a drawing nor, by a slip, over a segment.
     let before = std::fs::read(&log).expect("read");
     for path in [name, log.to_str().expect("UTF-8")] {
-        assert!(dump(with_path(&["stats", "--svg", path], &log)).expect(2).err.contains("create"));
+        assert!(
+            dump(with_path(&["stats", "--svg", path], &log)).expect_exit(2).err.contains("create")
+        );
     }
     assert_eq!(std::fs::read(&log).expect("read"), before);
     assert_eq!(std::fs::read_to_string(&svg).expect("read"), drawing);

@@ -36,20 +36,20 @@ impl Scratch {
 
 /// What a run of the binary left.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct RunOutput {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl Ran {
+impl RunOutput {
     /// Standard output as one JSON value.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|e| panic!("{e}: {self:?}"))
     }
 
     /// Standard output as one JSON value on each line.
-    pub(crate) fn lines(&self) -> Vec<Value> {
+    pub(crate) fn json_lines(&self) -> Vec<Value> {
         let parse = |line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"));
         self.out.lines().map(parse).collect()
     }
@@ -60,7 +60,7 @@ impl Ran {
     }
 
     /// That the run ended with `code` and told people so in words, not in a panic.
-    pub(crate) fn expect(self, code: i32) -> Ran {
+    pub(crate) fn expect_exit(self, code: i32) -> RunOutput {
         assert_eq!(self.code, Some(code), "{self:?}");
         assert!(!self.err.contains("panicked"), "{self:?}");
         self
@@ -81,7 +81,7 @@ pub(crate) fn with_path<'a>(args: &[&'a str], path: &'a Path) -> Vec<&'a OsStr> 
 }
 
 /// Runs the binary without input.
-pub(crate) fn dump<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Ran {
+pub(crate) fn dump<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> RunOutput {
     dump_with_input(args, b"")
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn dump<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Ran {
 pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
     args: impl IntoIterator<Item = A>,
     input: &[u8],
-) -> Ran {
+) -> RunOutput {
     let mut child = binary()
         .args(args)
         .stdin(Stdio::piped())
@@ -103,7 +103,7 @@ pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
     let feeder = std::thread::spawn(move || stdin.write_all(&input));
     let output = child.wait_with_output().expect("it ends");
     let _ = feeder.join().expect("the feeder ends");
-    Ran {
+    RunOutput {
         code: output.status.code(),
         // Only raw batches are no text.
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -112,7 +112,7 @@ pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
 }
 
 /// For each log that a running program has open, whether it is open with O_DIRECT.
-pub(crate) fn logs_are_direct(child: &Child) -> Vec<bool> {
+pub(crate) fn direct_flags_of_open_logs(child: &Child) -> Vec<bool> {
     let proc = PathBuf::from(format!("/proc/{}", child.id()));
     let mut all = Vec::new();
     for fd in fs::read_dir(proc.join("fd")).into_iter().flatten().flatten() {
@@ -131,7 +131,7 @@ pub(crate) fn logs_are_direct(child: &Child) -> Vec<bool> {
 /// Runs `verify --json` on a path, mapped and with pread, and gives both runs' one answer.
 pub(crate) fn verify(path: &Path, code: i32) -> Vec<Value> {
     let path = path.as_os_str();
-    let mapped = dump([OsStr::new("verify"), OsStr::new("--json"), path]).expect(code);
+    let mapped = dump([OsStr::new("verify"), OsStr::new("--json"), path]).expect_exit(code);
     let read = dump(["verify", "--json", "--no-mmap"].map(OsStr::new).into_iter().chain([path]));
     assert_eq!(mapped.out, read.out);
     let document = mapped.json();
@@ -246,16 +246,16 @@ fn payload(i: u32, count: u32) -> Vec<u8> {
 }
 
 /// The recorded segment of the reference server.
-pub(crate) fn real_partition() -> PathBuf {
-    vectors().join("iggy-0.11/partition-0")
+pub(crate) fn recorded_partition() -> PathBuf {
+    vectors_dir().join("iggy-0.11/partition-0")
 }
 
 /// The bytes of its log.
-pub(crate) fn real_log() -> Vec<u8> {
-    fs::read(real_partition().join(segment_file_name(0))).expect("the recorded segment")
+pub(crate) fn recorded_log() -> Vec<u8> {
+    fs::read(recorded_partition().join(segment_file_name(0))).expect("the recorded segment")
 }
 
 /// The vectors that this repository carries.
-pub(crate) fn vectors() -> PathBuf {
+pub(crate) fn vectors_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../format/tests/vectors")
 }

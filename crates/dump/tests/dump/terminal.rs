@@ -12,7 +12,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use crate::support::{Scratch, batch, binary, dump};
 
 /// Longer than a GiB, so that there is something to wait for.
-const LONG: u64 = 3 << 30;
+const LONG_LOG_BYTES: u64 = 3 << 30;
 const PAYLOAD_BYTES: usize = 1 << 20;
 
 /// Batches of one message of zeros each, which the file system need not store.
@@ -22,12 +22,12 @@ fn long_log(scratch: &Scratch) -> PathBuf {
     let one = batch(0, 0, 1, &[vec![0; PAYLOAD_BYTES]]);
     let mut admitted = admit(&one).expect("our own");
     let len = one.len() as u64;
-    for number in 0..LONG / len {
+    for number in 0..LONG_LOG_BYTES / len {
         let header = admitted.stamp(0, number, 1 + number);
         let front = [&header, &one[header.len()..header.len() + 48]].concat();
         file.write_all_at(&front, number * len).expect("written");
     }
-    file.set_len(LONG / len * len).expect("sparse");
+    file.set_len(LONG_LOG_BYTES / len * len).expect("sparse");
     path
 }
 
@@ -50,7 +50,7 @@ fn read_terminal(mut master: File) -> String {
 
 #[test]
 fn batches_and_messages_fit_a_terminal_and_scripts_get_every_field() {
-    let (scratch, _engine) = crate::names::written(true);
+    let (scratch, _engine) = crate::names::populated_engine(true);
     let on_terminal = |words: &str| {
         let (master, terminal) = open_terminal();
         let words = words.split(' ').chain(["--color", "never"]);
@@ -68,7 +68,7 @@ fn batches_and_messages_fit_a_terminal_and_scripts_get_every_field() {
 }
 
 #[test]
-fn progress_is_shown_on_a_terminal_and_taken_away_again() {
+fn progress_is_shown_on_a_terminal_and_then_cleared() {
     let scratch = Scratch::new();
     let path = long_log(&scratch);
     let (master, terminal) = open_terminal();
@@ -88,6 +88,6 @@ fn progress_is_shown_on_a_terminal_and_taken_away_again() {
     assert!(shown.contains(" % of ") && shown.contains("/s"), "{shown:?}");
     assert!(!out.contains(" % of ") && out.contains("\"verdict\":\"clean\""), "{out:?}");
     // Where it is none nobody is told anything.
-    let ran = dump(["verify", path.to_str().expect("UTF-8")]).expect(0);
+    let ran = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(0);
     assert_eq!(ran.err, "");
 }

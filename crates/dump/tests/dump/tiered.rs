@@ -7,8 +7,8 @@ use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_format::{FileKind, SLOT_LEN, TieredManifest, gap_file_name, segment_file_name};
 use serde_json::json;
 
-use crate::bucket::unpack;
-use crate::schema::assert_fits;
+use crate::bucket::unpack_tiered_fixture;
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, dump, with_path};
 
 fn manifest(dir: &Path) -> TieredManifest {
@@ -17,8 +17,8 @@ fn manifest(dir: &Path) -> TieredManifest {
 }
 
 /// The partition, evicted up to `local_start`, with the published segment `base` on disk.
-fn partition(local_start: u64, base: u64) -> (Scratch, PathBuf) {
-    let (scratch, bucket) = unpack();
+fn evicted_partition(local_start: u64, base: u64) -> (Scratch, PathBuf) {
+    let (scratch, bucket) = unpack_tiered_fixture();
     let dir = scratch.path().join("closed/streams/0/topics/0/partitions/0");
     let mut manifest = manifest(&dir);
     manifest.local.first_offset = local_start;
@@ -30,68 +30,70 @@ fn partition(local_start: u64, base: u64) -> (Scratch, PathBuf) {
     (scratch, dir)
 }
 
-fn flip(path: &Path) {
+fn flip_last_byte(path: &Path) {
     let mut bytes = fs::read(path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(path, bytes).unwrap();
 }
 
 #[test]
-fn evicted_offsets_are_reported_and_the_files_of_a_repair_are_known() {
-    let (_scratch, dir) = partition(4, 4);
+fn evicted_offsets_are_reported_and_tier_repair_files_are_recognised() {
+    let (_scratch, dir) = evicted_partition(4, 4);
     let fork = Fork { offset: 8, epoch: 1 }.file_name();
     for name in [&fork, "repair.tmp", "00000000000000000004.repaired"] {
         fs::write(dir.join(name), "").unwrap();
     }
-    let ran = dump(with_path(&["verify"], &dir)).expect(0);
+    let ran = dump(with_path(&["verify"], &dir)).expect_exit(0);
     assert!(ran.out.contains("offsets 0 to 3 only in the bucket") && ran.err.is_empty(), "{ran:?}");
-    let document = dump(with_path(&["verify", "--json"], &dir)).expect(0).json();
-    assert_fits(&document, "verify");
+    let document = dump(with_path(&["verify", "--json"], &dir)).expect_exit(0).json();
+    assert_matches_schema(&document, "verify");
     assert_eq!(document["partitions"][0]["bucket_only"], json!({"from": 0, "to": 4}));
-    flip(&dir.join(MANIFEST_COPY_FILE));
-    assert!(dump(with_path(&["verify"], &dir)).expect(1).out.contains("tier-manifest is damaged"));
+    flip_last_byte(&dir.join(MANIFEST_COPY_FILE));
+    assert!(
+        dump(with_path(&["verify"], &dir)).expect_exit(1).out.contains("tier-manifest is damaged")
+    );
 }
 
 #[test]
-fn published_messages_are_given_up_only_on_request() {
+fn repair_accepts_the_loss_of_published_messages_only_on_request() {
     let remove: fn(&Path) = |path| fs::remove_file(path).unwrap();
     for (damage, has_copy, lost, text) in [
         (remove, true, 4..8, "offsets 4 to 7 are in the bucket"),
-        (flip, true, 7..8, "offsets 7 to 7 are in the bucket"),
-        (flip, false, 7..8, "offsets 7 to 7 may be in the bucket"),
+        (flip_last_byte, true, 7..8, "offsets 7 to 7 are in the bucket"),
+        (flip_last_byte, false, 7..8, "offsets 7 to 7 may be in the bucket"),
     ] {
-        let (_scratch, dir) = partition(4, 4);
+        let (_scratch, dir) = evicted_partition(4, 4);
         damage(&dir.join(segment_file_name(4)));
         if !has_copy {
             remove(&dir.join(MANIFEST_COPY_FILE));
         }
         for command in [&["verify"][..], &["repair"], &["repair", "--apply"]] {
-            let out = dump(with_path(command, &dir)).expect(1).out;
+            let out = dump(with_path(command, &dir)).expect_exit(1).out;
             assert!(out.matches(text).count() == 1 && out.contains("--tier"), "{out}");
         }
         let gap = dir.join(gap_file_name(&lost));
         assert!(!gap.exists() && !dir.join("quarantine").exists());
-        dump(with_path(&["repair", "--apply", "--ignore-bucket"], &dir)).expect(0);
+        dump(with_path(&["repair", "--apply", "--ignore-bucket"], &dir)).expect_exit(0);
         assert!(gap.exists());
-        dump(with_path(&["repair"], &dir)).expect(0);
+        dump(with_path(&["repair"], &dir)).expect_exit(0);
     }
 }
 
 #[test]
 fn objects_of_a_former_history_do_not_count_as_a_copy() {
-    let (_scratch, dir) = partition(4, 4);
-    flip(&dir.join(segment_file_name(4)));
-    dump(with_path(&["repair", "--apply"], &dir)).expect(1);
+    let (_scratch, dir) = evicted_partition(4, 4);
+    flip_last_byte(&dir.join(segment_file_name(4)));
+    dump(with_path(&["repair", "--apply"], &dir)).expect_exit(1);
     fs::write(dir.join(Fork { offset: 4, epoch: u64::MAX }.file_name()), "").unwrap();
     assert_eq!(corelog_dump::repair(&dir, true).unwrap().lost, [(7, Some(8))]);
 }
 
 #[test]
 fn a_repair_after_an_interrupted_eviction_keeps_the_evicted_offsets() {
-    let (_scratch, dir) = partition(8, 0);
+    let (_scratch, dir) = evicted_partition(8, 0);
     let before = manifest(&dir);
     fs::remove_file(dir.join(segment_file_name(8))).unwrap();
-    let repair = dump(with_path(&["repair", "--apply", "--json"], &dir)).expect(0).json();
+    let repair = dump(with_path(&["repair", "--apply", "--json"], &dir)).expect_exit(0).json();
     assert_eq!(repair["partitions"][0]["lost"], json!([{"from": 8, "to": 11}]));
     let after = manifest(&dir);
     assert_ne!(after.local.mark, before.local.mark);
@@ -99,9 +101,10 @@ fn a_repair_after_an_interrupted_eviction_keeps_the_evicted_offsets() {
 }
 
 #[test]
-fn readers_note_the_selected_offsets_that_were_evicted() {
-    let (_scratch, dir) = partition(4, 4);
-    let err = |words: &str| dump(with_path(&Vec::from_iter(words.split(' ')), &dir)).expect(0).err;
+fn read_commands_report_selected_offsets_that_were_evicted() {
+    let (_scratch, dir) = evicted_partition(4, 4);
+    let err =
+        |words: &str| dump(with_path(&Vec::from_iter(words.split(' ')), &dir)).expect_exit(0).err;
     for command in ["ls", "show --reverse", "stats", "extract", "follow --from start --limit 1"] {
         assert!(err(command).contains("offsets 0 to 3 are only in the bucket"), "{command}");
     }
@@ -110,12 +113,13 @@ fn readers_note_the_selected_offsets_that_were_evicted() {
 
 #[test]
 fn diff_does_not_call_evicted_offsets_identical() {
-    let (_scratch, dir) = partition(4, 4);
+    let (_scratch, dir) = evicted_partition(4, 4);
     for (dir, at) in [(dir.as_path(), ""), (dir.parent().unwrap(), "/partitions/0")] {
-        let out = dump([Path::new("diff"), dir, dir]).expect(0).out;
+        let out = dump([Path::new("diff"), dir, dir]).expect_exit(0).out;
         assert!(out.contains("0 to 3 were not compared") && !out.contains("identical"), "{out}");
-        let document = dump([Path::new("diff"), Path::new("--json"), dir, dir]).expect(0).json();
-        assert_fits(&document, "diff");
+        let document =
+            dump([Path::new("diff"), Path::new("--json"), dir, dir]).expect_exit(0).json();
+        assert_matches_schema(&document, "diff");
         assert_eq!(document["equal"], false);
         let evicted = &document.pointer(at).unwrap()["not_compared"];
         assert_eq!(evicted[0], json!({"side": "A", "from": 0, "to": 4}));

@@ -8,8 +8,8 @@ use corelog_format::ConsumerKind;
 use corelog_format::checksum::xxh32;
 use serde_json::json;
 
-use crate::names::{payloads, run, written};
-use crate::schema::assert_fits;
+use crate::names::{payloads, populated_engine, run};
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, dump};
 
 fn append(engine: &Engine, partition: u32, payload: &str) {
@@ -21,7 +21,7 @@ fn append(engine: &Engine, partition: u32, payload: &str) {
 #[test]
 fn reverse_merges_partitions_by_time() {
     for has_journal in [false, true] {
-        let (scratch, engine) = written(has_journal);
+        let (scratch, engine) = populated_engine(has_journal);
         (0..40).for_each(|n| append(&engine, n % 3 % 2, &n.to_string()));
         let newest: String = (0..40).rev().map(|n| format!("{n} ")).collect();
         assert_eq!(payloads(&scratch, "--reverse"), newest + "111 110 101 100 011 010 001 000");
@@ -30,26 +30,28 @@ fn reverse_merges_partitions_by_time() {
 }
 
 #[test]
-fn filters_take_ids_and_ignore_case_and_rows_name_their_partition() {
-    let (scratch, engine) = written(true);
+fn filters_accept_ids_and_ignore_case_and_rows_show_their_partition() {
+    let (scratch, engine) = populated_engine(true);
     append(&engine, 1, "Hello");
     assert_eq!(payloads(&scratch, "--stream 1 --topic 0"), "100 101");
     assert_eq!(payloads(&scratch, "--grep hELLO -i"), "Hello");
     assert_eq!(payloads(&scratch, "--grep Hello --not-grep hELLO -i"), "");
-    run(&scratch, "show --topic 9").expect(2);
+    run(&scratch, "show --topic 9").expect_exit(2);
     for command in ["show --payload text", "journal --payload text"] {
-        let out = run(&scratch, command).expect(0).out;
+        let out = run(&scratch, command).expect_exit(0).out;
         assert!(out.contains("shop/orders partition 1 payload 5 \"Hello\""), "{out}");
     }
-    let out = run(&scratch, "verify --topic runs").expect(0).out;
+    let out = run(&scratch, "verify --topic runs").expect_exit(0).out;
     assert!(out.ends_with("summary   passed: 2 partitions, 2 segments, 2 messages\n"), "{out}");
-    assert!(run(&scratch, "verify --partition 9").expect(2).err.contains("nothing was verified"));
+    assert!(
+        run(&scratch, "verify --partition 9").expect_exit(2).err.contains("nothing was verified")
+    );
 }
 
 #[test]
 fn stored_offsets_are_printed_with_their_lag() {
     for has_journal in [false, true] {
-        let (scratch, engine) = written(has_journal);
+        let (scratch, engine) = populated_engine(has_journal);
         let (client, id) = (engine.client(), PartitionId::new(0, 0, 1));
         (0..4).for_each(|_| append(&engine, 1, "x"));
         let (.., group) = client.catalog().create_group(0, 0, "a\nb").wait().unwrap();
@@ -57,24 +59,24 @@ fn stored_offsets_are_printed_with_their_lag() {
         client.store_offset(id, consumer, 4, Ack::Durable).wait().unwrap();
         client.store_offset(id, ConsumerKey::group(group), 1, Ack::Durable).wait().unwrap();
         let lags = |filter| {
-            let document = run(&scratch, &format!("offsets --json {filter}")).expect(0).json();
-            assert_fits(&document, "offsets");
+            let document = run(&scratch, &format!("offsets --json {filter}")).expect_exit(0).json();
+            assert_matches_schema(&document, "offsets");
             let rows = document["offsets"].as_array().unwrap().iter();
             Vec::from_iter(rows.map(|it| json!([it["name"], it["lag"]])))
         };
         assert_eq!(lags(""), [json!([null, 0]), json!(["a\nb", 3])]);
         assert_eq!(lags("--consumer app"), [json!(["app", 0])]);
-        assert_eq!(run(&scratch, "offsets").expect(0).out.lines().count(), 8);
+        assert_eq!(run(&scratch, "offsets").expect_exit(0).out.lines().count(), 8);
         engine.close_blocking().unwrap();
         scratch.file("streams/0/topics/0/partitions/1/consumer_offsets", &[1; 8192]);
-        run(&scratch, "offsets").expect(1);
+        run(&scratch, "offsets").expect_exit(1);
     }
 }
 
 #[test]
-fn a_group_lags_in_every_partition_of_its_topic() {
+fn a_groups_lag_includes_every_partition_of_its_topic() {
     for has_journal in [false, true] {
-        let (scratch, engine) = written(has_journal);
+        let (scratch, engine) = populated_engine(has_journal);
         let (client, catalog) = (engine.client(), engine.client().catalog());
         (0..4).for_each(|_| append(&engine, 1, "x"));
         // With a journal, this partition and this topic have no directory.
@@ -86,33 +88,33 @@ fn a_group_lags_in_every_partition_of_its_topic() {
         let first = PartitionId::new(0, 0, 0);
         client.store_offset(first, ConsumerKey::group(0), 0, Ack::Durable).wait().unwrap();
 
-        let document = run(&scratch, "offsets --json").expect(0).json();
-        assert_fits(&document, "offsets");
+        let document = run(&scratch, "offsets --json").expect_exit(0).json();
+        assert_matches_schema(&document, "offsets");
         assert_eq!(document["offsets"].as_array().unwrap().len(), 1);
         let totals = document["totals"].as_array().unwrap().iter();
         let totals = Vec::from_iter(totals.map(|it| json!([it["name"], it["lag"]])));
         assert_eq!(json!(totals), json!([["billing", 5], ["new", 6], ["idle", 0]]));
-        let out = run(&scratch, "offsets --group billing").expect(0).out;
+        let out = run(&scratch, "offsets --group billing").expect_exit(0).out;
         let words = Vec::from_iter(out.split_whitespace()).join(" ");
         assert!(words.ends_with(r#"group 0 "billing" 0 0 1 0 1 - 5 5 2 - 0 0 total 5"#), "{out}");
 
-        run(&scratch, "offsets --group idle").expect(0);
-        run(&scratch, "offsets --group idle --topic orders").expect(2);
-        assert!(run(&scratch, "offsets --group biling").expect(2).err.contains("biling"));
-        assert!(run(&scratch, "offsets --consumer ap").expect(0).err.contains("no consumer"));
+        run(&scratch, "offsets --group idle").expect_exit(0);
+        run(&scratch, "offsets --group idle --topic orders").expect_exit(2);
+        assert!(run(&scratch, "offsets --group biling").expect_exit(2).err.contains("biling"));
+        assert!(run(&scratch, "offsets --consumer ap").expect_exit(0).err.contains("no consumer"));
 
         engine.close_blocking().unwrap();
         scratch.file("catalog.redb", &[1; 8192]);
-        assert!(run(&scratch, "offsets").expect(0).err.contains("may be too low"));
-        assert!(run(&scratch, "offsets --group billing").expect(2).err.contains("catalog"));
+        assert!(run(&scratch, "offsets").expect_exit(0).err.contains("may be too low"));
+        assert!(run(&scratch, "offsets --group billing").expect_exit(2).err.contains("catalog"));
     }
 }
 
 #[test]
 fn links_to_partitions_of_different_topics_get_separate_totals() {
     let links = Scratch::new();
-    let homes = ["a", "b"].map(|name| {
-        let (scratch, engine) = written(false);
+    let data_dirs = ["a", "b"].map(|name| {
+        let (scratch, engine) = populated_engine(false);
         let (first, group) = (PartitionId::new(0, 0, 0), ConsumerKey::group(0));
         engine.client().store_offset(first, group, 0, Ack::Durable).wait().unwrap();
         engine.close_blocking().unwrap();
@@ -121,20 +123,20 @@ fn links_to_partitions_of_different_topics_get_separate_totals() {
         std::os::unix::fs::symlink(dir, &link).unwrap();
         (scratch, link)
     });
-    let [a, b] = homes.each_ref().map(|(_, link)| link.to_str().unwrap());
-    let document = dump(["offsets", "--json", a, b]).expect(0).json();
+    let [a, b] = data_dirs.each_ref().map(|(_, link)| link.to_str().unwrap());
+    let document = dump(["offsets", "--json", a, b]).expect_exit(0).json();
     assert_eq!(document["totals"].as_array().unwrap().len(), 2);
 }
 
 #[test]
 fn a_data_directory_is_compared_with_its_backup() {
     for has_journal in [false, true] {
-        let ((scratch, engine), backup) = (written(has_journal), Scratch::new());
+        let ((scratch, engine), backup) = (populated_engine(has_journal), Scratch::new());
         engine.client().backup(backup.path()).wait().unwrap();
         let diff = || dump([Path::new("diff"), scratch.path(), backup.path()]);
-        assert_eq!(diff().expect(0).out, "identical logs in 8 partitions; 8 messages match\n");
+        assert_eq!(diff().expect_exit(0).out, "identical logs in 8 partitions; 8 messages match\n");
         (0..2).for_each(|_| append(&engine, 1, "x"));
-        let out = diff().expect(1).out;
+        let out = diff().expect_exit(1).out;
         assert!(out.contains("partitions/1 (shop/orders): offsets 1 to 2 are only in A"), "{out}");
     }
 }
@@ -147,8 +149,8 @@ fn differences_are_listed_by_offset() {
     Segment::new(0, 2, &[2, 5]).write(&b, "partitions/0");
     Segment::new(1, 0, &[1]).write(&b, "partitions/1");
     let document =
-        dump([Path::new("diff"), Path::new("--json"), a.path(), b.path()]).expect(1).json();
-    assert_fits(&document, "diff");
+        dump([Path::new("diff"), Path::new("--json"), a.path(), b.path()]).expect_exit(1).json();
+    assert_matches_schema(&document, "diff");
     let range = |kind, from, to| json!({"kind": kind, "from": from, "to": to});
     let first = [range("only_in_a", 0, 2), range("different", 4, 7), range("only_in_b", 7, 9)];
     assert_eq!(document["partitions"][0]["differences"], json!(first));

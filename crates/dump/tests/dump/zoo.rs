@@ -10,7 +10,7 @@ use corelog_format::layout::{Field, batch_header, frame_header};
 use corelog_format::{Manifest, Mark, index_file_name, segment_file_name};
 use serde_json::Value;
 
-use crate::schema::assert_fits;
+use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, batch, dump};
 
 const PARTITION: u64 = 7;
@@ -18,21 +18,25 @@ const PARTITION: u64 = 7;
 const DIR: &str = "streams/0/topics/0/partitions/7";
 
 /// Makes one damaged partition.
-type Make = Box<dyn Fn(&Scratch)>;
+type CaseBuilder = Box<dyn Fn(&Scratch)>;
 
 /// Names of the cases and how each is made.
-struct Zoo(BTreeMap<String, Make>);
+struct DamageCases(BTreeMap<String, CaseBuilder>);
 
-impl Zoo {
+impl DamageCases {
     fn add(&mut self, name: impl Into<String>, make: impl Fn(&Scratch) + 'static) {
         let before = self.0.insert(name.into(), Box::new(make));
         assert!(before.is_none(), "two cases of one name");
     }
 
     /// A case that changes one segment of three batches.
-    fn one(&mut self, name: impl Into<String>, change: impl Fn(&mut Segment) + 'static) {
+    fn add_segment_case(
+        &mut self,
+        name: impl Into<String>,
+        change: impl Fn(&mut Segment) + 'static,
+    ) {
         self.add(name, move |scratch| {
-            let mut segment = three();
+            let mut segment = three_batches();
             change(&mut segment);
             segment.write(scratch, DIR);
         });
@@ -40,7 +44,7 @@ impl Zoo {
 }
 
 /// Three batches of two messages.
-fn three() -> Segment {
+fn three_batches() -> Segment {
     Segment::new(PARTITION, 0, &[2, 2, 2])
 }
 
@@ -50,133 +54,140 @@ fn flip(segment: &mut Segment, number: usize, at: usize) {
 }
 
 /// Every field of both headers, in the middle and at the end.
-fn fields(zoo: &mut Zoo) {
+fn add_field_cases(cases: &mut DamageCases) {
     let mut each = |record: &str, base: usize, fields: &[Field]| {
         for field in fields {
-            for (place, number) in [("middle", 1), ("last", 2)] {
+            for (location, number) in [("middle", 1), ("last", 2)] {
                 let at = base + field.at;
-                let name = format!("field/{record}.{}/{place}", field.name);
-                zoo.one(name, move |segment| flip(segment, number, at));
+                let name = format!("field/{record}.{}/{location}", field.name);
+                cases.add_segment_case(name, move |segment| flip(segment, number, at));
             }
         }
     };
     each("batch", 0, &batch_header::FIELDS);
     each("frame", batch_header::LEN, &frame_header::FIELDS);
-    zoo.one("field/payload/middle", |s| flip(s, 1, batch_header::LEN + frame_header::LEN + 5));
-    zoo.one("field/payload/last", |s| flip(s, 2, batch_header::LEN + frame_header::LEN + 5));
+    cases.add_segment_case("field/payload/middle", |s| {
+        flip(s, 1, batch_header::LEN + frame_header::LEN + 5)
+    });
+    cases.add_segment_case("field/payload/last", |s| {
+        flip(s, 2, batch_header::LEN + frame_header::LEN + 5)
+    });
 }
 
 /// The last batch cut at each boundary, and the same with zeros that were allocated behind it.
-fn torn(zoo: &mut Zoo) {
-    let len = three().batches[2].len();
-    for cut in [0, 1, 52, 255, 256, 257, 303, 304, 305, len / 2 + 99, len - 1] {
+fn add_torn_cases(cases: &mut DamageCases) {
+    let len = three_batches().batches[2].len();
+    for kept_bytes in [0, 1, 52, 255, 256, 257, 303, 304, 305, len / 2 + 99, len - 1] {
         let keep = move |segment: &mut Segment| {
             let start = segment.batches[2].start;
-            segment.bytes.truncate(start + cut);
+            segment.bytes.truncate(start + kept_bytes);
         };
-        zoo.one(format!("torn/{cut:03}"), keep);
-        zoo.one(format!("torn/{cut:03}/zeros"), move |segment| {
+        cases.add_segment_case(format!("torn/{kept_bytes:03}"), keep);
+        cases.add_segment_case(format!("torn/{kept_bytes:03}/zeros"), move |segment| {
             keep(segment);
             let len = segment.bytes.len() + 5000;
             segment.bytes.resize(len, 0);
         });
     }
-    zoo.one("torn/rubbish", |s| s.bytes.extend_from_slice(&[0xA5; 700]));
+    cases.add_segment_case("torn/rubbish", |s| s.bytes.extend_from_slice(&[0xA5; 700]));
 }
 
-fn zeros(zoo: &mut Zoo) {
+fn add_zeroed_cases(cases: &mut DamageCases) {
     let clear = |from: usize, len: usize| {
         move |segment: &mut Segment| segment.bytes[from..from + len].fill(0)
     };
-    let batches = three().batches;
-    for (place, number) in [("first", 0), ("middle", 1), ("last", 2)] {
+    let batches = three_batches().batches;
+    for (location, number) in [("first", 0), ("middle", 1), ("last", 2)] {
         let range = batches[number].clone();
-        zoo.one(format!("zeros/header/{place}"), clear(range.start, 256));
-        zoo.one(format!("zeros/batch/{place}"), clear(range.start, range.len()));
-        zoo.one(format!("zeros/frames/{place}"), clear(range.start + 256, range.len() - 256));
+        cases.add_segment_case(format!("zeros/header/{location}"), clear(range.start, 256));
+        cases.add_segment_case(format!("zeros/batch/{location}"), clear(range.start, range.len()));
+        cases.add_segment_case(
+            format!("zeros/frames/{location}"),
+            clear(range.start + 256, range.len() - 256),
+        );
     }
-    zoo.one("zeros/all", |s| s.bytes.fill(0));
-    zoo.one("zeros/empty", |s| s.bytes.clear());
-    zoo.one("zeros/then_a_byte", |s| {
+    cases.add_segment_case("zeros/all", |s| s.bytes.fill(0));
+    cases.add_segment_case("zeros/empty", |s| s.bytes.clear());
+    cases.add_segment_case("zeros/then_a_byte", |s| {
         s.bytes.resize(s.bytes.len() + 5000, 0);
         s.bytes.push(1);
     });
 }
 
 /// Batches that stand where they do not belong.
-fn misplaced(zoo: &mut Zoo) {
+fn add_misplaced_cases(cases: &mut DamageCases) {
     let insert = |segment: &mut Segment, at: usize, bytes: Vec<u8>| {
         segment.bytes.splice(at..at, bytes);
     };
-    zoo.one("duplicate/middle", move |s| {
+    cases.add_segment_case("duplicate/middle", move |s| {
         let range = s.batches[1].clone();
         insert(s, range.end, s.bytes[range].to_vec());
     });
-    zoo.one("duplicate/last", move |s| {
+    cases.add_segment_case("duplicate/last", move |s| {
         let range = s.batches[2].clone();
         insert(s, range.end, s.bytes[range].to_vec());
     });
-    zoo.one("duplicate/all", |s| s.bytes.extend_from_within(..));
+    cases.add_segment_case("duplicate/all", |s| s.bytes.extend_from_within(..));
     let payloads = || vec![vec![3; 80], vec![4; 80]];
-    zoo.one("foreign/between", move |s| {
+    cases.add_segment_case("foreign/between", move |s| {
         let (at, time) = (s.batches[1].start, s.last_timestamp);
         insert(s, at, batch(8, 2, time, &payloads()));
     });
-    zoo.one("foreign/instead", move |s| {
+    cases.add_segment_case("foreign/instead", move |s| {
         let (range, time) = (s.batches[1].clone(), s.index[1].base_timestamp);
         s.bytes.splice(range, batch(8, 2, time, &payloads()));
     });
-    zoo.one("foreign/last", move |s| {
+    cases.add_segment_case("foreign/last", move |s| {
         let (offset, time) = (s.next_offset, s.last_timestamp + 1);
         s.bytes.extend(batch(8, offset, time, &payloads()));
     });
-    zoo.add("foreign/all", |scratch| {
+    cases.add("foreign/all", |scratch| {
         Segment::new(8, 0, &[2, 2]).write(scratch, DIR);
     });
-    zoo.add("foreign/offsets", |scratch| {
+    cases.add("foreign/offsets", |scratch| {
         let bytes = Segment::new(PARTITION, 50, &[2, 2]).bytes;
         scratch.file(&format!("{DIR}/{}", segment_file_name(0)), &bytes);
     });
-    zoo.one("hole/middle", |s| {
+    cases.add_segment_case("hole/middle", |s| {
         let range = s.batches[1].clone();
         s.bytes.drain(range);
     });
-    zoo.one("hole/first", |s| {
+    cases.add_segment_case("hole/first", |s| {
         let range = s.batches[0].clone();
         s.bytes.drain(range);
     });
-    zoo.add("hole/segment", |scratch| {
-        three().write(scratch, DIR);
+    cases.add("hole/segment", |scratch| {
+        three_batches().write(scratch, DIR);
         Segment::new(PARTITION, 10, &[2]).write(scratch, DIR);
     });
-    zoo.add("overlap/segment", |scratch| {
-        three().write(scratch, DIR);
+    cases.add("overlap/segment", |scratch| {
+        three_batches().write(scratch, DIR);
         Segment::new(PARTITION, 4, &[2, 2]).write(scratch, DIR);
     });
-    zoo.add("swapped/segments", |scratch| {
-        let (first, second) = (three(), Segment::new(PARTITION, 6, &[2, 2]));
+    cases.add("swapped/segments", |scratch| {
+        let (first, second) = (three_batches(), Segment::new(PARTITION, 6, &[2, 2]));
         scratch.file(&format!("{DIR}/{}", segment_file_name(0)), &second.bytes);
         scratch.file(&format!("{DIR}/{}", segment_file_name(6)), &first.bytes);
     });
 }
 
 /// Indexes that lie, each in its own way.
-fn indexes(zoo: &mut Zoo) {
-    zoo.one("index/position", |s| s.index[1].position += 1);
-    zoo.one("index/offset", |s| s.index[1].base_offset += 1);
-    zoo.one("index/time", |s| s.index[1].base_timestamp += 1);
-    zoo.one("index/order", |s| s.index.swap(0, 1));
-    zoo.one("index/twice", |s| s.index.insert(1, s.index[1]));
-    zoo.one("index/ahead", |s| {
+fn add_index_cases(cases: &mut DamageCases) {
+    cases.add_segment_case("index/position", |s| s.index[1].position += 1);
+    cases.add_segment_case("index/offset", |s| s.index[1].base_offset += 1);
+    cases.add_segment_case("index/time", |s| s.index[1].base_timestamp += 1);
+    cases.add_segment_case("index/order", |s| s.index.swap(0, 1));
+    cases.add_segment_case("index/twice", |s| s.index.insert(1, s.index[1]));
+    cases.add_segment_case("index/ahead", |s| {
         let mut last = s.index[2];
         (last.position, last.base_offset) = (last.position + 9_000, last.base_offset + 40);
         s.index.push(last);
     });
-    zoo.one("index/empty", |s| s.index.clear());
+    cases.add_segment_case("index/empty", |s| s.index.clear());
     let bytes = |name: &'static str, change: fn(&mut Vec<u8>)| {
         let name = format!("index/{name}");
         (name, move |scratch: &Scratch| {
-            let segment = three();
+            let segment = three_batches();
             segment.write(scratch, DIR);
             let mut index = segment.index_bytes();
             change(&mut index);
@@ -188,57 +199,57 @@ fn indexes(zoo: &mut Zoo) {
         bytes("cut", |index| index.truncate(60)),
         bytes("rubbish", |index| index.fill(0x5A)),
     ] {
-        zoo.add(name, make);
+        cases.add(name, make);
     }
-    zoo.add("index/missing", |scratch| {
-        let path = three().write(scratch, DIR);
+    cases.add("index/missing", |scratch| {
+        let path = three_batches().write(scratch, DIR);
         fs::remove_file(path.with_extension("index")).expect("it is there");
     });
-    zoo.add("index/directory", |scratch| {
-        let path = three().write(scratch, DIR).with_extension("index");
+    cases.add("index/directory", |scratch| {
+        let path = three_batches().write(scratch, DIR).with_extension("index");
         fs::remove_file(&path).expect("it is there");
         fs::create_dir(&path).expect("the name is free");
     });
 }
 
 /// What stands beside the segments.
-fn beside(zoo: &mut Zoo) {
+fn add_metadata_cases(cases: &mut DamageCases) {
     let marked = |position: usize, damage: fn(&mut Vec<u8>)| {
         move |scratch: &Scratch| {
-            let segment = three();
+            let segment = three_batches();
             segment.write(scratch, DIR);
             let mut manifest = segment.manifest_at(position);
             damage(&mut manifest);
             scratch.file(&format!("{DIR}/manifest"), &manifest);
         }
     };
-    let end = three().bytes.len();
-    let inside = three().batches[1].start + 5;
-    zoo.add("manifest/fine", marked(end, |_| {}));
-    zoo.add("manifest/mark_inside_a_batch", marked(inside, |_| {}));
-    zoo.add("manifest/mark_behind_the_end", marked(end + 900, |_| {}));
-    zoo.add("manifest/one_slot_damaged", marked(end, |bytes| bytes[4096] = 1));
-    zoo.add("manifest/both_damaged", marked(end, |bytes| bytes.fill(1)));
-    zoo.add("manifest/empty", marked(end, Vec::clear));
-    zoo.add("manifest/other_segment_missing", |scratch| {
-        three().write(scratch, DIR);
+    let end = three_batches().bytes.len();
+    let inside = three_batches().batches[1].start + 5;
+    cases.add("manifest/fine", marked(end, |_| {}));
+    cases.add("manifest/mark_inside_a_batch", marked(inside, |_| {}));
+    cases.add("manifest/mark_behind_the_end", marked(end + 900, |_| {}));
+    cases.add("manifest/one_slot_damaged", marked(end, |bytes| bytes[4096] = 1));
+    cases.add("manifest/both_damaged", marked(end, |bytes| bytes.fill(1)));
+    cases.add("manifest/empty", marked(end, Vec::clear));
+    cases.add("manifest/other_segment_missing", |scratch| {
+        three_batches().write(scratch, DIR);
         let mark = Mark { segment: 6, position: 700, next_offset: 9, last_timestamp: 1 };
         let manifest =
             Manifest { sequence: 4, incarnation: 1, first_offset: 0, adopted_end: 0, mark };
         let bytes = [manifest.encode(), [0; 4096]].concat();
         scratch.file(&format!("{DIR}/manifest"), &bytes);
     });
-    zoo.add("offsets/damaged", |scratch| {
-        three().write(scratch, DIR);
+    cases.add("offsets/damaged", |scratch| {
+        three_batches().write(scratch, DIR);
         scratch.file(&format!("{DIR}/consumer_offsets"), &[3; 8192]);
         scratch.file(&format!("{DIR}/offsets/groups/1"), &[3; 16]);
     });
-    zoo.add("offsets/beyond_the_end", |scratch| {
-        three().write(scratch, DIR);
+    cases.add("offsets/beyond_the_end", |scratch| {
+        three_batches().write(scratch, DIR);
         scratch.file(&format!("{DIR}/offsets/consumers/1"), &77_u64.to_le_bytes());
     });
-    zoo.add("names", |scratch| {
-        three().write(scratch, DIR);
+    cases.add("names", |scratch| {
+        three_batches().write(scratch, DIR);
         for name in ["00000000000000000006.log.gz", "00000000000000000006.log.tmp", "x.log"] {
             scratch.file(&format!("{DIR}/{name}"), b"none");
         }
@@ -246,37 +257,44 @@ fn beside(zoo: &mut Zoo) {
     });
 }
 
-fn zoo() -> Zoo {
-    let mut zoo = Zoo(BTreeMap::new());
-    for part in [fields, torn, zeros, misplaced, indexes, beside] {
-        part(&mut zoo);
+fn all_cases() -> DamageCases {
+    let mut cases = DamageCases(BTreeMap::new());
+    for part in [
+        add_field_cases,
+        add_torn_cases,
+        add_zeroed_cases,
+        add_misplaced_cases,
+        add_index_cases,
+        add_metadata_cases,
+    ] {
+        part(&mut cases);
     }
-    zoo
+    cases
 }
 
 /// The document without what differs from run to run.
-fn verified(scratch: &Scratch) -> Value {
+fn verify_report(scratch: &Scratch) -> Value {
     let path = scratch.path().to_str().expect("UTF-8");
     let ran = dump(["verify", "--json", path]);
     let document = ran.json();
-    assert_fits(&document, "verify");
+    assert_matches_schema(&document, "verify");
     let is_clean = document["files"].as_array().expect("a list").iter();
     let is_clean = is_clean.into_iter().all(|file| file["verdict"] == "clean");
-    let about = &document["partitions"][0];
+    let partition = &document["partitions"][0];
     let is_clean = is_clean
-        && about["manifest"]["state"] != "damaged"
-        && !about["findings"].to_string().contains("consumer_offsets_damaged");
+        && partition["manifest"]["state"] != "damaged"
+        && !partition["findings"].to_string().contains("consumer_offsets_damaged");
     assert_eq!(ran.code, Some(i32::from(!is_clean)), "{document}");
     serde_json::from_str(&document.to_string().replace(path, ".")).expect("JSON")
 }
 
 #[test]
-fn what_verify_says_of_every_kind_of_damage() {
+fn verify_output_for_every_kind_of_damage_matches_the_snapshot() {
     let mut text = String::new();
-    for (name, make) in zoo().0 {
+    for (name, make) in all_cases().0 {
         let scratch = Scratch::new();
         make(&scratch);
-        let document = verified(&scratch);
+        let document = verify_report(&scratch);
         writeln!(text, "{name}").expect("a String grows");
         for list in ["files", "partitions"] {
             for item in document[list].as_array().expect("a list") {
@@ -298,38 +316,41 @@ fn what_verify_says_of_every_kind_of_damage() {
 }
 
 /// Batches that verify, by what verify counts.
-fn readable(document: &Value) -> u64 {
+fn readable_batches(document: &Value) -> u64 {
     let files = document["files"].as_array().expect("a list").iter();
     files.map(|file| file["batches"].as_u64().expect("a number")).sum()
 }
 
 /// A repair keeps every readable batch once, leaves nothing to do, and leaves nothing but holes.
 #[test]
-fn repairs_keep_what_is_readable_and_leave_only_holes() {
+fn repairs_keep_readable_batches_and_leave_only_gaps() {
     let mut repaired = 0;
-    for (name, make) in zoo().0 {
+    for (name, make) in all_cases().0 {
         let scratch = Scratch::new();
         make(&scratch);
         let path = scratch.path().to_str().expect("UTF-8");
-        let before = verified(&scratch);
+        let before = verify_report(&scratch);
         let plan = dump(["repair", "--json", path]);
-        assert_eq!(before, verified(&scratch), "{name}: a plan changed something");
+        assert_eq!(before, verify_report(&scratch), "{name}: a plan changed something");
         let plan = plan.json();
-        assert_fits(&plan, "repair");
+        assert_matches_schema(&plan, "repair");
         let done = dump(["repair", "--apply", "--json", path]);
         assert_eq!(done.code, Some(0), "{name}: {done:?}");
         let done = done.json();
-        assert_fits(&done, "repair");
+        assert_matches_schema(&done, "repair");
         assert_eq!(done["partitions"][0]["actions"], plan["partitions"][0]["actions"], "{name}");
         let actions = plan["partitions"][0]["actions"].as_array().expect("a list").len();
         repaired += u32::from(actions > 0);
-        let again = dump(["repair", path]).expect(0);
+        let again = dump(["repair", path]).expect_exit(0);
         assert!(again.out.contains("nothing to repair"), "{name}: {again:?}");
-        let after = verified(&scratch);
+        let after = verify_report(&scratch);
         // Twice the same batch is one too many; two whole files that disagree are left alone.
         let twice =
             ["duplicate/", "swapped/", "overlap/"].iter().any(|kind| name.starts_with(kind));
-        assert!(twice || readable(&after) == readable(&before), "{name}: {before}\n{after}");
+        assert!(
+            twice || readable_batches(&after) == readable_batches(&before),
+            "{name}: {before}\n{after}"
+        );
         for file in after["files"].as_array().expect("a list") {
             // Logs of another partition, or under each other's names, are no repair's to change.
             let is_left = ["foreign/all", "swapped/segments"].contains(&name.as_str());

@@ -25,9 +25,9 @@ fn a_repair_as_root_keeps_owner_and_mode() {
     dump(with_path(&["repair", "--apply"], &dir)).expect(0);
     assert!(dir.join("00000000000000000002.log").exists());
     for path in all() {
-        let about = path.metadata().unwrap();
+        let metadata = path.metadata().unwrap();
         assert_eq!(
-            (about.uid(), about.gid(), about.mode() & 0o777),
+            (metadata.uid(), metadata.gid(), metadata.mode() & 0o777),
             (1234, 5678, mode(&path)),
             "{path:?}"
         );

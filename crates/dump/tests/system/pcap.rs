@@ -5,7 +5,7 @@ pub(crate) const RAW_IP: u32 = 101;
 pub(crate) const USER0: u32 = 147;
 
 /// Bytes of a TCP segment: a frame of the protocol takes several.
-const SEGMENT: usize = 1400;
+const TCP_SEGMENT_BYTES: usize = 1400;
 const SERVER_PORT: u16 = 8090;
 
 /// A capture file that grows packet by packet.
@@ -50,8 +50,8 @@ impl Capture {
         };
         for part in bytes.chunks(SEGMENT) {
             let ports = [connection.port, SERVER_PORT];
-            let (sequence, seen) = (connection.sent[from], connection.sent[to]);
-            let packet = tcp(ports[from], ports[to], sequence, seen, part);
+            let (sequence, ack) = (connection.sent[from], connection.sent[to]);
+            let packet = tcp(ports[from], ports[to], sequence, ack, part);
             self.packet(&packet);
             connection.sent[from] += part.len() as u32;
         }
@@ -65,7 +65,7 @@ impl Connection {
 }
 
 /// An IPv4 packet with a TCP segment. The network's numbers have the other order of bytes.
-fn tcp(from: u16, to: u16, sequence: u32, seen: u32, payload: &[u8]) -> Vec<u8> {
+fn tcp_packet(from: u16, to: u16, sequence: u32, ack: u32, payload: &[u8]) -> Vec<u8> {
     let network = |value: u64, len: usize| -> Vec<u8> {
         value.to_le_bytes().into_iter().take(len).rev().collect()
     };
@@ -77,7 +77,7 @@ fn tcp(from: u16, to: u16, sequence: u32, seen: u32, payload: &[u8]) -> Vec<u8> 
     packet.extend(network(u64::from(from), 2));
     packet.extend(network(u64::from(to), 2));
     packet.extend(network(u64::from(sequence), 4));
-    packet.extend(network(u64::from(seen), 4));
+    packet.extend(network(u64::from(ack), 4));
     packet.extend([0x50, 0x18, 0xFF, 0xFF, 0, 0, 0, 0]);
     packet.extend_from_slice(payload);
     packet

@@ -41,7 +41,7 @@ fn exchanges() -> Vec<Exchange> {
 }
 
 /// Batches back to back.
-fn batches(mut bytes: &[u8]) -> Vec<Batch<'_>> {
+fn parse_batches(mut bytes: &[u8]) -> Vec<Batch<'_>> {
     let mut batches = Vec::new();
     while !bytes.is_empty() {
         let (batch, rest) = UnverifiedBatch::split_first(bytes).expect("a batch");
@@ -52,7 +52,7 @@ fn batches(mut bytes: &[u8]) -> Vec<Batch<'_>> {
 }
 
 /// The batches in a frame: of a send behind its metadata, of a poll's reply behind 16 bytes.
-fn carried(exchange: &Exchange) -> Vec<Batch<'_>> {
+fn batches_in_exchange(exchange: &Exchange) -> Vec<Batch<'_>> {
     let body = &exchange.request[256..];
     match (exchange.operation, exchange.code) {
         (160, _) => {
@@ -127,7 +127,7 @@ fn assert_shows(row: &BTreeMap<String, Vec<String>>, batches: &[Batch<'_>]) {
 }
 
 #[test]
-fn sends_and_polls_of_a_real_client_are_taken_apart() {
+fn sends_and_polls_of_a_real_client_are_dissected() {
     let exchanges = exchanges();
     let mut capture = Capture::new(RAW_IP);
     let mut connections = BTreeMap::new();
@@ -164,7 +164,7 @@ fn sends_and_polls_of_a_real_client_are_taken_apart() {
 }
 
 #[test]
-fn raw_batches_are_taken_apart_and_broken_ones_named() {
+fn raw_batches_are_dissected_and_malformed_ones_flagged() {
     let log = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../format/tests/vectors/iggy-0.11/partition-0/00000000000000000000.log");
     let log = std::fs::read(log).expect("the recorded segment");

@@ -11,22 +11,22 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{ClientLimits, ShardThread};
 
 use crate::api::client::Client;
-use crate::lifecycle::backup::{BackupError, BackupReport, Evicted, Expected, back_up};
+use crate::lifecycle::backup::{BackupError, BackupReport, EvictedSegments, Expected, back_up};
 use crate::lifecycle::tier::settings::Tier;
 
-type Outcome = Result<BackupReport, BackupError>;
+type BackupResult = Result<BackupReport, BackupError>;
 
 /// A running backup: `.await` it on any runtime, or call [`Backup::wait`] on a thread that may block.
 /// Dropping it discards the result; the backup continues.
 #[must_use = "the result reports whether the backup is complete"]
 pub struct Backup {
-    started: Result<oneshot::Receiver<Outcome>, BackupError>,
+    receiver: Result<oneshot::Receiver<BackupResult>, BackupError>,
 }
 
 /// Allows deletions and the next backup when it is dropped.
-struct Running(Arc<AtomicBool>);
+struct BackupRunningGuard(Arc<AtomicBool>);
 
-impl Drop for Running {
+impl Drop for BackupRunningGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -57,24 +57,30 @@ impl Client {
         expected: Expected,
     ) -> Backup {
         let evicted = match is_self_contained {
-            true => Evicted::Download(tier.map(Tier::for_procedure).map(Box::new)),
-            false => Evicted::Omit,
+            true => EvictedSegments::Download(tier.map(Tier::with_retries).map(Box::new)),
+            false => EvictedSegments::Omit,
         };
         let (control, path) = (Arc::clone(&self.control), path.to_owned());
         if control.backing_up.swap(true, Ordering::AcqRel) {
-            return Backup { started: Err(BackupError::Running) };
+            return Backup { receiver: Err(BackupError::Running) };
         }
-        let running = Running(Arc::clone(&control.backing_up));
+        let running = BackupRunningGuard(Arc::clone(&control.backing_up));
         let ((done, outcome), to) = (oneshot::channel(), path.clone());
         let spawned = thread::Builder::new().name("corelog-backup".to_owned()).spawn(move || {
             let client = control.shards.client(&ClientLimits::default());
-            let result =
-                back_up(&control.works, &to, &client, &control.catalog.jobs(), &evicted, &expected);
+            let result = back_up(
+                &control.reconciler,
+                &to,
+                &client,
+                &control.catalog.jobs(),
+                &evicted,
+                &expected,
+            );
             drop((running, client, control));
             let _ = done.send(result);
         });
         let failed = |source| IoError::new(IoOp::Open, path, source).into();
-        Backup { started: spawned.map(|_| outcome).map_err(failed) }
+        Backup { receiver: spawned.map(|_| outcome).map_err(failed) }
     }
 }
 
@@ -83,8 +89,8 @@ impl Backup {
     ///
     /// # Errors
     /// See [`BackupError`].
-    pub fn wait(self) -> Outcome {
-        let outcome = self.started?;
+    pub fn wait(self) -> BackupResult {
+        let outcome = self.receiver?;
         if ShardThread::is_current() {
             return Err(BackupError::OnShard);
         }
@@ -93,10 +99,10 @@ impl Backup {
 }
 
 impl IntoFuture for Backup {
-    type Output = Outcome;
-    type IntoFuture = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+    type Output = BackupResult;
+    type IntoFuture = Pin<Box<dyn Future<Output = BackupResult> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.started?.await.unwrap_or(Err(BackupError::Closed)) })
+        Box::pin(async move { self.receiver?.await.unwrap_or(Err(BackupError::Closed)) })
     }
 }

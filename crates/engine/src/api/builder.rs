@@ -17,29 +17,29 @@ use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
 use corelog_storage::{OnGap, OpenReport};
 
 use crate::api::context::ShardContext;
-use crate::api::control::Control;
+use crate::api::control::EngineControl;
 use crate::api::engine::Engine;
-use crate::api::shard_main::{self, Role};
-use crate::catalog::{CatalogKeeper, now_us, refuse_if_lost};
+use crate::api::shard_main::{self, ShardSettings};
+use crate::catalog::{CatalogHandle, fail_if_catalog_lost, now_us};
 use crate::data_dir::DataDir;
 use crate::data_dir::clock_record;
 use crate::data_dir::lock::DirLock;
-use crate::jobs::guests::Door;
+use crate::jobs::user_tasks::JobQueue;
 use crate::lifecycle::backup::refuse_incomplete;
 use crate::lifecycle::error::OpenError;
 use crate::lifecycle::journals::Journals;
-use crate::lifecycle::opening::{Opened, Rules};
-use crate::lifecycle::progress::{Listener, Meter, OpenProgress};
-use crate::lifecycle::reconcile::{Startup, Works};
-use crate::lifecycle::tier::keeper::{Keeper, discard};
+use crate::lifecycle::opening::{OpenRules, PartitionOpenResult};
+use crate::lifecycle::progress::{OpenProgress, ProgressListener, ProgressTracker};
+use crate::lifecycle::reconcile::{Reconciler, StartupResult};
 use crate::lifecycle::tier::settings::Tier;
+use crate::lifecycle::tier::worker::{TierWorker, discard};
 use crate::lifecycle::tier::{restore, restrictions};
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
-use crate::observe::{Events, Panics, ScaledDefaults, is_clean, ticks};
+use crate::observe::{Events, PanicStats, ScaledDefaults, is_clean, ticks};
 
 /// What a device that is well takes for nothing, a write of 16 MiB behind others included.
-const SLOW_IO: Duration = Duration::from_millis(500);
+const DEFAULT_SLOW_IO_THRESHOLD: Duration = Duration::from_millis(500);
 /// More shards than this are a mistake.
 const SHARDS_MAX: usize = 1024;
 
@@ -60,7 +60,7 @@ pub struct EngineBuilder {
     direct_io: DirectIo,
     limits: Limits,
     slow_io: Duration,
-    listener: Option<Listener>,
+    progress_listener: Option<ProgressListener>,
     resources: Option<Resources>,
     grow_cache: bool,
     replica: bool,
@@ -70,8 +70,8 @@ pub struct EngineBuilder {
     journal_above: Option<usize>,
     tier: Option<Tier>,
     is_tier_paused: bool,
-    is_one_off: bool,
-    rules: Rules,
+    is_single_command: bool,
+    open_rules: OpenRules,
 }
 
 /// The recovery results and effective settings of an engine, from [`Engine::opened`].
@@ -119,15 +119,15 @@ impl EngineBuilder {
             shards: None,
             cpus: None,
             pinning: Pinning::default(),
-            polling: Polling { spin: Duration::ZERO, anticipate: true },
+            polling: Polling { spin: Duration::ZERO, hybrid: true },
             sync_method: None,
             sync_interval: Some(Self::DEFAULT_SYNC_INTERVAL),
             huge_pages: true,
             prefault: false,
             direct_io: DirectIo::default(),
             limits: Limits::default(),
-            slow_io: SLOW_IO,
-            listener: None,
+            slow_io: DEFAULT_SLOW_IO_THRESHOLD,
+            progress_listener: None,
             resources: None,
             grow_cache: false,
             replica: false,
@@ -137,8 +137,8 @@ impl EngineBuilder {
             journal_above: None,
             tier: None,
             is_tier_paused: false,
-            is_one_off: false,
-            rules: Rules::default(),
+            is_single_command: false,
+            open_rules: OpenRules::default(),
         }
     }
 
@@ -194,7 +194,7 @@ impl EngineBuilder {
     ///
     /// It has no effect where [`spin`](Self::spin) has none.
     pub fn anticipate(mut self, anticipate: bool) -> Self {
-        self.polling.anticipate = anticipate;
+        self.polling.hybrid = anticipate;
         self
     }
 
@@ -250,7 +250,7 @@ impl EngineBuilder {
     /// To let a partition whose files are lost restart at offset 0, call
     /// [`accept_loss`](crate::repair::accept_loss).
     pub fn strict_directories(mut self, strict: bool) -> Self {
-        self.rules.strict = strict;
+        self.open_rules.strict_directories = strict;
         self
     }
 
@@ -268,7 +268,7 @@ impl EngineBuilder {
     /// then use the [journal](Self::journal) and [tiering](Self::tier). A topic's durability options are
     /// left to the embedder: only the `Ack` of a call counts.
     pub fn state_machine(mut self, state_machine: bool) -> Self {
-        self.rules.state_machine = state_machine;
+        self.open_rules.state_machine = state_machine;
         self
     }
 
@@ -276,7 +276,7 @@ impl EngineBuilder {
     /// recovered if necessary, on first use or by a background sweep; its requests wait for that.
     /// [`Engine::opened`] then lists no findings, and events report them instead. Default false.
     pub fn open_lazily(mut self, lazily: bool) -> Self {
-        self.rules.lazy = lazily;
+        self.open_rules.open_lazily = lazily;
         self
     }
 
@@ -284,7 +284,7 @@ impl EngineBuilder {
     /// [`tier`](crate::tier). Opening does not wait for the store. A replica can use it only as a
     /// [state machine](Self::state_machine). Without it, polls of messages that were evicted earlier fail.
     pub fn tier(mut self, tier: Tier) -> Self {
-        (self.tier, self.rules.tiered) = (Some(tier), true);
+        (self.tier, self.open_rules.tiered) = (Some(tier), true);
         self
     }
 
@@ -299,20 +299,20 @@ impl EngineBuilder {
     /// Declares that the engine runs for one command, so it applies no retention and deletes no objects.
     #[doc(hidden)]
     pub fn one_off(mut self) -> Self {
-        self.is_one_off = true;
+        self.is_single_command = true;
         self
     }
 
     /// What polls do at offsets that cannot be served. Default: [`OnGap::Fail`].
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
-        self.rules.policy.on_gap = on_gap;
+        self.open_rules.policy.on_gap = on_gap;
         self
     }
 
     /// Lets retention delete messages that consumers have not read. Default false: the lowest stored
     /// offset holds it back.
     pub fn retention_ignores_consumers(mut self, ignore: bool) -> Self {
-        self.rules.policy.ignore_consumers = ignore;
+        self.open_rules.policy.ignore_consumers = ignore;
         self
     }
 
@@ -333,7 +333,7 @@ impl EngineBuilder {
         mut self,
         listener: impl Fn(OpenProgress) -> ControlFlow<()> + Send + Sync + 'static,
     ) -> Self {
-        self.listener = Some(Listener::new(listener));
+        self.progress_listener = Some(ProgressListener::new(listener));
         self
     }
 
@@ -350,43 +350,47 @@ impl EngineBuilder {
         }
         let began = Instant::now();
         // From here on it means a replica that may truncate anything.
-        self.replica &= !self.rules.state_machine;
+        self.replica &= !self.open_rules.state_machine;
         self.limits.validate()?;
         let resources = self.resources.unwrap_or_else(Resources::detect);
-        let (count, cpus) = self.count(&resources)?;
+        let (count, cpus) = self.shard_and_cpu_counts(&resources)?;
         let is_reduced = self.shards.is_none() && count < cpus;
         if self.pinning == Pinning::Never || !resources.allows_polling(count, cpus) {
             self.polling = Polling::default();
         }
         let journal = self.journal_settings(&resources, count)?;
-        let role = self.role(&resources, count)?;
+        let settings = self.shard_settings(&resources, count)?;
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
         refuse_incomplete(&dir)?;
         restore::refuse_incomplete(&dir)?;
-        let lock = DirLock::take_with(&dir, role.is_replica)?;
+        let lock = DirLock::acquire_with(&dir, settings.is_replica)?;
 
         let events = Events::new(dir.root(), self.slow_io);
         let fitted = resources.fit(self.limits.clone(), count);
         if is_reduced || fitted != self.limits {
-            events.defaults_scaled(&scaled(&resources, count, &fitted));
+            events.defaults_scaled(&scaled_defaults(&resources, count, &fitted));
         }
         self.limits = if self.grow_cache { resources.grow_cache(fitted, count) } else { fitted };
-        let floor_us = clock_record::take_floor_us(&dir.clock(), now_us())?;
-        events.clock_record_ahead(&dir.clock(), floor_us.saturating_sub(now_us()));
-        let (shards, seats) = Shards::timed(count, &self.limits.shard(), ticks);
-        let doors: Arc<[Door<ShardContext>]> = (0..count).map(|_| Door::default()).collect();
-        let panics = Arc::new(Panics::default());
-        let (coordinator, ownership) = (role.coordinator.clone(), Arc::clone(&role.ownership));
-        let main = shard_main::main(seats, Arc::clone(&doors), &self.limits, role, &panics);
-        let options = self.options(&dir, floor_us, &shards, &doors, &panics, &events);
+        let floor_us = clock_record::reserve_timestamp_floor_us(&dir.clock_path(), now_us())?;
+        events.clock_record_ahead(&dir.clock_path(), floor_us.saturating_sub(now_us()));
+        let (shards, endpoints) = Shards::timed(count, &self.limits.shard_limits(), ticks);
+        let job_queues: Arc<[JobQueue<ShardContext>]> =
+            (0..count).map(|_| JobQueue::default()).collect();
+        let panics = Arc::new(PanicStats::default());
+        let (coordinator, ownership) =
+            (settings.coordinator.clone(), Arc::clone(&settings.ownership));
+        let main =
+            shard_main::main(endpoints, Arc::clone(&job_queues), &self.limits, settings, &panics);
+        let options = self.runtime_options(&dir, floor_us, &shards, &job_queues, &panics, &events);
         let runtime = ShardThreads::start(options, main)?;
         let facts = runtime.facts().clone();
         // From here on an error closes what runs: see `Starting`.
-        let starting = Starting { shards: &shards, runtime: Some(runtime) };
-        refuse_if_lost(&dir, self.rules.strict)?;
-        discard::expire(&dir).map_err(OpenError::Directory)?;
-        let catalog = CatalogKeeper::open(&dir.catalog(), self.limits.groups(), &events)?;
-        discard::expire_unless_about(&dir, catalog.model().claim())
+        let guard = StartupGuard { shards: &shards, runtime: Some(runtime) };
+        fail_if_catalog_lost(&dir, self.open_rules.strict_directories)?;
+        discard::expire_stale_marker(&dir).map_err(OpenError::Directory)?;
+        let catalog =
+            CatalogHandle::open(&dir.catalog_path(), self.limits.group_limits(), &events)?;
+        discard::expire_if_for_other_catalog(&dir, catalog.model().claim())
             .map_err(OpenError::Directory)?;
         let knows_tier = self.tier.is_some() || self.is_tier_paused;
         restrictions::load(&dir, &catalog, knows_tier, &ownership.restrictions);
@@ -395,39 +399,40 @@ impl EngineBuilder {
             shards.clone(),
             events.clone(),
             journal,
-            self.rules.accept_journal_loss,
+            self.open_rules.accept_journal_loss,
             &catalog.model(),
         )?;
         // A replica needs old journals gone before it can truncate.
-        self.rules.lazy &= !self.replica || journals.is_done();
-        let runtime = starting.done();
+        self.open_rules.open_lazily &= !self.replica || journals.is_done();
+        let runtime = guard.disarm();
 
-        let meter = Arc::new(Meter::default());
-        let (jobs, journal_dir) = (catalog.jobs(), dir.journals());
-        let works = Works::new(
+        let meter = Arc::new(ProgressTracker::default());
+        let (jobs, journal_dir) = (catalog.jobs(), dir.journal_dir());
+        let reconciler = Reconciler::new(
             dir,
             shards.clone(),
-            self.rules,
+            self.open_rules,
             self.tier.as_ref(),
             jobs.clone(),
             journals,
             events.clone(),
         );
-        let works = Arc::new(works);
-        let Startup { opened, deferred, unlisted } = meter.watch(self.listener.as_ref(), || {
-            let (works, meter) = (Arc::clone(&works), Arc::clone(&meter));
-            catalog.run_first(move |desk| works.open_catalog(desk, &meter))
-        });
+        let reconciler = Arc::new(reconciler);
+        let StartupResult { opened, deferred, unlisted } =
+            meter.run_with_reports(self.progress_listener.as_ref(), || {
+                let (reconciler, meter) = (Arc::clone(&reconciler), Arc::clone(&meter));
+                catalog.run_at_startup(move |writer| reconciler.open_at_startup(writer, &meter))
+            });
         let opened = OpenSummary {
             unlisted,
             limits: self.limits.clone(),
             without_direct_io: !facts.direct,
             runtime: self.runtime,
-            shards: facts.shards.iter().map(|shard| (shard.place.cpu(), shard.pages)).collect(),
-            ..summary(opened, deferred)
+            shards: facts.shards.iter().map(|shard| (shard.placement.cpu(), shard.pages)).collect(),
+            ..open_summary(opened, deferred)
         };
-        let (tier, dir) = (self.tier.take(), works.dir().clone());
-        let (keeper, no_keeper) = match Keeper::start(
+        let (tier, dir) = (self.tier.take(), reconciler.dir().clone());
+        let (tiering, tiering_error) = match TierWorker::start(
             tier,
             self.is_tier_paused,
             dir,
@@ -435,15 +440,15 @@ impl EngineBuilder {
             &catalog,
             events.clone(),
         ) {
-            Ok(keeper) => (keeper, None),
+            Ok(tiering) => (tiering, None),
             Err(error) => (None, Some(error)),
         };
-        let control = Control {
-            keeper,
+        let control = EngineControl {
+            tiering,
             shards,
-            doors: Arc::clone(&doors),
+            job_queues: Arc::clone(&job_queues),
             catalog,
-            works: Arc::clone(&works),
+            reconciler: Arc::clone(&reconciler),
             panics,
             coordinator,
             backing_up: Arc::default(),
@@ -453,40 +458,48 @@ impl EngineBuilder {
             events,
         };
         opened.log(&control.events, count, began.elapsed());
-        let client_limits = self.limits.client().scaled(count);
+        let client_limits = self.limits.client_limits().scaled(count);
         let engine = Engine::new(Arc::new(control), runtime, lock, client_limits, opened);
         // Dropped, it closes what was opened.
-        if meter.is_stopped() {
+        if meter.is_cancelled() {
             return Err(OpenError::Cancelled);
         }
-        if self.replica && !works.journals().is_done() {
+        if self.replica && !reconciler.journals().is_done() {
             return Err(OpenError::JournalNotReplayed { path: journal_dir });
         }
-        no_keeper
-            .map_or_else(|| works.tend_in_background(jobs), Err)
+        tiering_error
+            .map_or_else(|| reconciler.start_background_work(jobs), Err)
             .map_err(StartError::Thread)?;
         Ok(engine)
     }
 
-    fn role(&self, resources: &Resources, shards: usize) -> Result<Role, InvalidLimit> {
+    fn shard_settings(
+        &self,
+        resources: &Resources,
+        shards: usize,
+    ) -> Result<ShardSettings, InvalidLimit> {
         if self.tier.is_some() && self.replica {
             let allowed = "either `tier` or `replica`".to_owned();
             return Err(InvalidLimit { option: "replica", value: 1, allowed });
         }
-        let is_replica = self.replica || self.rules.state_machine;
-        let mut role = Role { is_replica, sync_interval: self.sync_interval, ..Role::default() };
+        let is_replica = self.replica || self.open_rules.state_machine;
+        let mut settings = ShardSettings {
+            is_replica,
+            sync_interval: self.sync_interval,
+            ..ShardSettings::default()
+        };
         if let Some(tier) = &self.tier {
             let config = tier.config(resources.memory_bytes, shards)?;
-            role.tier = Some((Arc::clone(&tier.store), config));
+            settings.tier = Some((Arc::clone(&tier.store), config));
         }
-        if self.is_one_off {
-            role.ownership.restrictions.set_one_off();
+        if self.is_single_command {
+            settings.ownership.restrictions.set_one_off();
         }
-        Ok(role)
+        Ok(settings)
     }
 
     /// The shard count, and the number of usable CPUs.
-    fn count(&self, resources: &Resources) -> Result<(usize, usize), OpenError> {
+    fn shard_and_cpu_counts(&self, resources: &Resources) -> Result<(usize, usize), OpenError> {
         let usable =
             corelog_runtime::usable_cpus(self.cpus.as_deref()).map_err(StartError::Cpus)?;
         if usable.is_empty() {
@@ -502,17 +515,18 @@ impl EngineBuilder {
         Ok((count, usable.len()))
     }
 
-    fn options(
+    fn runtime_options(
         &self,
         dir: &DataDir,
-        floor_us: u64,
+        clock_floor_us: u64,
         shards: &Shards,
-        doors: &Arc<[Door<ShardContext>]>,
-        panics: &Arc<Panics>,
+        job_queues: &Arc<[JobQueue<ShardContext>]>,
+        panics: &Arc<PanicStats>,
         events: &Events,
     ) -> RuntimeOptions {
-        let (watched, panics, told) = (shards.clone(), Arc::clone(panics), events.clone());
-        let (doors, io_events, clock_events) = (Arc::clone(doors), events.clone(), events.clone());
+        let (watched, panics, panic_events) = (shards.clone(), Arc::clone(panics), events.clone());
+        let (job_queues, io_events, clock_events) =
+            (Arc::clone(job_queues), events.clone(), events.clone());
         RuntimeOptions {
             runtime: self.runtime,
             data_dir: dir.root().to_owned(),
@@ -526,42 +540,42 @@ impl EngineBuilder {
             io_memory: self.limits.registered_bytes,
             huge_pages: self.huge_pages,
             prefault: self.prefault,
-            memory: self.limits.memory(),
+            memory: self.limits.memory_limits(),
             file_threads: self.limits.file_threads_for(shards.count()),
-            lease_patience: self.limits.lease_patience.min(FOREVER),
-            floor_us,
+            lease_timeout: self.limits.lease_patience.min(FOREVER),
+            clock_floor_us,
             previous_run_us: dir.catalog_modified_us(),
             before_poll: corelog_shard::glance,
             on_panic: Arc::new(move |shard, message| {
-                panics.note(shard, message);
-                told.task_panicked(shard, message);
+                panics.record(shard, message);
+                panic_events.task_panicked(shard, message);
             }),
             io_observer: Arc::new(move |shard| {
                 Rc::new(crate::observe::Meter::new(shard, io_events.clone()))
             }),
             on_clock_jump: Arc::new(move |by_ms| clock_events.clock_jumped(by_ms)),
             // An executor that died cannot answer any more: everyone who waits hears `Closed`.
-            on_end: Arc::new(move |shard| {
+            on_shard_exit: Arc::new(move |shard| {
                 watched.fail_all(shard);
-                doors[shard].fail();
+                job_queues[shard].close_and_cancel();
             }),
         }
     }
 }
 
 /// Shards that run while the rest is opened. Dropped, it closes them.
-struct Starting<'a> {
+struct StartupGuard<'a> {
     shards: &'a Shards,
     runtime: Option<ShardThreads>,
 }
 
-impl Starting<'_> {
-    fn done(mut self) -> ShardThreads {
+impl StartupGuard<'_> {
+    fn disarm(mut self) -> ShardThreads {
         self.runtime.take().expect("taken once")
     }
 }
 
-impl Drop for Starting<'_> {
+impl Drop for StartupGuard<'_> {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             let ends: Vec<_> =
@@ -572,14 +586,14 @@ impl Drop for Starting<'_> {
     }
 }
 
-fn summary(opened: Vec<Opened>, deferred: usize) -> OpenSummary {
+fn open_summary(opened: Vec<PartitionOpenResult>, deferred: usize) -> OpenSummary {
     let partitions = deferred + opened.iter().filter(|(_, result)| result.is_ok()).count();
-    let is_clean = |opened: &Opened| opened.1.as_ref().is_ok_and(is_clean);
+    let is_clean = |opened: &PartitionOpenResult| opened.1.as_ref().is_ok_and(is_clean);
     let not_clean = opened.into_iter().filter(|opened| !is_clean(opened)).collect();
     OpenSummary { partitions, deferred, not_clean, ..OpenSummary::default() }
 }
 
-fn scaled(resources: &Resources, shards: usize, limits: &Limits) -> ScaledDefaults {
+fn scaled_defaults(resources: &Resources, shards: usize, limits: &Limits) -> ScaledDefaults {
     let Limits { active_files, open_files, write_bytes, cache_bytes, .. } = *limits;
     let (memory_bytes, descriptors) = (resources.memory_bytes, resources.open_files);
     ScaledDefaults {

@@ -7,11 +7,11 @@ use corelog_format::{FormatError, Identifier, Name, OptionsBlock, Partitioning};
 use corelog_shard::PartitionId;
 
 use crate::api::change::Change;
-use crate::api::control::Control;
+use crate::api::control::EngineControl;
 use crate::api::proposal::{Proposal, Proposer};
 use crate::api::router::Router;
 use crate::catalog::{
-    CatalogItem, ChangeError, GroupInfo, Model, Plan, Resolved, StreamInfo, TopicInfo,
+    CatalogItem, CatalogModel, ChangeError, ChangePlan, GroupInfo, Resolved, StreamInfo, TopicInfo,
 };
 use crate::topic::{TopicOptions, TopicUpdate};
 
@@ -41,14 +41,14 @@ use crate::topic::{TopicOptions, TopicUpdate};
 /// `OnShard`. After `Partition` the change was made, but one of its partitions is not served.
 #[derive(Clone)]
 pub struct Catalog {
-    pub(super) control: Arc<Control>,
-    condition: Option<Condition>,
+    pub(super) control: Arc<EngineControl>,
+    precondition: Option<Precondition>,
     pub(super) proposer: Option<Proposer>,
 }
 
 /// A path, and what it must refer to.
 #[derive(Clone)]
-struct Condition {
+struct Precondition {
     stream: Ident,
     topic: Option<Ident>,
     expected: Resolved,
@@ -64,8 +64,8 @@ pub enum Ident {
 }
 
 impl Catalog {
-    pub(crate) fn new(control: Arc<Control>) -> Catalog {
-        Catalog { control, condition: None, proposer: None }
+    pub(crate) fn new(control: Arc<EngineControl>) -> Catalog {
+        Catalog { control, precondition: None, proposer: None }
     }
 
     /// A handle whose changes fail with [`ChangeError::Unknown`] unless, when their turn comes, the path
@@ -73,7 +73,7 @@ impl Catalog {
     /// topic then cannot reach another that has taken its id or name. Lookups are not affected.
     #[must_use]
     pub fn only_if(&self, stream: Ident, topic: Option<Ident>, expected: Resolved) -> Catalog {
-        Catalog { condition: Some(Condition { stream, topic, expected }), ..self.clone() }
+        Catalog { precondition: Some(Precondition { stream, topic, expected }), ..self.clone() }
     }
 
     /// Creates a stream.
@@ -82,7 +82,7 @@ impl Catalog {
     /// `NameTaken`, or `Full` at 1,048,576 streams.
     pub fn create_stream(&self, name: &str) -> Change<StreamInfo> {
         let (name, now_us) = (name.to_owned(), crate::catalog::now_us());
-        self.change(move |model| {
+        self.submit_change(move |model| {
             let (id, plan) = model.create_stream(&name, now_us)?;
             let info = StreamInfo { id, name: name.into(), created_us: now_us, topics: 0 };
             Ok((info, plan))
@@ -95,7 +95,7 @@ impl Catalog {
     /// `NameTaken` if another stream has the name.
     pub fn rename_stream(&self, stream: impl Into<Ident>, name: &str) -> Change<()> {
         let (stream, name) = (stream.into(), name.to_owned());
-        self.change(move |model| model.rename_stream(stream.identifier()?, &name))
+        self.submit_change(move |model| model.rename_stream(stream.identifier()?, &name))
     }
 
     /// Deletes a stream with its topics and all their messages.
@@ -104,7 +104,7 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn delete_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
-        self.change(move |model| model.delete_stream(stream.identifier()?))
+        self.submit_change(move |model| model.delete_stream(stream.identifier()?))
     }
 
     /// Purges every topic of a stream, like [`Catalog::purge_topic`].
@@ -113,7 +113,7 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn purge_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
-        self.change(move |model| model.purge_stream(stream.identifier()?))
+        self.submit_change(move |model| model.purge_stream(stream.identifier()?))
     }
 
     /// Creates a topic with its partitions. Returns the ids of the stream and the topic.
@@ -129,7 +129,9 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, name, options) = (stream.into(), name.to_owned(), options.into());
         let now_us = crate::catalog::now_us();
-        self.change(move |model| model.create_topic(stream.identifier()?, &name, &options, now_us))
+        self.submit_change(move |model| {
+            model.create_topic(stream.identifier()?, &name, &options, now_us)
+        })
     }
 
     /// Returns the partitions of a topic in order, after creating the topic and its stream if they do not
@@ -149,7 +151,7 @@ impl Catalog {
     ) -> Change<Vec<PartitionId>> {
         let (stream, topic, options) = (stream.to_owned(), topic.to_owned(), options.into());
         let now_us = crate::catalog::now_us();
-        self.change(move |model| model.ensure_topic(&stream, &topic, &options, now_us))
+        self.submit_change(move |model| model.ensure_topic(&stream, &topic, &options, now_us))
     }
 
     /// Renames a topic or changes its settings, atomically. The settings are in effect on
@@ -174,7 +176,7 @@ impl Catalog {
         update: TopicUpdate,
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
-        self.change(move |model| {
+        self.submit_change(move |model| {
             model.alter_topic(stream.identifier()?, topic.identifier()?, &update)
         })
     }
@@ -193,7 +195,7 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
         let patch = patch.bytes().to_vec();
-        self.change(move |model| {
+        self.submit_change(move |model| {
             let patch = OptionsBlock::decode(&patch).expect("it was a block when it came");
             model.update_topic(stream.identifier()?, topic.identifier()?, &name, &patch)
         })
@@ -205,7 +207,9 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn delete_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
-        self.change(move |model| model.delete_topic(stream.identifier()?, topic.identifier()?))
+        self.submit_change(move |model| {
+            model.delete_topic(stream.identifier()?, topic.identifier()?)
+        })
     }
 
     /// Deletes a topic's messages and consumer offsets, and keeps its groups. Offsets restart at 0.
@@ -214,7 +218,9 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn purge_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
-        self.change(move |model| model.purge_topic(stream.identifier()?, topic.identifier()?))
+        self.submit_change(move |model| {
+            model.purge_topic(stream.identifier()?, topic.identifier()?)
+        })
     }
 
     /// Adds `count` partitions after the existing ones. Returns the ids of the stream and the
@@ -232,7 +238,7 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
         let now_us = crate::catalog::now_us();
-        self.change(move |model| {
+        self.submit_change(move |model| {
             model.add_partitions(stream.identifier()?, topic.identifier()?, count, now_us)
         })
     }
@@ -250,7 +256,7 @@ impl Catalog {
         count: u32,
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
-        self.change(move |model| {
+        self.submit_change(move |model| {
             model.remove_partitions(stream.identifier()?, topic.identifier()?, count)
         })
     }
@@ -267,7 +273,7 @@ impl Catalog {
     ) -> Change<(u32, u32, u32)> {
         let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
         let now_us = crate::catalog::now_us();
-        self.change(move |model| {
+        self.submit_change(move |model| {
             model.create_group(stream.identifier()?, topic.identifier()?, &name, now_us)
         })
     }
@@ -280,7 +286,7 @@ impl Catalog {
         group: impl Into<Ident>,
     ) -> Change<()> {
         let (stream, topic, group) = (stream.into(), topic.into(), group.into());
-        self.change(move |model| {
+        self.submit_change(move |model| {
             model.delete_group(stream.identifier()?, topic.identifier()?, group.identifier()?)
         })
     }
@@ -366,24 +372,24 @@ impl Catalog {
         model.route(stream.identifier().ok()?, topic.identifier().ok()?, partitioning)
     }
 
-    fn change<T: Send + 'static>(
+    fn submit_change<T: Send + 'static>(
         &self,
-        plan: impl FnOnce(&Model) -> Result<(T, Plan), ChangeError> + Send + 'static,
+        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> Change<T> {
-        let condition = self.condition.clone();
-        let plan = move |model: &Model| {
+        let condition = self.precondition.clone();
+        let plan = move |model: &CatalogModel| {
             condition.map_or(Ok(()), |condition| condition.check(model))?;
             plan(model)
         };
         let Some(proposer) = &self.proposer else { return Change::new(self.control.change(plan)) };
-        let (proposal, answer) = Proposal::new(&self.control, plan);
+        let (proposal, receiver) = Proposal::new(&self.control, plan);
         proposer(proposal);
-        Change::new(Ok(answer))
+        Change::new(Ok(receiver))
     }
 }
 
-impl Condition {
-    fn check(&self, model: &Model) -> Result<(), ChangeError> {
+impl Precondition {
+    fn check(&self, model: &CatalogModel) -> Result<(), ChangeError> {
         let topic = self.topic.as_ref().map(Ident::identifier).transpose()?;
         if model.resolve(self.stream.identifier()?, topic) == Some(self.expected) {
             return Ok(());

@@ -7,18 +7,18 @@ use corelog_shard::ShardThread;
 
 use crate::catalog::ChangeError;
 
-type Answer<T> = oneshot::Receiver<Result<T, ChangeError>>;
+type ResultReceiver<T> = oneshot::Receiver<Result<T, ChangeError>>;
 
 /// A pending catalog change: `.await` it on any runtime, or block with [`Change::wait`]. Dropping
 /// it discards the result but does not cancel the change.
 #[must_use = "the result reports whether the change was applied"]
 pub struct Change<T> {
-    asked: Result<Answer<T>, ChangeError>,
+    submitted: Result<ResultReceiver<T>, ChangeError>,
 }
 
 impl<T> Change<T> {
-    pub(crate) fn new(asked: Result<Answer<T>, ChangeError>) -> Change<T> {
-        Change { asked }
+    pub(crate) fn new(submitted: Result<ResultReceiver<T>, ChangeError>) -> Change<T> {
+        Change { submitted }
     }
 
     /// Blocks until the change completes.
@@ -27,11 +27,11 @@ impl<T> Change<T> {
     /// The errors of the change, or `OnShard` if called on a shard's thread. `OnShard` does not
     /// cancel the change.
     pub fn wait(self) -> Result<T, ChangeError> {
-        let answer = self.asked?;
+        let receiver = self.submitted?;
         if ShardThread::is_current() {
             return Err(ChangeError::OnShard);
         }
-        answer.recv().unwrap_or(Err(ChangeError::Closed))
+        receiver.recv().unwrap_or(Err(ChangeError::Closed))
     }
 }
 
@@ -40,6 +40,6 @@ impl<T: Send + 'static> IntoFuture for Change<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Result<T, ChangeError>> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.asked?.await.unwrap_or(Err(ChangeError::Closed)) })
+        Box::pin(async move { self.submitted?.await.unwrap_or(Err(ChangeError::Closed)) })
     }
 }

@@ -14,14 +14,14 @@ use corelog_storage::{
 };
 
 use crate::api::catalog::Catalog;
-use crate::api::control::{AskedShard, Control};
+use crate::api::control::{EngineControl, PendingShardStats};
 use crate::api::error::ReopenError;
 use crate::api::group_calls::{MemberPoll, MemberStore};
 use crate::api::groups::Groups;
 use crate::api::poll::Poll;
 use crate::api::stats::EngineStats;
 use crate::groups::Member;
-use crate::lifecycle::tier::keeper::TierStatus;
+use crate::lifecycle::tier::worker::TierStatus;
 
 /// Appends to and polls any partition, and gives access to the [`Catalog`]. It is `Clone`, `Send`
 /// and `Sync`; clones share one set of limits (`Limits::client_*`).
@@ -39,21 +39,21 @@ use crate::lifecycle::tier::keeper::TierStatus;
 /// also fails there, but its request is already submitted.
 #[derive(Clone)]
 pub struct Client {
-    pub(super) shard: corelog_shard::Client,
-    pub(super) control: Arc<Control>,
+    pub(super) shard_client: corelog_shard::Client,
+    pub(super) control: Arc<EngineControl>,
     /// Kept so that the calls of a group member write to no shared reference count.
     groups: Groups,
 }
 
 impl Client {
-    pub(crate) fn new(shard: corelog_shard::Client, control: Arc<Control>) -> Client {
-        Client { shard, groups: Groups::new(Arc::clone(&control)), control }
+    pub(crate) fn new(shard_client: corelog_shard::Client, control: Arc<EngineControl>) -> Client {
+        Client { shard_client, groups: Groups::new(Arc::clone(&control)), control }
     }
 
     /// Returns the tiering status while the directory [is new](TierStatus::is_new). Otherwise
     /// `None`, at the cost of one atomic load.
     pub fn tier_status_if_new(&self) -> Option<TierStatus> {
-        self.control.keeper.as_ref().filter(|keeper| keeper.is_new()).map(|keeper| keeper.status())
+        self.control.tiering.as_ref().filter(|keeper| keeper.is_new()).map(|keeper| keeper.status())
     }
 
     /// Appends `batch`, exactly one batch from a `BatchBuilder`, to `partition`, and completes when
@@ -69,7 +69,7 @@ impl Client {
     /// # Cancel safety
     /// If the future is dropped, the batch is either stored whole and in order, or not at all.
     pub fn append(&self, partition: PartitionId, batch: impl Into<Bytes>, ack: Ack) -> AppendCall {
-        self.shard.append(partition, batch.into(), ack)
+        self.shard_client.append(partition, batch.into(), ack)
     }
 
     /// The blocking form of [`Client::append`].
@@ -82,7 +82,7 @@ impl Client {
         batch: impl Into<Bytes>,
         ack: Ack,
     ) -> Result<Appended, AppendError> {
-        self.shard.append_blocking(partition, batch.into(), ack)
+        self.shard_client.append_blocking(partition, batch.into(), ack)
     }
 
     /// Encodes `messages` as one batch on the calling thread, and appends it like [`Client::append`].
@@ -99,7 +99,7 @@ impl Client {
         messages: impl IntoIterator<Item = Message<'a>>,
         ack: Ack,
     ) -> AppendCall {
-        self.shard.append_messages(partition, messages, ack)
+        self.shard_client.append_messages(partition, messages, ack)
     }
 
     /// Like [`Client::append`], but stores the batch only if it gets the offset of `position`, in that
@@ -133,7 +133,7 @@ impl Client {
         batch: impl Into<Bytes>,
         ack: Ack,
     ) -> AppendCall {
-        self.shard.append_if(partition, position, batch.into(), ack)
+        self.shard_client.append_if(partition, position, batch.into(), ack)
     }
 
     /// A clone whose calls fail with `UnknownPartition` for every partition that is deleted from now
@@ -141,12 +141,12 @@ impl Client {
     /// cannot come to mean another topic. A [`Producer`] is always pinned.
     #[must_use]
     pub fn pinned(&self) -> Client {
-        Client::new(self.shard.pinned(), Arc::clone(&self.control))
+        Client::new(self.shard_client.pinned(), Arc::clone(&self.control))
     }
 
     /// Returns a handle whose appends to `partition` wait for capacity and keep their order.
     pub fn producer(&self, partition: PartitionId) -> Producer {
-        self.shard.producer(partition)
+        self.shard_client.producer(partition)
     }
 
     /// Completes when everything appended to `partition` before the call has reached `ack`.
@@ -158,7 +158,7 @@ impl Client {
     /// # Cancel safety
     /// The flush continues if the future is dropped.
     pub fn flush(&self, partition: PartitionId, ack: Ack) -> FlushCall {
-        self.shard.flush(partition, ack)
+        self.shard_client.flush(partition, ack)
     }
 
     /// The blocking form of [`Client::flush`].
@@ -166,7 +166,7 @@ impl Client {
     /// # Errors
     /// The errors of `flush`, or `OnShard` if called on a shard's thread.
     pub fn flush_blocking(&self, partition: PartitionId, ack: Ack) -> Result<(), AppendError> {
-        self.shard.flush_blocking(partition, ack)
+        self.shard_client.flush_blocking(partition, ack)
     }
 
     /// Reads whole, verified batches in offset order, without a gap, from the position of `poll`.
@@ -181,7 +181,7 @@ impl Client {
     /// Dropping the future releases the result's memory. With [`Poll::auto_commit`], the offset may
     /// still be stored.
     pub fn poll(&self, partition: PartitionId, poll: Poll) -> PollCall {
-        self.shard.poll(partition, poll.into())
+        self.shard_client.poll(partition, poll.into())
     }
 
     /// The blocking form of [`Client::poll`].
@@ -189,7 +189,7 @@ impl Client {
     /// # Errors
     /// The errors of `poll`, or `OnShard` if called on a shard's thread.
     pub fn poll_blocking(&self, partition: PartitionId, poll: Poll) -> Result<Records, PollError> {
-        self.shard.poll_blocking(partition, poll.into())
+        self.shard_client.poll_blocking(partition, poll.into())
     }
 
     /// Stores the `offset` of the last message that `who` has processed. It may be lower than the
@@ -207,7 +207,7 @@ impl Client {
         offset: u64,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        self.shard.store_offset(partition, who, offset, ack)
+        self.shard_client.store_offset(partition, who, offset, ack)
     }
 
     /// Deletes the stored offset of `who`.
@@ -220,7 +220,7 @@ impl Client {
         who: ConsumerKey,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        self.shard.delete_offset(partition, who, ack)
+        self.shard_client.delete_offset(partition, who, ack)
     }
 
     /// Returns the stored offset of `who`, if there is one.
@@ -232,7 +232,7 @@ impl Client {
         partition: PartitionId,
         who: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
-        self.shard.offset(partition, who)
+        self.shard_client.offset(partition, who)
     }
 
     /// Returns the handle for joining and leaving consumer groups.
@@ -249,7 +249,8 @@ impl Client {
     /// reassignment also fails a poll in flight, unless it uses [`Poll::auto_commit`].
     pub fn poll_as(&self, member: Member, partition: u32, poll: Poll) -> MemberPoll {
         let offset = |id, who| self.offset(id, who);
-        self.groups.poll(member, partition, poll, offset, |id, query| self.shard.poll(id, query))
+        self.groups
+            .poll(member, partition, poll, offset, |id, query| self.shard_client.poll(id, query))
     }
 
     /// Stores the group's offset for a partition that is assigned to `member`.
@@ -264,8 +265,8 @@ impl Client {
         offset: u64,
         ack: Ack,
     ) -> MemberStore {
-        let ask = |id, who| self.store_offset(id, who, offset, ack);
-        self.groups.store(member, partition, Some(offset), ask)
+        let request = |id, who| self.store_offset(id, who, offset, ack);
+        self.groups.store(member, partition, Some(offset), request)
     }
 
     /// Deletes the group's offset for a partition that is assigned to `member`.
@@ -274,8 +275,8 @@ impl Client {
     /// The errors of [`Client::delete_offset`], `Unknown` for a missing group, `NotMember` and
     /// `NotOwner`.
     pub fn delete_offset_as(&self, member: Member, partition: u32, ack: Ack) -> MemberStore {
-        let ask = |id, who| self.delete_offset(id, who, ack);
-        self.groups.store(member, partition, None, ask)
+        let request = |id, who| self.delete_offset(id, who, ack);
+        self.groups.store(member, partition, None, request)
     }
 
     /// Deletes up to `count` of the oldest sealed segments. It stops at one that a consumer with a
@@ -288,7 +289,7 @@ impl Client {
         partition: PartitionId,
         count: u32,
     ) -> Call<Trimmed, ControlError> {
-        self.shard.delete_segments(partition, count)
+        self.shard_client.delete_segments(partition, count)
     }
 
     /// Deletes the sealed segments whose messages are all below `offset`, whether or not consumers
@@ -298,7 +299,7 @@ impl Client {
     /// # Errors
     /// [`ControlError::Trim`] if the segments could not be deleted.
     pub fn trim_to(&self, partition: PartitionId, offset: u64) -> Call<Trimmed, ControlError> {
-        self.shard.trim(partition, offset)
+        self.shard_client.trim(partition, offset)
     }
 
     /// Returns the offsets up to which `partition` is appended, written and durable.
@@ -306,7 +307,7 @@ impl Client {
     /// # Errors
     /// [`Unavailable`].
     pub fn watermarks(&self, partition: PartitionId) -> WatermarksCall {
-        self.shard.watermarks(partition)
+        self.shard_client.watermarks(partition)
     }
 
     /// The blocking form of [`Client::watermarks`].
@@ -314,14 +315,14 @@ impl Client {
     /// # Errors
     /// The errors of `watermarks`, or `OnShard` if called on a shard's thread.
     pub fn watermarks_blocking(&self, partition: PartitionId) -> Result<Watermarks, PollError> {
-        self.shard.watermarks_blocking(partition)
+        self.shard_client.watermarks_blocking(partition)
     }
 
     /// Returns the number of requests that this client and its clones have in flight, and the bytes
     /// of the appends among them. `Limits::client_requests_in_flight` and `client_bytes_in_flight`
     /// bound them.
     pub fn in_flight(&self) -> (usize, usize) {
-        self.shard.in_flight()
+        self.shard_client.in_flight()
     }
 
     /// Returns the catalog of streams, topics, partitions and consumer groups.
@@ -370,12 +371,12 @@ impl Client {
         async move {
             match recovery.await {
                 Err(error) if is_not_served(&error) => {
-                    let opening = control.open_failed(partition)?;
+                    let opening = control.open_failed_partition(partition)?;
                     opening.await.unwrap_or_else(|_| Err(Unavailable::Closed.into()))
                 }
                 done => done.map_err(ReopenError::Partition),
             }
-            .and_then(|report| control.all_durable(partition, report))
+            .and_then(|report| control.require_durable(partition, report))
         }
     }
 
@@ -393,12 +394,12 @@ impl Client {
         let control = &self.control;
         match control.shards.reopen(partition).wait() {
             Err(error) if is_not_served(&error) => {
-                let opening = control.open_failed(partition)?;
+                let opening = control.open_failed_partition(partition)?;
                 opening.recv().unwrap_or_else(|_| Err(Unavailable::Closed.into()))
             }
             done => done.map_err(ReopenError::Partition),
         }
-        .and_then(|report| control.all_durable(partition, report))
+        .and_then(|report| control.require_durable(partition, report))
     }
 
     /// Returns the segment, byte and message counts and the last offset of each partition in
@@ -421,7 +422,7 @@ impl Client {
         scope: Scope,
     ) -> impl Future<Output = Result<Vec<(PartitionId, Figures)>, ControlError>> + Send + use<>
     {
-        merge_figures(self.control.ask_figures(scope))
+        merge_partition_stats(self.control.request_partition_stats(scope))
     }
 
     /// Like [`Client::figures`] for all partitions, but meant for monitoring: it opens no partition, and
@@ -437,7 +438,9 @@ impl Client {
     ) -> impl Future<Output = Result<Vec<(PartitionId, Figures)>, ControlError>> + Send + use<>
     {
         let shards = &self.control.shards;
-        merge_figures((0..shards.count()).map(|shard| shards.known_figures(shard)).collect())
+        merge_partition_stats(
+            (0..shards.count()).map(|shard| shards.known_figures(shard)).collect(),
+        )
     }
 
     /// The blocking form of [`Client::figures`].
@@ -452,7 +455,7 @@ impl Client {
             return Err(Unavailable::OnShard.into());
         }
         let mut all = Vec::new();
-        for shard in self.control.ask_figures(scope) {
+        for shard in self.control.request_partition_stats(scope) {
             all.extend(shard.wait()?);
         }
         all.sort_unstable_by_key(|(id, _)| *id);
@@ -465,7 +468,7 @@ impl Client {
     /// # Errors
     /// [`Unavailable`] if a shard cannot respond.
     pub fn stats(&self) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
-        self.ask_stats(true)
+        self.request_stats(true)
     }
 
     /// The blocking form of [`Client::stats`].
@@ -482,7 +485,7 @@ impl Client {
     /// # Errors
     /// [`Unavailable`] if a shard cannot respond.
     pub fn totals(&self) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
-        self.ask_stats(false)
+        self.request_stats(false)
     }
 
     /// The blocking form of [`Client::totals`].
@@ -493,18 +496,18 @@ impl Client {
         self.wait_for_stats(false)
     }
 
-    fn ask_stats(
+    fn request_stats(
         &self,
         partitions: bool,
     ) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
         let control = Arc::clone(&self.control);
-        let asked = control.ask_stats(partitions);
+        let pending = control.request_stats(partitions);
         async move {
-            let mut answers = Vec::with_capacity(asked.len());
-            for shard in asked {
-                answers.push(shard.answer().await?);
+            let mut responses = Vec::with_capacity(pending.len());
+            for shard in pending {
+                responses.push(shard.receive().await?);
             }
-            Ok(control.stats(answers))
+            Ok(control.assemble_stats(responses))
         }
     }
 
@@ -512,9 +515,9 @@ impl Client {
         if ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        let asked = self.control.ask_stats(partitions).into_iter();
-        let answers: Result<_, _> = asked.map(AskedShard::wait).collect();
-        Ok(self.control.stats(answers?))
+        let pending = self.control.request_stats(partitions).into_iter();
+        let responses: Result<_, _> = pending.map(PendingShardStats::wait).collect();
+        Ok(self.control.assemble_stats(responses?))
     }
 }
 
@@ -524,7 +527,7 @@ fn is_not_served(error: &ControlError) -> bool {
 }
 
 /// The responses of several shards, sorted by id.
-async fn merge_figures(
+async fn merge_partition_stats(
     calls: Vec<Call<Vec<(PartitionId, Figures)>, ControlError>>,
 ) -> Result<Vec<(PartitionId, Figures)>, ControlError> {
     let mut all = Vec::new();

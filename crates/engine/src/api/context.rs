@@ -16,21 +16,21 @@ use corelog_shard::{
 };
 use corelog_storage::{Ack, ConsumerKey, Position};
 
-use crate::api::control::ShardReport;
+use crate::api::control::ShardRuntimeStats;
 use crate::api::group_calls::{MemberPoll, MemberStore};
 use crate::api::groups::Groups;
 use crate::api::poll::Poll;
 use crate::groups::Member;
-use crate::jobs::guests::Guests;
 use crate::jobs::run::{self, RunError};
+use crate::jobs::user_tasks::UserTasks;
 
 /// Lends a shard's buffers by the runtime's leases.
 #[derive(Clone)]
-pub(crate) struct Lender {
+pub(crate) struct BufferLender {
     pub(crate) disk: RealDisk,
 }
 
-impl Lend<RealBytes> for Lender {
+impl Lend<RealBytes> for BufferLender {
     fn lend(&self, bytes: RealBytes, range: Range<usize>) -> Bytes {
         self.disk.lend(&bytes, range)
     }
@@ -52,22 +52,22 @@ impl Lend<RealBytes> for Lender {
 /// fail with `OnShard` there.
 #[derive(Clone)]
 pub struct ShardContext {
-    inner: corelog_shard::ShardContext<RealPlatform, Lender>,
-    guests: Guests,
+    inner: corelog_shard::ShardContext<RealPlatform, BufferLender>,
+    user_tasks: UserTasks,
 }
 
 impl ShardContext {
     pub(crate) fn new(
-        inner: corelog_shard::ShardContext<RealPlatform, Lender>,
-        guests: Guests,
+        inner: corelog_shard::ShardContext<RealPlatform, BufferLender>,
+        user_tasks: UserTasks,
     ) -> ShardContext {
-        ShardContext { inner, guests }
+        ShardContext { inner, user_tasks }
     }
 
     /// As [`Client::pinned`](crate::Client::pinned); cheap enough to call per request.
     #[must_use]
     pub fn pinned(&self) -> ShardContext {
-        ShardContext::new(self.inner.pinned(), self.guests.clone())
+        ShardContext::new(self.inner.pinned(), self.user_tasks.clone())
     }
 
     /// A clone whose polls end before a batch of more than `bytes`, instead of loading it.
@@ -79,7 +79,7 @@ impl ShardContext {
     /// after they are fetched.
     #[must_use]
     pub fn with_batch_limit(&self, bytes: usize) -> ShardContext {
-        ShardContext::new(self.inner.with_batch_limit(bytes), self.guests.clone())
+        ShardContext::new(self.inner.with_batch_limit(bytes), self.user_tasks.clone())
     }
 
     /// The shard's index.
@@ -195,8 +195,8 @@ impl ShardContext {
         offset: u64,
         ack: Ack,
     ) -> MemberStore {
-        let ask = |id, who| self.store_offset(id, who, offset, ack);
-        groups.store(member, partition, Some(offset), ask)
+        let request = |id, who| self.store_offset(id, who, offset, ack);
+        groups.store(member, partition, Some(offset), request)
     }
 
     /// As [`Client::delete_offset_as`](crate::Client::delete_offset_as); `groups` comes from
@@ -208,8 +208,8 @@ impl ShardContext {
         partition: u32,
         ack: Ack,
     ) -> MemberStore {
-        let ask = |id, who| self.delete_offset(id, who, ack);
-        groups.store(member, partition, None, ask)
+        let request = |id, who| self.delete_offset(id, who, ack);
+        groups.store(member, partition, None, request)
     }
 
     /// As [`Client::watermarks`](crate::Client::watermarks).
@@ -223,15 +223,15 @@ impl ShardContext {
     }
 
     /// What the shard's runtime tells.
-    pub(crate) fn report(&self) -> ShardReport {
+    pub(crate) fn runtime_stats(&self) -> ShardRuntimeStats {
         let (latencies, io) = crate::observe::Meter::of(self.inner.platform().disk()).report();
-        ShardReport { memory: self.memory(), latencies, io }
+        ShardRuntimeStats { memory: self.memory(), latencies, io }
     }
 
     /// Spawns a detached task on this shard. A panic ends only that task. Closing the engine drops
     /// unfinished tasks.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        self.inner.spawn(self.guests.hosted(task));
+        self.inner.spawn(self.user_tasks.track(task));
     }
 
     /// Like [`ShardContext::spawn`], and returns a future of the task's result. The task runs whether
@@ -244,7 +244,7 @@ impl ShardContext {
         task: F,
     ) -> impl Future<Output = Result<F::Output, RunError>> + use<F> {
         let (done, result) = oneshot::channel();
-        self.spawn(async move { drop(done.send(run::caught(task).await)) });
+        self.spawn(async move { drop(done.send(run::catch_panic(task).await)) });
         async move { result.await.unwrap_or(Err(RunError::Closed)) }
     }
 

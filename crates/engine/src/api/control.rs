@@ -10,21 +10,23 @@ use corelog_storage::{Figures, OpenReport};
 use crate::api::context::ShardContext;
 use crate::api::error::ReopenError;
 use crate::api::stats::EngineStats;
-use crate::catalog::{CatalogKeeper, ChangeError, Desk, Model, NotTaken, Plan};
-use crate::jobs::guests::Door;
-use crate::lifecycle::reconcile::Works;
+use crate::catalog::{
+    CatalogHandle, CatalogModel, CatalogQueueError, CatalogWriter, ChangeError, ChangePlan,
+};
+use crate::jobs::user_tasks::JobQueue;
+use crate::lifecycle::reconcile::Reconciler;
 use crate::lifecycle::scrub_record::ScrubStatus;
-use crate::lifecycle::tier::keeper::Keeper;
-use crate::observe::{Events, IoStats, Latencies, Panics};
+use crate::lifecycle::tier::worker::TierWorker;
+use crate::observe::{Events, IoStats, Latencies, PanicStats};
 
 /// The engine behind its clients.
-pub(crate) struct Control {
+pub(crate) struct EngineControl {
     pub(crate) shards: Shards,
-    pub(crate) doors: Arc<[Door<ShardContext>]>,
-    pub(crate) catalog: CatalogKeeper,
-    pub(crate) keeper: Option<Keeper>,
-    pub(crate) works: Arc<Works>,
-    pub(crate) panics: Arc<Panics>,
+    pub(crate) job_queues: Arc<[JobQueue<ShardContext>]>,
+    pub(crate) catalog: CatalogHandle,
+    pub(crate) tiering: Option<TierWorker>,
+    pub(crate) reconciler: Arc<Reconciler>,
+    pub(crate) panics: Arc<PanicStats>,
     pub(crate) coordinator: corelog_storage::CoordinatorSlot,
     /// A backup is running, so no partition may be deleted or purged.
     pub(crate) backing_up: Arc<AtomicBool>,
@@ -35,124 +37,128 @@ pub(crate) struct Control {
 }
 
 /// What one shard is asked about itself, and will answer.
-pub(crate) struct AskedShard {
+pub(crate) struct PendingShardStats {
     stats: Call<ShardStats, ControlError>,
-    report: oneshot::Receiver<ShardReport>,
+    runtime_stats: oneshot::Receiver<ShardRuntimeStats>,
 }
 
 /// What the runtime of one shard tells.
-pub(crate) struct ShardReport {
+pub(crate) struct ShardRuntimeStats {
     pub(crate) memory: MemoryUse,
     pub(crate) latencies: Latencies,
     pub(crate) io: IoStats,
 }
 
-impl AskedShard {
-    pub(crate) async fn answer(self) -> Result<(ShardStats, ShardReport), ControlError> {
+impl PendingShardStats {
+    pub(crate) async fn receive(self) -> Result<(ShardStats, ShardRuntimeStats), ControlError> {
         let stats = self.stats.await?;
-        let report = self.report.await.map_err(|_| ControlError::from(Unavailable::Closed))?;
+        let report =
+            self.runtime_stats.await.map_err(|_| ControlError::from(Unavailable::Closed))?;
         Ok((stats, report))
     }
 
-    pub(crate) fn wait(self) -> Result<(ShardStats, ShardReport), ControlError> {
+    pub(crate) fn wait(self) -> Result<(ShardStats, ShardRuntimeStats), ControlError> {
         let stats = self.stats.wait()?;
-        let report = self.report.recv().map_err(|_| ControlError::from(Unavailable::Closed))?;
+        let report =
+            self.runtime_stats.recv().map_err(|_| ControlError::from(Unavailable::Closed))?;
         Ok((stats, report))
     }
 }
 
-impl Control {
+impl EngineControl {
     /// Queues a change of the catalog. The catalog commits first; then, on the same thread, the
     /// partitions follow, so that an answer that nobody waits for leaves nothing half done.
     pub(crate) fn change<T: Send + 'static>(
         &self,
-        plan: impl FnOnce(&Model) -> Result<(T, Plan), ChangeError> + Send + 'static,
+        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
-        let is_lazy = self.works.journals().defers_directories();
-        let plan = move |model: &Model| {
-            plan(model).map(|(answer, plan)| (answer, plan.creating(model, is_lazy)))
+        let is_lazy = self.reconciler.journals().defers_directories();
+        let plan = move |model: &CatalogModel| {
+            plan(model)
+                .map(|(response, plan)| (response, plan.with_pending_directories(model, is_lazy)))
         };
-        self.commit(plan, |answer, _, _| answer)
+        self.commit(plan, |response, _, _| response)
     }
 
     /// As [`Control::change`], for rows from another node.
     pub(crate) fn replicate(
         &self,
-        plan: impl FnOnce(&Model) -> Result<Plan, ChangeError> + Send + 'static,
+        plan: impl FnOnce(&CatalogModel) -> Result<ChangePlan, ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<(), ChangeError>>, ChangeError> {
-        let is_lazy = self.works.journals().defers_directories();
-        let plan = move |model: &Model| Ok(plan(model)?.touching(model, is_lazy));
-        self.commit(plan, |touched, model, plan| touched.complete(model, plan))
+        let is_lazy = self.reconciler.journals().defers_directories();
+        let plan =
+            move |model: &CatalogModel| Ok(plan(model)?.collect_affected_items(model, is_lazy));
+        self.commit(plan, |touched, model, plan| touched.complete_plan(model, plan))
     }
 
     /// `complete` sees the model after the commit, before the partitions follow.
     fn commit<S, T: Send + 'static>(
         &self,
-        plan: impl FnOnce(&Model) -> Result<(S, Plan), ChangeError> + Send + 'static,
-        complete: fn(S, &Model, &mut Plan) -> T,
+        plan: impl FnOnce(&CatalogModel) -> Result<(S, ChangePlan), ChangeError> + Send + 'static,
+        complete: fn(S, &CatalogModel, &mut ChangePlan) -> T,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError>
     where
         S: 'static,
     {
-        let (done, answer) = oneshot::channel();
-        let (works, backing_up) = (Arc::clone(&self.works), Arc::clone(&self.backing_up));
-        let job = move |desk: &Desk| {
-            let changed = desk.change(|model| {
-                let (answer, plan) = plan(model)?;
+        let (done, response) = oneshot::channel();
+        let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
+        let job = move |writer: &CatalogWriter| {
+            let changed = writer.change(|model| {
+                let (response, plan) = plan(model)?;
                 plan.check_backup(&backing_up)?;
-                Ok((answer, plan.forgetting(works.removed())))
+                Ok((response, plan.with_tombstones_dropped(reconciler.take_completed_deletions())))
             });
-            let _ = done.send(changed.and_then(|(answer, mut plan)| {
-                let answer = complete(answer, &desk.model(), &mut plan);
-                let carried_out = works.carry_out(&desk.model(), &plan);
-                works.record_openings(desk);
-                carried_out.map(|()| answer)
+            let _ = done.send(changed.and_then(|(response, mut plan)| {
+                let response = complete(response, &writer.model(), &mut plan);
+                let carried_out = reconciler.apply_plan(&writer.model(), &plan);
+                reconciler.record_open_results(writer);
+                carried_out.map(|()| response)
             }));
         };
-        match self.catalog.run(job) {
-            Ok(()) => Ok(answer),
-            Err(NotTaken::Busy) => Err(ChangeError::Busy),
-            Err(NotTaken::Closed) => Err(ChangeError::Closed),
+        match self.catalog.submit(job) {
+            Ok(()) => Ok(response),
+            Err(CatalogQueueError::Busy) => Err(ChangeError::Busy),
+            Err(CatalogQueueError::Closed) => Err(ChangeError::Closed),
         }
     }
 
     /// Queues the opening of a partition that its shard does not serve: it could not be opened, or
     /// not be recovered.
-    pub(crate) fn open_failed(
+    pub(crate) fn open_failed_partition(
         &self,
         id: PartitionId,
     ) -> Result<oneshot::Receiver<Result<OpenReport, ReopenError>>, ReopenError> {
-        let (done, answer) = oneshot::channel();
-        let (works, backing_up) = (Arc::clone(&self.works), Arc::clone(&self.backing_up));
-        let job = move |desk: &Desk| {
+        let (done, response) = oneshot::channel();
+        let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
+        let job = move |writer: &CatalogWriter| {
             // Opened anew, the partition would not know that a backup needs its files to stay.
             let _ = done.send(match backing_up.load(Ordering::Acquire) {
                 true => Err(Unavailable::Busy.into()),
-                false => open_failed(desk, &works, id),
+                false => open_failed_partition(writer, &reconciler, id),
             });
         };
-        match self.catalog.run(job) {
-            Ok(()) => Ok(answer),
-            Err(NotTaken::Busy) => Err(Unavailable::Busy.into()),
-            Err(NotTaken::Closed) => Err(Unavailable::Closed.into()),
+        match self.catalog.submit(job) {
+            Ok(()) => Ok(response),
+            Err(CatalogQueueError::Busy) => Err(Unavailable::Busy.into()),
+            Err(CatalogQueueError::Closed) => Err(Unavailable::Closed.into()),
         }
     }
 
     /// A reopening succeeds only if the whole log is durable. Otherwise the partition stays readable.
-    pub(crate) fn all_durable(
+    pub(crate) fn require_durable(
         &self,
         id: PartitionId,
         report: OpenReport,
     ) -> Result<OpenReport, ReopenError> {
         if report.unsynced {
-            Err(ReopenError::Partition(self.works.not_durable(id, &report)))
+            Err(ReopenError::Partition(self.reconciler.not_durable_error(id, &report)))
         } else {
             Ok(report)
         }
     }
 
     /// Asks the shards that own partitions of `scope` what those hold.
-    pub(crate) fn ask_figures(
+    pub(crate) fn request_partition_stats(
         &self,
         scope: Scope,
     ) -> Vec<Call<Vec<(PartitionId, Figures)>, ControlError>> {
@@ -164,30 +170,34 @@ impl Control {
     }
 
     /// Asks every shard how it is, and each of its partitions where these are wanted, too.
-    pub(crate) fn ask_stats(&self, partitions: bool) -> Vec<AskedShard> {
-        let ask = |(shard, door): (usize, &Door<_>)| {
-            let (done, report) = oneshot::channel();
-            let look = move |context: ShardContext| drop(done.send(context.report()));
+    pub(crate) fn request_stats(&self, partitions: bool) -> Vec<PendingShardStats> {
+        let request = |(shard, job_queue): (usize, &JobQueue<_>)| {
+            let (done, runtime_stats) = oneshot::channel();
+            let send_stats = move |context: ShardContext| drop(done.send(context.runtime_stats()));
             // Refused or dropped, it shows as an answer that never comes.
-            let _ = door.enter(Box::new(|context| Box::pin(async move { look(context) })));
+            let _ =
+                job_queue.push(Box::new(|context| Box::pin(async move { send_stats(context) })));
             let stats = match partitions {
                 true => self.shards.stats(shard),
                 false => self.shards.totals(shard),
             };
-            AskedShard { stats, report }
+            PendingShardStats { stats, runtime_stats }
         };
-        self.doors.iter().enumerate().map(ask).collect()
+        self.job_queues.iter().enumerate().map(request).collect()
     }
 
-    pub(crate) fn stats(&self, answers: Vec<(ShardStats, ShardReport)>) -> EngineStats {
+    pub(crate) fn assemble_stats(
+        &self,
+        responses: Vec<(ShardStats, ShardRuntimeStats)>,
+    ) -> EngineStats {
         let (mut shards, mut memory, mut latencies, mut io) = (vec![], vec![], vec![], vec![]);
-        for (stats, report) in answers {
+        for (stats, report) in responses {
             shards.push(stats);
             memory.push(report.memory);
             latencies.push(report.latencies);
             io.push(report.io);
         }
-        let (panics, panic) = self.panics.told();
+        let (panics, panic) = self.panics.count_and_last_message();
         EngineStats {
             shards,
             memory,
@@ -200,15 +210,19 @@ impl Control {
             panics,
             panic,
             scrub: *self.scrub_status(),
-            tier: self.keeper.as_ref().map(Keeper::status),
+            tier: self.tiering.as_ref().map(TierWorker::status),
         }
     }
 }
 
-fn open_failed(desk: &Desk, works: &Works, id: PartitionId) -> Result<OpenReport, ReopenError> {
-    let entry = desk.model().entry(id);
+fn open_failed_partition(
+    writer: &CatalogWriter,
+    reconciler: &Reconciler,
+    id: PartitionId,
+) -> Result<OpenReport, ReopenError> {
+    let entry = writer.model().entry(id);
     let entry = entry.ok_or(Unavailable::UnknownPartition(id))?;
-    let opened = works.open_all(&desk.model(), vec![entry]).pop().map(|(_, result)| result);
-    works.record_openings(desk);
+    let opened = reconciler.open_all(&writer.model(), vec![entry]).pop().map(|(_, result)| result);
+    reconciler.record_open_results(writer);
     opened.expect("one entry has one answer").map_err(ReopenError::Partition)
 }

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use corelog_runtime::{ShardEnd, ShardThreads};
+use corelog_runtime::{ShardExit, ShardThreads};
 use corelog_shard::{ClientLimits, CloseReport, ControlError, ShardThread, Shards, Unavailable};
 
 use crate::api::builder::{EngineBuilder, OpenSummary};
 use crate::api::client::Client;
 use crate::api::context::ShardContext;
-use crate::api::control::Control;
+use crate::api::control::EngineControl;
 use crate::api::error::CloseError;
 use crate::data_dir::lock::DirLock;
-use crate::jobs::guests::{Door, Refused};
-use crate::jobs::run::{self, Answer, RunError};
-use crate::limits::BUSY_WAIT;
+use crate::jobs::run::{self, ReplySlot, RunError};
+use crate::jobs::user_tasks::{EnqueueError, JobQueue};
+use crate::limits::BUSY_RETRY_DELAY;
 
 /// An open storage engine. Its shard threads run until it is closed.
 ///
@@ -33,14 +33,14 @@ use crate::limits::BUSY_WAIT;
 #[must_use = "dropping the engine closes it"]
 pub struct Engine {
     /// `None` once closing has begun.
-    open: Option<Open>,
+    running: Option<RunningEngine>,
     client_limits: ClientLimits,
     opened: OpenSummary,
 }
 
 /// What runs.
-struct Open {
-    control: Arc<Control>,
+struct RunningEngine {
+    control: Arc<EngineControl>,
     runtime: ShardThreads,
     lock: DirLock,
 }
@@ -52,13 +52,13 @@ impl Engine {
     }
 
     pub(crate) fn new(
-        control: Arc<Control>,
+        control: Arc<EngineControl>,
         runtime: ShardThreads,
         lock: DirLock,
         client_limits: ClientLimits,
         opened: OpenSummary,
     ) -> Engine {
-        Engine { open: Some(Open { control, runtime, lock }), client_limits, opened }
+        Engine { running: Some(RunningEngine { control, runtime, lock }), client_limits, opened }
     }
 
     /// Returns the results of startup, including the partitions that were damaged or failed to open.
@@ -68,12 +68,12 @@ impl Engine {
 
     /// Returns the number of shards.
     pub fn shards(&self) -> usize {
-        self.open().control.doors.len()
+        self.running().control.job_queues.len()
     }
 
     /// Creates a client with its own in-flight limits, which its clones share.
     pub fn client(&self) -> Client {
-        let control = &self.open().control;
+        let control = &self.running().control;
         Client::new(control.shards.client(&self.client_limits), Arc::clone(control))
     }
 
@@ -111,22 +111,22 @@ impl Engine {
         C: FnOnce(ShardContext) -> F + Send + 'static,
         F: Future<Output = T> + 'static,
     {
-        let (done, answer) = oneshot::channel();
-        let doors = &self.open().control.doors;
-        let entered = match doors.get(index) {
-            None => Err(RunError::NoSuchShard { index, shards: doors.len() }),
-            Some(door) => {
-                let answer = Answer::new(done);
-                let entered = door.enter_answering(run::job(code, &answer), &answer);
-                entered.map_err(|refused| match refused {
-                    Refused::Busy => RunError::Busy,
-                    Refused::Closed => RunError::Closed,
+        let (done, response) = oneshot::channel();
+        let job_queues = &self.running().control.job_queues;
+        let enqueued = match job_queues.get(index) {
+            None => Err(RunError::NoSuchShard { index, shards: job_queues.len() }),
+            Some(job_queue) => {
+                let response = ReplySlot::new(done);
+                let enqueued = job_queue.push_with_reply(run::job(code, &response), &response);
+                enqueued.map_err(|refused| match refused {
+                    EnqueueError::Busy => RunError::Busy,
+                    EnqueueError::Closed => RunError::Closed,
                 })
             }
         };
         async move {
-            entered?;
-            answer.await.unwrap_or(Err(RunError::Closed))
+            enqueued?;
+            response.await.unwrap_or(Err(RunError::Closed))
         }
     }
 
@@ -142,7 +142,7 @@ impl Engine {
         async move {
             match begun {
                 Err(error) => Err(error),
-                Ok(answer) => answer.await.unwrap_or_else(|_| Err(closer_died())),
+                Ok(response) => response.await.unwrap_or_else(|_| Err(shutdown_thread_panicked())),
             }
         }
     }
@@ -157,11 +157,11 @@ impl Engine {
             self.close_in_background()?;
             return Err(CloseError::OnShard);
         }
-        self.open.take().map_or(Ok(()), close)
+        self.running.take().map_or(Ok(()), close)
     }
 
-    fn open(&self) -> &Open {
-        self.open.as_ref().expect("only closing takes it, and closing consumes the engine")
+    fn running(&self) -> &RunningEngine {
+        self.running.as_ref().expect("only closing takes it, and closing consumes the engine")
     }
 
     /// Closes on a thread of its own. On a shard's thread the answer may never be awaited: the
@@ -169,13 +169,13 @@ impl Engine {
     fn close_in_background(
         &mut self,
     ) -> Result<oneshot::Receiver<Result<(), CloseError>>, CloseError> {
-        let (done, answer) = oneshot::channel();
-        let Some(open) = self.open.take() else { return Ok(answer) };
+        let (done, response) = oneshot::channel();
+        let Some(open) = self.running.take() else { return Ok(response) };
         let spawned = thread::Builder::new()
             .name("corelog-close".to_owned())
             .spawn(move || drop(done.send(close(open))));
         spawned.map_err(CloseError::Thread)?;
-        if ShardThread::is_current() { Err(CloseError::OnShard) } else { Ok(answer) }
+        if ShardThread::is_current() { Err(CloseError::OnShard) } else { Ok(response) }
     }
 }
 
@@ -183,37 +183,37 @@ impl Drop for Engine {
     fn drop(&mut self) {
         if ShardThread::is_current() {
             let _ = self.close_in_background();
-        } else if let Some(open) = self.open.take() {
+        } else if let Some(open) = self.running.take() {
             let _ = close(open);
         }
     }
 }
 
-fn closer_died() -> CloseError {
+fn shutdown_thread_panicked() -> CloseError {
     CloseError::Thread(io::Error::other("the shutdown thread panicked"))
 }
 
 /// The end, in order: no new topics; the shards serve what they have and close their partitions;
 /// their threads leave; only then the lock is let go.
-fn close(open: Open) -> Result<(), CloseError> {
-    let Open { control, runtime, lock } = open;
+fn close(open: RunningEngine) -> Result<(), CloseError> {
+    let RunningEngine { control, runtime, lock } = open;
     let (began, events) = (Instant::now(), control.events.clone());
-    if let Some(keeper) = &control.keeper {
+    if let Some(keeper) = &control.tiering {
         keeper.stop();
     }
     // A tombstone that outlived its deletion would condemn a directory restored from a backup.
-    let works = Arc::clone(&control.works);
-    let _ = control.catalog.run(move |desk| {
-        works.tend(desk, true);
-        works.close();
-        desk.forget(works.removed());
+    let reconciler = Arc::clone(&control.reconciler);
+    let _ = control.catalog.submit(move |writer| {
+        reconciler.run_deferred_work(writer, true);
+        reconciler.close();
+        writer.drop_directory_tombstones(reconciler.take_completed_deletions());
     });
     control.catalog.close();
-    control.works.stop_tending();
-    control.works.close();
+    control.reconciler.stop_background_work();
+    control.reconciler.close();
     let reports = close_shards(&control.shards);
     // A shard whose thread died has not closed its door.
-    control.doors.iter().for_each(Door::close);
+    control.job_queues.iter().for_each(JobQueue::close);
     let ends = runtime.join();
 
     let mut partitions = Vec::new();
@@ -227,8 +227,10 @@ fn close(open: Open) -> Result<(), CloseError> {
             Err(error) => shards.push((shard, error.to_string())),
         }
         match end {
-            ShardEnd::Clean | ShardEnd::LeasesOut(_) => {}
-            ShardEnd::MainPanicked(why) | ShardEnd::ExecutorLost(why) => shards.push((shard, why)),
+            ShardExit::Clean | ShardExit::LeasesOut(_) => {}
+            ShardExit::MainPanicked(why) | ShardExit::ExecutorLost(why) => {
+                shards.push((shard, why))
+            }
         }
     }
     drop(lock);
@@ -242,19 +244,19 @@ fn close(open: Open) -> Result<(), CloseError> {
 
 /// Asks all shards to close, then waits for all.
 fn close_shards(shards: &Shards) -> Vec<Result<CloseReport, ControlError>> {
-    let ask = |shard| loop {
+    let request_close = |shard| loop {
         let call = shards.close_all(shard);
         match call.refusal() {
-            Some(ControlError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_WAIT),
+            Some(ControlError::Unavailable(Unavailable::Busy)) => thread::sleep(BUSY_RETRY_DELAY),
             _ => return call,
         }
     };
-    let calls: Vec<_> = (0..shards.count()).map(|shard| (shard, ask(shard))).collect();
+    let calls: Vec<_> = (0..shards.count()).map(|shard| (shard, request_close(shard))).collect();
     let wait = |(shard, mut call): (usize, corelog_shard::Call<CloseReport, ControlError>)| loop {
         match call.wait() {
             Err(ControlError::Unavailable(Unavailable::Busy)) => {
-                thread::sleep(BUSY_WAIT);
-                call = ask(shard);
+                thread::sleep(BUSY_RETRY_DELAY);
+                call = request_close(shard);
             }
             other => return other,
         }

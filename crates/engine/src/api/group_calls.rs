@@ -9,13 +9,13 @@ use std::task::{Context, Poll, ready};
 use corelog_shard::{Call, OffsetError, PollCall, PollError, Records};
 use corelog_storage as storage;
 
-use crate::groups::{ClientId, GroupOffsetError, GroupPollError, PartitionSlot, Turn};
+use crate::groups::{ClientId, GroupOffsetError, GroupPollError, OwnershipEpoch, PartitionSlot};
 
 /// What a member has begun with a partition.
-pub(super) struct Begun {
+pub(super) struct MemberCall {
     pub(super) slot: Arc<PartitionSlot>,
     pub(super) client: ClientId,
-    pub(super) turn: Turn,
+    pub(super) ownership_epoch: OwnershipEpoch,
 }
 
 /// A group member's pending poll: `.await` it on any runtime, or block with [`MemberPoll::wait`].
@@ -25,43 +25,43 @@ pub(super) struct Begun {
 /// auto-commit may have stored its offset.
 #[must_use = "the result contains the messages"]
 pub struct MemberPoll {
-    state: Polling,
+    state: MemberPollState,
 }
 
-enum Polling {
+enum MemberPollState {
     Refused(GroupPollError),
-    Going(Going),
+    InFlight(InFlight),
     Done,
 }
 
-struct Going {
+struct InFlight {
     poll: PollCall,
     /// What the group has stored: asked before the poll, where it is not known.
-    stored: Option<Call<Option<u64>, OffsetError>>,
-    running: Running,
+    offset_lookup: Option<Call<Option<u64>, OffsetError>>,
+    guard: PollGuard,
 }
 
 /// Tells the group that the poll is over, whatever becomes of it.
-struct Running {
-    begun: Begun,
+struct PollGuard {
+    member_call: MemberCall,
     /// The partition stores for the group what the poll serves.
-    stores: bool,
-    is_over: bool,
+    auto_commit: bool,
+    is_reported: bool,
 }
 
 impl MemberPoll {
     pub(super) fn refused(error: GroupPollError) -> MemberPoll {
-        MemberPoll { state: Polling::Refused(error) }
+        MemberPoll { state: MemberPollState::Refused(error) }
     }
 
     pub(super) fn new(
-        begun: Begun,
-        stored: Option<Call<Option<u64>, OffsetError>>,
+        member_call: MemberCall,
+        offset_lookup: Option<Call<Option<u64>, OffsetError>>,
         poll: PollCall,
-        stores: bool,
+        auto_commit: bool,
     ) -> MemberPoll {
-        let running = Running { begun, stores, is_over: false };
-        MemberPoll { state: Polling::Going(Going { poll, stored, running }) }
+        let guard = PollGuard { member_call, auto_commit, is_reported: false };
+        MemberPoll { state: MemberPollState::InFlight(InFlight { poll, offset_lookup, guard }) }
     }
 
     /// Blocks until the poll completes.
@@ -69,15 +69,17 @@ impl MemberPoll {
     /// # Errors
     /// The errors of the poll, or `OnShard` if called on a shard's thread.
     pub fn wait(mut self) -> Result<Records, GroupPollError> {
-        match std::mem::replace(&mut self.state, Polling::Done) {
-            Polling::Refused(error) => Err(error),
-            Polling::Going(Going { poll, stored, running }) => {
-                if let Some(stored) = stored {
-                    running.learn(stored.wait());
+        match std::mem::replace(&mut self.state, MemberPollState::Done) {
+            MemberPollState::Refused(error) => Err(error),
+            MemberPollState::InFlight(InFlight { poll, offset_lookup, guard }) => {
+                if let Some(offset_lookup) = offset_lookup {
+                    guard.record_offset_lookup(offset_lookup.wait());
                 }
-                running.end(poll.wait())
+                guard.finish(poll.wait())
             }
-            Polling::Done => unreachable!("only an await ends it, and that has borrowed it"),
+            MemberPollState::Done => {
+                unreachable!("only an await ends it, and that has borrowed it")
+            }
         }
     }
 }
@@ -88,55 +90,58 @@ impl Future for MemberPoll {
     /// # Panics
     /// When polled after it has answered.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Polling::Going(Going { poll, stored, running }) = &mut self.state {
-            if let Some(call) = stored {
-                running.learn(ready!(Pin::new(call).poll(cx)));
-                *stored = None;
+        if let MemberPollState::InFlight(InFlight { poll, offset_lookup, guard }) = &mut self.state
+        {
+            if let Some(call) = offset_lookup {
+                guard.record_offset_lookup(ready!(Pin::new(call).poll(cx)));
+                *offset_lookup = None;
             }
-            let answer = ready!(Pin::new(poll).poll(cx));
-            let Polling::Going(going) = std::mem::replace(&mut self.state, Polling::Done) else {
+            let result = ready!(Pin::new(poll).poll(cx));
+            let MemberPollState::InFlight(in_flight) =
+                std::mem::replace(&mut self.state, MemberPollState::Done)
+            else {
                 unreachable!("it was going a moment ago")
             };
-            return Poll::Ready(going.running.end(answer));
+            return Poll::Ready(in_flight.guard.finish(result));
         }
-        match std::mem::replace(&mut self.state, Polling::Done) {
-            Polling::Refused(error) => Poll::Ready(Err(error)),
+        match std::mem::replace(&mut self.state, MemberPollState::Done) {
+            MemberPollState::Refused(error) => Poll::Ready(Err(error)),
             _ => panic!("MemberPoll polled after completion"),
         }
     }
 }
 
-impl Running {
-    fn learn(&self, stored: Result<Option<u64>, OffsetError>) {
-        let Begun { slot, turn, .. } = &self.begun;
+impl PollGuard {
+    fn record_offset_lookup(&self, stored: Result<Option<u64>, OffsetError>) {
+        let MemberCall { slot, ownership_epoch, .. } = &self.member_call;
         if let Ok(stored) = stored {
-            slot.learn(*turn, stored);
+            slot.record_offset_lookup(*ownership_epoch, stored);
         }
     }
 
-    fn end(mut self, answer: Result<Records, PollError>) -> Result<Records, GroupPollError> {
-        let records = answer.map_err(GroupPollError::Poll)?;
+    fn finish(mut self, result: Result<Records, PollError>) -> Result<Records, GroupPollError> {
+        let records = result.map_err(GroupPollError::Poll)?;
         let last = (!records.is_empty()).then(|| records.next_offset() - 1);
-        self.is_over = true;
-        let Begun { slot, client, turn } = &self.begun;
-        match slot.end_poll(*client, *turn, last, self.stores) {
+        self.is_reported = true;
+        let MemberCall { slot, client, ownership_epoch } = &self.member_call;
+        match slot.end_poll(*client, *ownership_epoch, last, self.auto_commit) {
             // What is stored as done nobody else gets any more.
-            Err(_) if self.stores && last.is_some() => Ok(records),
+            Err(_) if self.auto_commit && last.is_some() => Ok(records),
             ended => ended.map(|()| records).map_err(GroupPollError::Group),
         }
     }
 }
 
-impl Drop for Running {
+impl Drop for PollGuard {
     fn drop(&mut self) {
-        if self.is_over {
+        if self.is_reported {
             return;
         }
-        let Begun { slot, client, turn } = &self.begun;
-        let _ = slot.end_poll(*client, *turn, None, false);
-        if self.stores {
+        let MemberCall { slot, client, ownership_epoch } = &self.member_call;
+        let _ = slot.end_poll(*client, *ownership_epoch, None, false);
+        if self.auto_commit {
             // It may have served and stored something all the same.
-            slot.end_store(*turn, None);
+            slot.end_store(*ownership_epoch, None);
         }
     }
 }
@@ -148,35 +153,40 @@ impl Drop for Running {
 /// handover of the partition then waits for `Limits::group_patience`.
 #[must_use = "the result reports whether the offset was stored"]
 pub struct MemberStore {
-    state: Storing,
+    state: MemberStoreState,
 }
 
-enum Storing {
+enum MemberStoreState {
     Refused(GroupOffsetError),
-    Going(Call<(), OffsetError>, Telling),
+    InFlight(Call<(), OffsetError>, StoreGuard),
     Done,
 }
 
 /// Tells the group what is stored, or that nobody knows.
-pub(super) struct Telling {
-    begun: Begun,
+pub(super) struct StoreGuard {
+    member_call: MemberCall,
     offset: Option<u64>,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl MemberStore {
     pub(super) fn refused(error: GroupOffsetError) -> MemberStore {
-        MemberStore { state: Storing::Refused(error) }
+        MemberStore { state: MemberStoreState::Refused(error) }
     }
 
     pub(super) fn new(
-        begun: Begun,
+        member_call: MemberCall,
         offset: Option<u64>,
         call: Call<(), OffsetError>,
     ) -> MemberStore {
         // What was not even sent changes nothing.
-        let is_told = call.refusal().is_some();
-        MemberStore { state: Storing::Going(call, Telling { begun, offset, is_told }) }
+        let is_reported = call.refusal().is_some();
+        MemberStore {
+            state: MemberStoreState::InFlight(
+                call,
+                StoreGuard { member_call, offset, is_reported },
+            ),
+        }
     }
 
     /// Blocks until the update completes.
@@ -184,10 +194,12 @@ impl MemberStore {
     /// # Errors
     /// The errors of the update, or `OnShard` if called on a shard's thread.
     pub fn wait(mut self) -> Result<(), GroupOffsetError> {
-        match std::mem::replace(&mut self.state, Storing::Done) {
-            Storing::Refused(error) => Err(error),
-            Storing::Going(call, telling) => telling.tell(call.wait()),
-            Storing::Done => unreachable!("only an await ends it, and that has borrowed it"),
+        match std::mem::replace(&mut self.state, MemberStoreState::Done) {
+            MemberStoreState::Refused(error) => Err(error),
+            MemberStoreState::InFlight(call, guard) => guard.finish(call.wait()),
+            MemberStoreState::Done => {
+                unreachable!("only an await ends it, and that has borrowed it")
+            }
         }
     }
 }
@@ -198,41 +210,43 @@ impl Future for MemberStore {
     /// # Panics
     /// When polled after it has answered.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = match &mut self.state {
-            Storing::Going(call, _) => Some(ready!(Pin::new(call).poll(cx))),
+        let result = match &mut self.state {
+            MemberStoreState::InFlight(call, _) => Some(ready!(Pin::new(call).poll(cx))),
             _ => None,
         };
-        match (std::mem::replace(&mut self.state, Storing::Done), answer) {
-            (Storing::Refused(error), _) => Poll::Ready(Err(error)),
-            (Storing::Going(_, telling), Some(answer)) => Poll::Ready(telling.tell(answer)),
+        match (std::mem::replace(&mut self.state, MemberStoreState::Done), result) {
+            (MemberStoreState::Refused(error), _) => Poll::Ready(Err(error)),
+            (MemberStoreState::InFlight(_, guard), Some(result)) => {
+                Poll::Ready(guard.finish(result))
+            }
             _ => panic!("MemberStore polled after completion"),
         }
     }
 }
 
-impl Telling {
-    fn tell(mut self, answer: Result<(), OffsetError>) -> Result<(), GroupOffsetError> {
-        let Begun { slot, turn, .. } = &self.begun;
-        match &answer {
+impl StoreGuard {
+    fn finish(mut self, result: Result<(), OffsetError>) -> Result<(), GroupOffsetError> {
+        let MemberCall { slot, ownership_epoch, .. } = &self.member_call;
+        match &result {
             // In force, whether it is durable or not.
             Ok(()) | Err(OffsetError::Storage(storage::OffsetError::Io(_))) => {
-                slot.end_store(*turn, Some(self.offset));
-                self.is_told = true;
+                slot.end_store(*ownership_epoch, Some(self.offset));
+                self.is_reported = true;
             }
             // The partition has changed nothing.
-            Err(OffsetError::Storage(_)) => self.is_told = true,
+            Err(OffsetError::Storage(_)) => self.is_reported = true,
             // Nobody knows.
             Err(_) => {}
         }
-        answer.map_err(GroupOffsetError::Offset)
+        result.map_err(GroupOffsetError::Offset)
     }
 }
 
-impl Drop for Telling {
+impl Drop for StoreGuard {
     fn drop(&mut self) {
-        if !self.is_told {
-            let Begun { slot, turn, .. } = &self.begun;
-            slot.end_store(*turn, None);
+        if !self.is_reported {
+            let MemberCall { slot, ownership_epoch, .. } = &self.member_call;
+            slot.end_store(*ownership_epoch, None);
         }
     }
 }

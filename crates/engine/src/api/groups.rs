@@ -5,12 +5,12 @@ use std::sync::Arc;
 use corelog_shard::{Call, OffsetError, PartitionId, PollCall, PollError, Unavailable};
 use corelog_storage::{ConsumerKey, PollQuery};
 
-use crate::api::control::Control;
-use crate::api::group_calls::{Begun, MemberPoll, MemberStore};
+use crate::api::control::EngineControl;
+use crate::api::group_calls::{MemberCall, MemberPoll, MemberStore};
 use crate::api::poll::Poll;
 use crate::groups::{
     Assignment, ClientId, GroupDetails, GroupError, GroupId, GroupOffsetError, GroupPollError,
-    Member, PartitionSlot, Roster, Turn,
+    Member, OwnershipEpoch, PartitionSlot, Roster,
 };
 
 /// Manages consumer group membership. Get one from [`Client::groups`](crate::Client::groups).
@@ -62,11 +62,11 @@ use crate::groups::{
 /// ```
 #[derive(Clone)]
 pub struct Groups {
-    control: Arc<Control>,
+    control: Arc<EngineControl>,
 }
 
 impl Groups {
-    pub(crate) fn new(control: Arc<Control>) -> Groups {
+    pub(crate) fn new(control: Arc<EngineControl>) -> Groups {
         Groups { control }
     }
 
@@ -76,7 +76,7 @@ impl Groups {
     /// `Unknown` for a missing group, or `TooMany` if `Limits::group_members` or
     /// `Limits::group_partitions` is reached.
     pub fn join(&self, member: Member) -> Result<Assignment, GroupError> {
-        self.with(member.group, |roster| roster.join(member.client))
+        self.with_roster(member.group, |roster| roster.join(member.client))
     }
 
     /// Removes a member from its group.
@@ -84,7 +84,7 @@ impl Groups {
     /// # Errors
     /// `Unknown` for a missing group, or `NotMember`.
     pub fn leave(&self, member: Member) -> Result<(), GroupError> {
-        self.with(member.group, |roster| roster.leave(member.client))
+        self.with_roster(member.group, |roster| roster.leave(member.client))
     }
 
     /// Returns the member's current assignment. Members are not notified of changes, so call this
@@ -93,7 +93,7 @@ impl Groups {
     /// # Errors
     /// `Unknown` for a missing group, or `NotMember`.
     pub fn sync(&self, member: Member) -> Result<Assignment, GroupError> {
-        self.with(member.group, |roster| roster.sync(member.client))
+        self.with_roster(member.group, |roster| roster.sync(member.client))
     }
 
     /// All members of a group with their partitions.
@@ -101,12 +101,12 @@ impl Groups {
     /// # Errors
     /// `Unknown` for a missing group.
     pub fn details(&self, group: GroupId) -> Result<GroupDetails, GroupError> {
-        self.with(group, |roster| Ok(roster.details()))
+        self.with_roster(group, |roster| Ok(roster.details()))
     }
 
     /// The groups in which a client is a member.
     pub fn of(&self, client: ClientId) -> Vec<GroupId> {
-        self.control.catalog.model().seats().groups_of(client)
+        self.control.catalog.model().memberships().groups_of(client)
     }
 
     /// Removes a client from all its groups, and returns the number of memberships that ended.
@@ -122,16 +122,21 @@ impl Groups {
         partition: u32,
         poll: Poll,
         offset: impl FnOnce(PartitionId, ConsumerKey) -> Call<Option<u64>, OffsetError>,
-        ask: impl FnOnce(PartitionId, PollQuery) -> PollCall,
+        send_request: impl FnOnce(PartitionId, PollQuery) -> PollCall,
     ) -> MemberPoll {
         let id = member.group.partition(partition);
-        let begun = self.begin(member, partition, |slot| slot.begin_poll(member.client));
-        match begun {
-            Ok((begun, is_unknown)) => {
+        let member_call = self.begin_call(member, partition, |slot| slot.begin_poll(member.client));
+        match member_call {
+            Ok((member_call, is_unknown)) => {
                 let who = member.group.consumer();
-                let query = poll.of(who);
+                let query = poll.into_query_for(who);
                 let stored = is_unknown.then(|| offset(id, who));
-                MemberPoll::new(begun, stored, ask(id, query), query.commit.is_some())
+                MemberPoll::new(
+                    member_call,
+                    stored,
+                    send_request(id, query),
+                    query.commit.is_some(),
+                )
             }
             Err(None) => MemberPoll::refused(GroupPollError::Poll(PollError::UnknownPartition(id))),
             Err(Some(error)) => MemberPoll::refused(error.into()),
@@ -144,14 +149,16 @@ impl Groups {
         member: Member,
         partition: u32,
         offset: Option<u64>,
-        ask: impl FnOnce(PartitionId, ConsumerKey) -> Call<(), OffsetError>,
+        send_request: impl FnOnce(PartitionId, ConsumerKey) -> Call<(), OffsetError>,
     ) -> MemberStore {
         let id = member.group.partition(partition);
-        let begun = self.begin(member, partition, |slot| {
+        let member_call = self.begin_call(member, partition, |slot| {
             slot.begin_store(member.client).map(|turn| (turn, ()))
         });
-        match begun {
-            Ok((begun, ())) => MemberStore::new(begun, offset, ask(id, member.group.consumer())),
+        match member_call {
+            Ok((member_call, ())) => {
+                MemberStore::new(member_call, offset, send_request(id, member.group.consumer()))
+            }
             Err(None) => {
                 let why = OffsetError::Unavailable(Unavailable::UnknownPartition(id));
                 MemberStore::refused(GroupOffsetError::Offset(why))
@@ -161,32 +168,32 @@ impl Groups {
     }
 
     /// Checks that the member may make a call. The error is `None` if the topic has no such partition.
-    fn begin<T>(
+    fn begin_call<T>(
         &self,
         member: Member,
         partition: u32,
-        ask: impl FnOnce(&PartitionSlot) -> Result<(Turn, T), GroupError>,
-    ) -> Result<(Begun, T), Option<GroupError>> {
+        authorize: impl FnOnce(&PartitionSlot) -> Result<(OwnershipEpoch, T), GroupError>,
+    ) -> Result<(MemberCall, T), Option<GroupError>> {
         let (catalog, Member { group, client }) = (&self.control.catalog, member);
         let slot = PartitionSlot::cached((catalog.identity(), group, partition), || {
             let model = catalog.model();
             let roster = model.roster(group).ok_or(Some(GroupError::Unknown(group)))?;
             model
-                .has(group.partition(partition))
+                .has_partition(group.partition(partition))
                 .then(|| roster.slot(partition))
                 .ok_or(None::<GroupError>)
         })?;
-        let (turn, more) = ask(&slot)?;
-        Ok((Begun { slot, client, turn }, more))
+        let (ownership_epoch, more) = authorize(&slot)?;
+        Ok((MemberCall { slot, client, ownership_epoch }, more))
     }
 
-    fn with<T>(
+    fn with_roster<T>(
         &self,
         group: GroupId,
-        ask: impl FnOnce(&Roster) -> Result<T, GroupError>,
+        operation: impl FnOnce(&Roster) -> Result<T, GroupError>,
     ) -> Result<T, GroupError> {
         // Held until the answer: nobody joins what is being deleted.
         let model = self.control.catalog.model();
-        ask(model.roster(group).ok_or(GroupError::Unknown(group))?)
+        operation(model.roster(group).ok_or(GroupError::Unknown(group))?)
     }
 }

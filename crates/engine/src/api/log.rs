@@ -32,7 +32,7 @@ pub struct Log {
 impl Client {
     /// The replication primitives of `partition`.
     pub fn log(&self, partition: PartitionId) -> Log {
-        Log { client: self.shard.pinned(), id: partition }
+        Log { client: self.shard_client.pinned(), id: partition }
     }
 
     /// From now on retention deletes nothing by itself: it notifies `coordinator`, which agrees on a

@@ -5,7 +5,7 @@ use std::time::Duration;
 use corelog_storage::{ConsumerKey, From as Start, PollQuery};
 
 /// Bytes of a poll that does not say.
-const BYTES_DEFAULT: usize = 1 << 20;
+const DEFAULT_MAX_BYTES: usize = 1 << 20;
 
 /// The parameters of a poll: its start position and its limits.
 ///
@@ -24,7 +24,7 @@ pub struct Poll {
 
 impl Poll {
     fn new(from: Start) -> Poll {
-        Poll { query: PollQuery::new(from, u32::MAX, BYTES_DEFAULT) }
+        Poll { query: PollQuery::new(from, u32::MAX, DEFAULT_MAX_BYTES) }
     }
 
     /// Starts at `offset`, or at the first retained message if that offset was deleted. At or
@@ -69,7 +69,7 @@ impl Poll {
     }
 
     /// The same for a member of the group `who`, whoever it named.
-    pub(crate) fn of(mut self, who: ConsumerKey) -> PollQuery {
+    pub(crate) fn into_query_for(mut self, who: ConsumerKey) -> PollQuery {
         if let Start::Next(named) = &mut self.query.from {
             *named = who;
         }

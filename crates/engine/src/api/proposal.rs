@@ -6,12 +6,12 @@ use corelog_shard::PartitionId;
 
 use crate::api::catalog::Catalog;
 use crate::api::change::Change;
-use crate::api::control::Control;
-use crate::catalog::{ChangeError, Model, Plan};
+use crate::api::control::EngineControl;
+use crate::catalog::{CatalogModel, ChangeError, ChangePlan};
 
 pub(super) type Proposer = Arc<dyn Fn(Proposal) + Send + Sync>;
 
-type Finish = Box<dyn FnOnce(Result<(), ChangeError>) + Send>;
+type CompletionCallback = Box<dyn FnOnce(Result<(), ChangeError>) + Send>;
 type Planner = Box<dyn FnOnce(Result<(), ChangeError>) -> Option<Planned> + Send>;
 
 /// A change that was requested through [`Catalog::proposing`]. If it is dropped, its caller gets `Closed`.
@@ -20,21 +20,21 @@ pub struct Proposal(Planner);
 /// A [`Proposal`] whose ids, incarnations and times are chosen. If it is dropped, its caller gets `Closed`.
 pub struct Planned {
     rows: Vec<u8>,
-    finish: Finish,
+    finish: CompletionCallback,
 }
 
 impl Proposal {
     pub(super) fn new<T: Send + 'static>(
-        control: &Arc<Control>,
-        plan: impl FnOnce(&Model) -> Result<(T, Plan), ChangeError> + Send + 'static,
+        control: &Arc<EngineControl>,
+        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> (Proposal, oneshot::Receiver<Result<T, ChangeError>>) {
-        let ((done, answer), control) = (oneshot::channel(), Arc::clone(control));
+        let ((done, receiver), control) = (oneshot::channel(), Arc::clone(control));
         let planner = move |allowed: Result<(), ChangeError>| {
             let planned = allowed.and_then(|()| {
                 let model = control.catalog.model();
                 let (value, plan) = plan(&model)?;
                 plan.check_backup(&control.backing_up)?;
-                Ok((value, model.proposed(&plan)))
+                Ok((value, model.encode_proposal(&plan)))
             });
             match planned {
                 Ok((value, rows)) => {
@@ -48,7 +48,7 @@ impl Proposal {
                 }
             }
         };
-        (Proposal(Box::new(planner)), answer)
+        (Proposal(Box::new(planner)), receiver)
     }
 
     /// Plans the change on the catalog as it is now, without changing it. If the change is invalid, its
@@ -96,13 +96,13 @@ impl Catalog {
 
     /// The index of the last applied change; `None` until the first [`Catalog::import`].
     pub fn applied(&self) -> Option<u64> {
-        self.control.catalog.model().applied
+        self.control.catalog.model().applied_index
     }
 
     /// A counter that rises with each partition that a change opens, closes or removes. It distinguishes a
     /// long change from a stalled one.
     pub fn progress(&self) -> u64 {
-        self.control.works.progress()
+        self.control.reconciler.progress()
     }
 
     /// The whole catalog with [`Catalog::applied`], or with 0 if it has none.

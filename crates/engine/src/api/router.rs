@@ -8,32 +8,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use corelog_format::{Identifier, Partitioning};
 use corelog_shard::PartitionId;
 
-use crate::api::control::Control;
-use crate::catalog::{Resolved, Route};
+use crate::api::control::EngineControl;
+use crate::catalog::{Resolved, TopicRoute};
 use crate::groups::GroupId;
 
 /// Topics in one snapshot; it starts over beyond that.
-const TOPICS_MAX: usize = 4096;
+const CACHE_ENTRIES_MAX: usize = 4096;
 
 /// Routes as [`Catalog`](crate::streams::Catalog) does, for one thread, without locking or allocating
 /// for a topic that it has seen. It reflects every acknowledged change of the catalog.
 pub struct Router {
-    control: Arc<Control>,
-    changes: Arc<AtomicU64>,
-    seen: Cell<u64>,
+    control: Arc<EngineControl>,
+    catalog_change_count: Arc<AtomicU64>,
+    cached_change_count: Cell<u64>,
     key: RefCell<Vec<u8>>,
-    topics: RefCell<BTreeMap<Vec<u8>, Route>>,
+    topics: RefCell<BTreeMap<Vec<u8>, TopicRoute>>,
     resolved: RefCell<BTreeMap<Vec<u8>, Option<Resolved>>>,
     groups: RefCell<BTreeMap<Vec<u8>, GroupId>>,
 }
 
 impl Router {
-    pub(crate) fn new(control: Arc<Control>) -> Router {
-        let changes = Arc::clone(&control.catalog.changes);
+    pub(crate) fn new(control: Arc<EngineControl>) -> Router {
+        let catalog_change_count = Arc::clone(&control.catalog.change_count);
         Router {
             control,
-            changes,
-            seen: Cell::new(0),
+            catalog_change_count,
+            cached_change_count: Cell::new(0),
             key: RefCell::default(),
             topics: RefCell::default(),
             resolved: RefCell::default(),
@@ -96,8 +96,8 @@ impl Router {
         let (mut topics, mut resolved) = (self.topics.borrow_mut(), self.resolved.borrow_mut());
         let mut groups = self.groups.borrow_mut();
         let entries = topics.len().max(resolved.len()).max(groups.len());
-        let changes = self.changes.load(Ordering::Acquire);
-        if self.seen.replace(changes) != changes || entries > TOPICS_MAX {
+        let changes = self.catalog_change_count.load(Ordering::Acquire);
+        if self.cached_change_count.replace(changes) != changes || entries > CACHE_ENTRIES_MAX {
             topics.clear();
             resolved.clear();
             groups.clear();

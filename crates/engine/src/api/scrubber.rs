@@ -11,14 +11,14 @@ use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
 use crate::api::client::Client;
-use crate::api::control::Control;
+use crate::api::control::EngineControl;
 use crate::catalog::now_us;
-use crate::lifecycle::scrub_record::{Record, ScrubReport, ScrubStatus};
+use crate::lifecycle::scrub_record::{ScrubProgress, ScrubReport, ScrubStatus};
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-const STORE_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const SAVE_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Attempts at a partition that is busy or being reopened.
-const ATTEMPTS: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 
 /// When and how fast a [`Scrubber`] reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,26 +61,28 @@ impl Scrubber {
             }
             status => *status = Some(ScrubStatus::default()),
         }
-        let ((requests, requested), (stop, stopped)) = (mpsc::channel(), oneshot::channel::<()>());
-        let stored = Record::load(control.works.dir());
-        let mut worker = Worker {
+        let ((requests, request_receiver), (stop, stopped)) =
+            (mpsc::channel(), oneshot::channel::<()>());
+        let stored = ScrubProgress::load(control.reconciler.dir());
+        let mut worker = ScrubWorker {
             client: control.shards.client(&ClientLimits::default()),
-            record: stored.unwrap_or(Record { began_us: now_us(), ..Record::default() }),
-            waiting: Vec::new(),
+            progress: stored
+                .unwrap_or(ScrubProgress { began_us: now_us(), ..ScrubProgress::default() }),
+            waiters: Vec::new(),
             control,
             options,
-            requested,
+            request_receiver,
         };
         if stored.is_none() && options.every.is_some() {
-            worker.store();
+            worker.save_progress();
         }
-        worker.publish(&Scrubbed::default());
+        worker.publish_status(&Scrubbed::default());
         let thread = thread::Builder::new().name("corelog-scrub".to_owned()).spawn(move || {
             let is_stopped = block_on(or(async { stopped.await.is_err() }, async {
                 worker.run().await.is_some()
             }));
-            if is_stopped && worker.record.next.is_some() {
-                worker.store();
+            if is_stopped && worker.progress.resume_at.is_some() {
+                worker.save_progress();
             }
         })?;
         Ok(Scrubber { requests, thread: Mutex::new(Some((stop, thread))) })
@@ -110,16 +112,19 @@ impl Drop for Scrubber {
     }
 }
 
-impl Control {
+impl EngineControl {
     /// The partitions and their incarnations, in order. Those that were never used are left out, because
     /// a request would create their directories.
     pub(crate) fn used_partitions(&self) -> Vec<(PartitionId, u64)> {
         let model = self.catalog.model();
         let all = model.incarnations().into_iter();
-        let mut all: Vec<_> =
-            all.map(|(incarnation, id)| (id, incarnation, model.is_unmade(incarnation))).collect();
+        let mut all: Vec<_> = all
+            .map(|(incarnation, id)| (id, incarnation, model.is_directory_pending(incarnation)))
+            .collect();
         drop(model);
-        all.retain(|(id, _, is_unmade)| !is_unmade || self.works.dir().partition(*id).exists());
+        all.retain(|(id, _, is_unmade)| {
+            !is_unmade || self.reconciler.dir().partition_dir(*id).exists()
+        });
         all.sort_unstable();
         all.into_iter().map(|(id, incarnation, _)| (id, incarnation)).collect()
     }
@@ -135,83 +140,88 @@ impl Control {
     }
 }
 
-struct Worker {
-    control: Arc<Control>,
+struct ScrubWorker {
+    control: Arc<EngineControl>,
     client: corelog_shard::Client,
     options: ScrubOptions,
-    record: Record,
-    requested: mpsc::Receiver<oneshot::Sender<ScrubReport>>,
-    waiting: Vec<oneshot::Sender<ScrubReport>>,
+    progress: ScrubProgress,
+    request_receiver: mpsc::Receiver<oneshot::Sender<ScrubReport>>,
+    waiters: Vec<oneshot::Sender<ScrubReport>>,
 }
 
-impl Drop for Worker {
+impl Drop for ScrubWorker {
     fn drop(&mut self) {
         *self.control.scrub_status() = None;
     }
 }
 
-impl Worker {
+impl ScrubWorker {
     /// Returns `None` once the engine is closed.
     async fn run(&mut self) -> Option<()> {
         loop {
-            let age = Duration::from_micros(now_us().abs_diff(self.record.began_us));
-            let is_due =
-                self.record.next.is_none() && self.options.every.is_some_and(|every| age >= every);
-            if self.is_requested() || is_due {
-                self.rewind();
+            let age = Duration::from_micros(now_us().abs_diff(self.progress.began_us));
+            let is_due = self.progress.resume_at.is_none()
+                && self.options.every.is_some_and(|every| age >= every);
+            if self.receive_requests() || is_due {
+                self.restart_pass();
             }
-            if let Some(from) = self.record.next {
-                self.pass(from).await?;
+            if let Some(from) = self.progress.resume_at {
+                self.run_pass(from).await?;
             }
-            Delay::new(LOOK_EVERY).await;
+            Delay::new(CHECK_INTERVAL).await;
         }
     }
 
-    fn is_requested(&mut self) -> bool {
-        let before = self.waiting.len();
-        self.waiting.extend(self.requested.try_iter());
-        self.waiting.len() > before
+    fn receive_requests(&mut self) -> bool {
+        let before = self.waiters.len();
+        self.waiters.extend(self.request_receiver.try_iter());
+        self.waiters.len() > before
     }
 
-    fn rewind(&mut self) {
-        let (next, report) = (Some((PartitionId::new(0, 0, 0), 0)), ScrubReport::default());
-        self.record = Record { began_us: now_us(), next, report, ..self.record };
+    fn restart_pass(&mut self) {
+        let (resume_at, report) = (Some((PartitionId::new(0, 0, 0), 0)), ScrubReport::default());
+        self.progress = ScrubProgress { began_us: now_us(), resume_at, report, ..self.progress };
     }
 
-    async fn pass(&mut self, (first, offset): (PartitionId, u64)) -> Option<()> {
-        self.control.events.scrub_started(self.record.report != ScrubReport::default());
-        self.publish(&Scrubbed::default());
+    async fn run_pass(&mut self, (first, offset): (PartitionId, u64)) -> Option<()> {
+        self.control.events.scrub_started(self.progress.report != ScrubReport::default());
+        self.publish_status(&Scrubbed::default());
         let mut stored: Option<Instant> = None;
         for (id, incarnation) in
             self.control.used_partitions().into_iter().filter(|it| it.0 >= first)
         {
             let mut next = Some(if id == first { offset } else { 0 });
             while let Some(offset) = next {
-                self.record.next = Some((id, offset));
-                let step = self.step(id, incarnation, offset).await?;
-                if stored.is_none_or(|at| at.elapsed() >= STORE_EVERY) {
-                    self.store();
+                self.progress.resume_at = Some((id, offset));
+                let step = self.scrub_segment(id, incarnation, offset).await?;
+                if stored.is_none_or(|at| at.elapsed() >= SAVE_PROGRESS_INTERVAL) {
+                    self.save_progress();
                     stored = Some(Instant::now());
                 }
-                self.record.report.add(&step);
-                self.publish(&step);
-                if self.is_requested() {
-                    self.rewind();
+                self.progress.report.add(&step);
+                self.publish_status(&step);
+                if self.receive_requests() {
+                    self.restart_pass();
                     return Some(());
                 }
                 next = step.next;
             }
         }
-        (self.record.next, self.record.completed_us) = (None, now_us());
-        self.store();
-        self.publish(&Scrubbed::default());
-        let report @ ScrubReport { bytes, damaged, repaired, unchecked } = self.record.report;
+        (self.progress.resume_at, self.progress.completed_us) = (None, now_us());
+        self.save_progress();
+        self.publish_status(&Scrubbed::default());
+        let report @ ScrubReport { bytes, damaged, repaired, unchecked } = self.progress.report;
         self.control.events.scrub_completed(bytes, damaged, repaired, unchecked);
-        self.waiting.drain(..).for_each(|done| drop(done.send(report)));
+        self.waiters.drain(..).for_each(|done| drop(done.send(report)));
         Some(())
     }
 
-    async fn step(&self, id: PartitionId, incarnation: u64, offset: u64) -> Option<Scrubbed> {
+    async fn scrub_segment(
+        &self,
+        id: PartitionId,
+        incarnation: u64,
+        offset: u64,
+    ) -> Option<Scrubbed> {
         let (mut skipped, mut attempts) = (Scrubbed::default(), 0);
         let error = loop {
             attempts += 1;
@@ -226,8 +236,8 @@ impl Worker {
                 Err(error @ ControlError::Unavailable(Unavailable::PartitionFailed(_))) => {
                     break error;
                 }
-                Err(error) if attempts == ATTEMPTS => break error,
-                Err(_) => Delay::new(LOOK_EVERY).await,
+                Err(error) if attempts == ATTEMPTS_MAX => break error,
+                Err(_) => Delay::new(CHECK_INTERVAL).await,
             }
         };
         self.control.events.scrub_failed(self.control.shards.owner(id), id, &error);
@@ -235,16 +245,16 @@ impl Worker {
         Some(skipped)
     }
 
-    fn publish(&self, step: &Scrubbed) {
+    fn publish_status(&self, step: &Scrubbed) {
         if let Some(status) = &mut *self.control.scrub_status() {
             (status.is_running, status.completed_us) =
-                (self.record.next.is_some(), self.record.completed_us);
+                (self.progress.resume_at.is_some(), self.progress.completed_us);
             status.total.add(step);
         }
     }
 
     /// On a full disk the pass continues, and is repeated after a restart.
-    fn store(&self) {
-        let _ = self.record.store(self.control.works.dir());
+    fn save_progress(&self) {
+        let _ = self.progress.store(self.control.reconciler.dir());
     }
 }

@@ -12,14 +12,14 @@ use corelog_runtime::{RealPlatform, SCHEDULER, ShardMain};
 use corelog_shard::{Seat, Shard, ShardThread};
 use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 
-use crate::api::context::{Lender, ShardContext};
-use crate::jobs::guests::{Door, Guests};
+use crate::api::context::{BufferLender, ShardContext};
+use crate::jobs::user_tasks::{JobQueue, UserTasks};
 use crate::limits::Limits;
-use crate::observe::{Meter, Panics, Watcher};
+use crate::observe::{Meter, PanicStats, ShardObserver};
 
 /// What kind of partitions the shards have.
 #[derive(Clone, Default)]
-pub(crate) struct Role {
+pub(crate) struct ShardSettings {
     pub(crate) is_replica: bool,
     pub(crate) sync_interval: Option<Duration>,
     pub(crate) coordinator: CoordinatorSlot,
@@ -29,79 +29,88 @@ pub(crate) struct Role {
 
 /// The main function of all shards: shard `n` takes seat `n` and the door `n`.
 pub(crate) fn main(
-    seats: Vec<Seat>,
-    doors: Arc<[Door<ShardContext>]>,
+    endpoints: Vec<Seat>,
+    job_queues: Arc<[JobQueue<ShardContext>]>,
     limits: &Limits,
-    role: Role,
-    panics: &Arc<Panics>,
+    settings: ShardSettings,
+    panics: &Arc<PanicStats>,
 ) -> ShardMain {
-    let seats: Vec<_> = seats.into_iter().map(|seat| Mutex::new(Some(seat))).collect();
+    let endpoints: Vec<_> =
+        endpoints.into_iter().map(|endpoint| Mutex::new(Some(endpoint))).collect();
     let (limits, panics) = (limits.clone(), Arc::clone(panics));
     Arc::new(move |index, platform| {
-        let seat = seats[index].lock().unwrap_or_else(PoisonError::into_inner).take();
-        let seat = seat.expect("the runtime calls main once for each shard");
-        let (doors, panics) = (Arc::clone(&doors), Arc::clone(&panics));
-        let life = live(index, seat, platform, doors, limits.clone(), role.clone(), panics);
-        Box::pin(life) as Pin<Box<dyn Future<Output = ()>>>
+        let endpoint = endpoints[index].lock().unwrap_or_else(PoisonError::into_inner).take();
+        let endpoint = endpoint.expect("the runtime calls main once for each shard");
+        let (job_queues, panics) = (Arc::clone(&job_queues), Arc::clone(&panics));
+        let task = run_shard(
+            index,
+            endpoint,
+            platform,
+            job_queues,
+            limits.clone(),
+            settings.clone(),
+            panics,
+        );
+        Box::pin(task) as Pin<Box<dyn Future<Output = ()>>>
     })
 }
 
-async fn live(
+async fn run_shard(
     index: usize,
-    seat: Seat,
+    endpoint: Seat,
     platform: RealPlatform,
-    doors: Arc<[Door<ShardContext>]>,
+    job_queues: Arc<[JobQueue<ShardContext>]>,
     limits: Limits,
-    role: Role,
-    panics: Arc<Panics>,
+    settings: ShardSettings,
+    panics: Arc<PanicStats>,
 ) {
     let _mark = ShardThread::enter();
     // However this ends, nobody waits at the door for ever.
-    let _closed = CloseDoor { doors: Arc::clone(&doors), index };
-    let lender = Lender { disk: platform.disk().clone() };
+    let _closed = JobQueueGuard { job_queues: Arc::clone(&job_queues), index };
+    let lender = BufferLender { disk: platform.disk().clone() };
     let spawn = platform.spawn().clone();
-    let watcher = Rc::new(Watcher::new(Meter::of(platform.disk()), panics));
-    let anticipates = platform.anticipates;
-    let shard = Shard::observed(seat, platform, lender, limits.shared(), watcher);
-    if anticipates {
+    let watcher = Rc::new(ShardObserver::new(Meter::of(platform.disk()), panics));
+    let uses_hybrid_polling = platform.uses_hybrid_polling;
+    let shard = Shard::observed(endpoint, platform, lender, limits.shared_limits(), watcher);
+    if uses_hybrid_polling {
         shard.poll_before_sleeping(SCHEDULER);
     }
-    shard.set_sync_interval(role.sync_interval);
-    shard.use_coordinator(role.coordinator);
-    if role.is_replica {
+    shard.set_sync_interval(settings.sync_interval);
+    shard.use_coordinator(settings.coordinator);
+    if settings.is_replica {
         shard.open_as_replicas();
     }
-    match role.tier {
-        Some((store, config)) => shard.use_tier(store, role.ownership, config),
-        None => shard.use_ownership(role.ownership),
+    match settings.tier {
+        Some((store, config)) => shard.use_tier(store, settings.ownership, config),
+        None => shard.use_ownership(settings.ownership),
     }
-    let guests = Guests::default();
-    let context = shard.context(&limits.client());
-    let porter = {
-        let (doors, guests) = (Arc::clone(&doors), guests.clone());
+    let user_tasks = UserTasks::default();
+    let context = shard.context(&limits.client_limits());
+    let job_dispatcher = {
+        let (job_queues, user_tasks) = (Arc::clone(&job_queues), user_tasks.clone());
         async move {
-            while let Some(job) = doors[index].next().await {
-                let context = ShardContext::new(context.clone(), guests.clone());
+            while let Some(job) = job_queues[index].next().await {
+                let context = ShardContext::new(context.clone(), user_tasks.clone());
                 let host = context.clone();
                 // The job makes its future inside of the task: a panic of either is the task's.
                 host.spawn(async move { job(context).await });
             }
         }
     };
-    spawn.spawn(guests.hosted(porter));
-    spawn.spawn(guests.hosted(shard.watch_files()));
+    spawn.spawn(user_tasks.track(job_dispatcher));
+    spawn.spawn(user_tasks.track(shard.watch_files()));
     shard.run().await;
-    doors[index].close();
-    guests.leave().await;
+    job_queues[index].close();
+    user_tasks.cancel_all().await;
 }
 
-struct CloseDoor {
-    doors: Arc<[Door<ShardContext>]>,
+struct JobQueueGuard {
+    job_queues: Arc<[JobQueue<ShardContext>]>,
     index: usize,
 }
 
-impl Drop for CloseDoor {
+impl Drop for JobQueueGuard {
     fn drop(&mut self) {
-        self.doors[self.index].close();
+        self.job_queues[self.index].close();
     }
 }

@@ -4,7 +4,7 @@ use corelog_runtime::{MemoryUse, Runtime};
 use corelog_shard::ShardStats;
 
 use crate::lifecycle::scrub_record::ScrubStatus;
-use crate::lifecycle::tier::keeper::TierStatus;
+use crate::lifecycle::tier::worker::TierStatus;
 use crate::observe::{IoStats, Latencies};
 
 /// Counters of an engine.

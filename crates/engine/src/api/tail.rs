@@ -18,9 +18,9 @@ use futures_timer::Delay;
 use crate::api::client::Client;
 use crate::api::poll::Poll;
 
-const LONG_POLL: Duration = Duration::from_secs(60);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a retry doubles from 1 ms up to this.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// Retries, about two seconds in all, for a partition that is in the catalog but not open.
 const NOT_OPEN_RETRIES: u32 = 25;
 
@@ -63,18 +63,18 @@ pub struct Tail {
     incarnation: Option<u64>,
     query: PollQuery,
     buffered: Messages,
-    state: State,
+    state: TailState,
     /// Consecutive pauses.
     retries: u32,
     /// Consecutive polls that found the partition not open.
-    not_open: u32,
+    not_open_retries: u32,
 }
 
-enum State {
+enum TailState {
     Idle,
-    Locating { call: Call<LogBounds, ControlError>, before_end: u32 },
+    ReadingBounds { call: Call<LogBounds, ControlError>, before_end: u32 },
     Polling { call: PollCall, sent: Instant },
-    Pausing(Delay),
+    BackingOff(Delay),
     Ended,
 }
 
@@ -97,7 +97,7 @@ impl Client {
     /// # }
     /// ```
     pub fn tail(&self, partition: PartitionId, start: Poll) -> Tail {
-        let mut query = PollQuery::from(start.max_wait(LONG_POLL));
+        let mut query = PollQuery::from(start.max_wait(LONG_POLL_TIMEOUT));
         query.max_messages = query.max_messages.max(1);
         let mut tail = Tail {
             client: self.clone(),
@@ -105,12 +105,12 @@ impl Client {
             incarnation: self.incarnation(partition),
             query,
             buffered: Messages::default(),
-            state: State::Idle,
+            state: TailState::Idle,
             retries: 0,
-            not_open: 0,
+            not_open_retries: 0,
         };
         if matches!(query.from, Start::Last(_)) {
-            tail.send();
+            tail.send_request();
         }
         tail
     }
@@ -131,26 +131,26 @@ impl Tail {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    fn send(&mut self) {
-        let (shard, id) = (&self.client.shard, self.partition);
+    fn send_request(&mut self) {
+        let (shard, id) = (&self.client.shard_client, self.partition);
         self.state = match self.query.from {
             // A poll would resolve this only after later appends, and so miss them. The bounds are
             // read in call order; a visible end of 0 changes nothing.
             Start::Last(before_end) => {
-                State::Locating { call: shard.set_visible(id, 0), before_end }
+                TailState::ReadingBounds { call: shard.set_visible(id, 0), before_end }
             }
-            _ => State::Polling { call: shard.poll(id, self.query), sent: Instant::now() },
+            _ => TailState::Polling { call: shard.poll(id, self.query), sent: Instant::now() },
         };
     }
 
-    fn locate(&mut self, offset: u64) {
-        (self.query.from, self.state) = (Start::Offset(offset), State::Idle);
+    fn start_at(&mut self, offset: u64) {
+        (self.query.from, self.state) = (Start::Offset(offset), TailState::Idle);
     }
 
-    fn pause(&mut self) {
+    fn back_off(&mut self) {
         let pause = Duration::from_millis(2_u64.saturating_pow(self.retries));
         self.retries = self.retries.saturating_add(1);
-        self.state = State::Pausing(Delay::new(pause.min(PAUSE_MAX)));
+        self.state = TailState::BackingOff(Delay::new(pause.min(BACKOFF_MAX)));
     }
 
     /// The catalog changes before the shard does, so after a poll this proves whose records they are.
@@ -169,24 +169,24 @@ impl Tail {
             self.query.from = Start::Offset(records.next_offset());
         }
         // A partition that is closing ends long polls immediately.
-        if records.is_empty() && sent.elapsed() < LONG_POLL / 2 {
-            return self.pause();
+        if records.is_empty() && sent.elapsed() < LONG_POLL_TIMEOUT / 2 {
+            return self.back_off();
         }
-        (self.retries, self.not_open) = (0, 0);
-        (self.buffered, self.state) = (records.into_iter(), State::Idle);
+        (self.retries, self.not_open_retries) = (0, 0);
+        (self.buffered, self.state) = (records.into_iter(), TailState::Idle);
     }
 
-    fn recover(&mut self, error: PollError) -> Result<(), TailError> {
+    fn handle_poll_error(&mut self, error: PollError) -> Result<(), TailError> {
         match error {
-            PollError::Busy => self.pause(),
-            PollError::Closed => self.state = State::Ended,
+            PollError::Busy => self.back_off(),
+            PollError::Closed => self.state = TailState::Ended,
             // It is still being created, or it is closing along with the engine.
             PollError::UnknownPartition(_)
             | PollError::Storage(corelog_storage::PollError::Closed)
-                if self.not_open < NOT_OPEN_RETRIES =>
+                if self.not_open_retries < NOT_OPEN_RETRIES =>
             {
-                self.not_open += 1;
-                self.pause();
+                self.not_open_retries += 1;
+                self.back_off();
             }
             error => return Err(error.into()),
         }
@@ -199,38 +199,42 @@ impl Tail {
                 return task::Poll::Ready(Ok(Some(record?)));
             }
             match &mut self.state {
-                State::Idle => {
+                TailState::Idle => {
                     self.check_incarnation()?;
-                    self.send();
+                    self.send_request();
                 }
-                State::Locating { call, before_end } => {
+                TailState::ReadingBounds { call, before_end } => {
                     let (bounds, before_end) = (ready!(Pin::new(call).poll(cx)), *before_end);
                     self.check_incarnation()?;
                     match bounds {
-                        Ok(bounds) => self.locate(bounds.visible.saturating_sub(before_end.into())),
-                        Err(ControlError::Unavailable(why)) => self.recover(why.into())?,
+                        Ok(bounds) => {
+                            self.start_at(bounds.visible.saturating_sub(before_end.into()))
+                        }
+                        Err(ControlError::Unavailable(why)) => {
+                            self.handle_poll_error(why.into())?
+                        }
                         Err(error) => unreachable!("reading the bounds cannot fail: {error}"),
                     }
                 }
-                State::Polling { call, sent } => {
+                TailState::Polling { call, sent } => {
                     let (polled, sent) = (ready!(Pin::new(call).poll(cx)), *sent);
                     self.check_incarnation()?;
                     match polled {
                         Ok(records) => self.receive(records, sent),
-                        Err(error) => self.recover(error)?,
+                        Err(error) => self.handle_poll_error(error)?,
                     }
                 }
-                State::Pausing(delay) => {
+                TailState::BackingOff(delay) => {
                     ready!(Pin::new(delay).poll(cx));
-                    self.state = State::Idle;
+                    self.state = TailState::Idle;
                 }
-                State::Ended => return task::Poll::Ready(Ok(None)),
+                TailState::Ended => return task::Poll::Ready(Ok(None)),
             }
         }
     }
 
     fn end(&mut self) {
-        (self.buffered, self.state) = (Messages::default(), State::Ended);
+        (self.buffered, self.state) = (Messages::default(), TailState::Ended);
     }
 }
 
@@ -245,7 +249,7 @@ impl Stream for Tail {
 
 impl FusedStream for Tail {
     fn is_terminated(&self) -> bool {
-        matches!(self.state, State::Ended)
+        matches!(self.state, TailState::Ended)
     }
 }
 

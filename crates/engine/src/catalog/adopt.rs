@@ -5,31 +5,31 @@ use std::sync::Arc;
 
 use corelog_shard::PartitionId;
 
-use super::named::{HasName, Named};
+use super::named_map::{HasName, NamedMap};
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{CatalogError, Ended, Model, Plan, now_us};
-use crate::data_dir::{Contents, partition_path};
+use super::{CatalogError, CatalogModel, ChangePlan, EndedIncarnation, now_us};
+use crate::data_dir::{DirContents, partition_path};
 use crate::groups::GroupId;
 use crate::topic::{
     PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX, TopicOptions,
 };
 
-type Directories = [(PartitionId, Contents)];
+type Directories = [(PartitionId, DirContents)];
 /// By stream and topic, the number of partitions that have no directory and start empty.
-type Adopted = BTreeMap<(u32, u32), u32>;
+type AdoptedTopics = BTreeMap<(u32, u32), u32>;
 
-impl Model {
+impl CatalogModel {
     /// Records that every incarnation below `uncreated` has its directory, and adds `groups`.
-    pub(crate) fn after_openings(
+    pub(crate) fn plan_after_open(
         &self,
         uncreated: Option<u64>,
         groups: &BTreeSet<GroupId>,
-    ) -> Plan {
-        let mut plan = Plan::default();
+    ) -> ChangePlan {
+        let mut plan = ChangePlan::default();
         let below = uncreated.unwrap_or(self.issued_below);
-        if below > self.created_below {
-            plan.rows.push(Row::CreatedBelow(below));
+        if below > self.directories_created_below {
+            plan.rows.push(Row::DirectoriesCreatedBelow(below));
         }
         for &GroupId { stream, topic: topic_id, group: id } in groups {
             let topic = self.streams.get(stream).and_then(|stream| stream.topics.get(topic_id));
@@ -50,12 +50,12 @@ impl Model {
         found: &Directories,
         options: &TopicOptions,
         is_sparse: bool,
-    ) -> Result<(Adopted, Plan), CatalogError> {
+    ) -> Result<(AdoptedTopics, ChangePlan), CatalogError> {
         let owners = self.incarnations();
-        let (mut strangers, mut plan) = (Vec::new(), Plan::default());
+        let (mut unlisted, mut plan) = (Vec::new(), ChangePlan::default());
         for &(partition, contents) in found {
             match contents {
-                Contents::Incarnation(incarnation) => match owners.get(&incarnation) {
+                DirContents::Incarnation(incarnation) => match owners.get(&incarnation) {
                     Some(owner) if *owner == partition => continue,
                     Some(owner) => {
                         let path = partition_path(*owner);
@@ -68,26 +68,29 @@ impl Model {
                         return Err(CatalogError::NotAdopted { partition, why });
                     }
                     // It may be a backup of a deleted partition.
-                    None => plan.rows.push(Row::Removed(Ended { id: partition, incarnation })),
+                    None => plan.rows.push(Row::DirectoryTombstoneDropped(EndedIncarnation {
+                        id: partition,
+                        incarnation,
+                    })),
                 },
-                Contents::Foreign | Contents::Damaged if !self.has(partition) => {}
+                DirContents::SegmentsWithoutManifest | DirContents::Damaged
+                    if !self.has_partition(partition) => {}
                 _ => continue,
             }
-            strangers.push((partition, contents));
+            unlisted.push((partition, contents));
         }
-        for dirs in strangers.chunk_by(|(a, _), (b, _)| a.stream == b.stream) {
-            plan.rows.extend(self.rename_unless_owner(dirs, found, &owners));
+        for dirs in unlisted.chunk_by(|(a, _), (b, _)| a.stream == b.stream) {
+            plan.rows.extend(self.rename_stream_unless_owner(dirs, found, &owners));
         }
         let (mut topics, mut next) = (BTreeMap::new(), self.next_incarnation);
-        for dirs in strangers.chunk_by(|(a, _), (b, _)| (a.stream, a.topic) == (b.stream, b.topic))
-        {
+        for dirs in unlisted.chunk_by(|(a, _), (b, _)| (a.stream, a.topic) == (b.stream, b.topic)) {
             let empty =
                 self.adopt_topic(dirs, found, options, is_sparse, &mut next, &mut plan.rows)?;
             topics.insert((dirs[0].0.stream, dirs[0].0.topic), empty);
         }
-        let replaced = strangers.iter().filter_map(|(id, _)| self.entry(*id));
-        let replaced = replaced.filter(|entry| self.is_unmade(entry.incarnation));
-        plan.rows.extend(replaced.map(|entry| Row::Unmade(entry.incarnation, false)));
+        let replaced = unlisted.iter().filter_map(|(id, _)| self.entry(*id));
+        let replaced = replaced.filter(|entry| self.is_directory_pending(entry.incarnation));
+        plan.rows.extend(replaced.map(|entry| Row::DirectoryPending(entry.incarnation, false)));
         plan.rows.push(Row::NextIncarnation(next));
         Ok((topics, plan))
     }
@@ -95,7 +98,7 @@ impl Model {
     /// Gives a listed stream a neutral name unless `dirs`, its unlisted directories, provably belong
     /// to it. A listed partition that survives proves that the id has not passed to another stream
     /// since it was created, which covers every later incarnation.
-    fn rename_unless_owner(
+    fn rename_stream_unless_owner(
         &self,
         dirs: &Directories,
         found: &Directories,
@@ -104,13 +107,15 @@ impl Model {
         let id = dirs[0].0.stream;
         let listed = &self.streams.get(id)?.record;
         let surviving = found.iter().filter_map(|(partition, contents)| match contents {
-            Contents::Incarnation(life) if partition.stream == id && owners.contains_key(life) => {
-                Some(*life)
+            DirContents::Incarnation(found_incarnation)
+                if partition.stream == id && owners.contains_key(found_incarnation) =>
+            {
+                Some(*found_incarnation)
             }
             _ => None,
         });
         let is_owner = surviving.min().is_some_and(|oldest| {
-            !dirs.iter().any(|dir| matches!(dir.1, Contents::Incarnation(life) if life < oldest))
+            !dirs.iter().any(|dir| matches!(dir.1, DirContents::Incarnation(found_incarnation) if found_incarnation < oldest))
         });
         if is_owner || *listed.name == format!("stream-{id}") {
             return None;
@@ -178,7 +183,7 @@ impl Model {
         for number in 0..count {
             let found = dirs.binary_search_by_key(&number, |(id, _)| id.partition);
             let incarnation = match found.map(|at| dirs[at].1) {
-                Ok(Contents::Incarnation(life)) => life,
+                Ok(DirContents::Incarnation(found_incarnation)) => found_incarnation,
                 _ if number < before => continue,
                 _ => std::mem::replace(next, *next + 1),
             };
@@ -190,7 +195,7 @@ impl Model {
 }
 
 /// `topic-3`, or `topic-3-2` if that is taken.
-fn unused_name<T: HasName>(siblings: Option<&Named<T>>, kind: &str, id: u32) -> Arc<str> {
+fn unused_name<T: HasName>(siblings: Option<&NamedMap<T>>, kind: &str, id: u32) -> Arc<str> {
     let others = (2_u64..).map(|copy| format!("{kind}-{id}-{copy}"));
     let mut names = std::iter::once(format!("{kind}-{id}")).chain(others);
     let is_unused = |name: &String| siblings.is_none_or(|named| named.id_of(name).is_none());

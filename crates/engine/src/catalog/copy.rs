@@ -3,27 +3,27 @@
 use std::path::Path;
 
 use super::row::Row;
-use super::{CatalogError, Entry, Model, store};
+use super::{CatalogError, CatalogModel, PartitionEntry, store};
 
 pub(crate) struct CatalogCopy {
     pub(super) rows: Vec<Row>,
-    pub(crate) partitions: Vec<Entry>,
+    pub(crate) partitions: Vec<PartitionEntry>,
 }
 
 impl CatalogCopy {
-    pub(crate) fn of(model: &Model) -> CatalogCopy {
+    pub(crate) fn from_model(model: &CatalogModel) -> CatalogCopy {
         let mut rows = model.rows();
         // A backup has no deleted directories, one for every partition, and its batches in segments.
         // It belongs to no cluster and owns no bucket.
         rows.retain(|row| {
             !matches!(
                 row,
-                Row::Deleted(_)
-                    | Row::Unmade(..)
-                    | Row::Journals(_)
-                    | Row::Applied(_)
-                    | Row::Ended(..)
-                    | Row::EndedSince(..)
+                Row::DirectoryTombstone(_)
+                    | Row::DirectoryPending(..)
+                    | Row::JournalCount(_)
+                    | Row::AppliedIndex(_)
+                    | Row::BucketTombstone(..)
+                    | Row::GracePeriodStart(..)
                     | Row::Claim(_)
             )
         });

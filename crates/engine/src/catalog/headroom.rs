@@ -9,20 +9,20 @@ use rustix::fs::{FallocateFlags, fallocate, statfs};
 
 /// Size of the reserve file.
 const RESERVE_BYTES: u64 = 8 << 20;
-const BTRFS: u32 = 0x9123_683E;
+const BTRFS_MAGIC: u32 = 0x9123_683E;
 
 /// Allocates the catalog's file and as much again, since the store grows by doubling. A
 /// copy-on-write file system needs free space even to overwrite, so it gets a reserve file instead.
-pub(super) fn keep(catalog: &Path) {
+pub(super) fn reserve(catalog: &Path) {
     let Ok(disk) = statfs(catalog) else { return };
     let mut options = File::options();
     options.write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
-    if disk.f_type as u32 != BTRFS {
+    if disk.f_type as u32 != BTRFS_MAGIC {
         if let Ok(file) = options.open(catalog)
-            && let Ok(about) = file.metadata()
-            && about.blocks() * 512 < 2 * about.len()
+            && let Ok(metadata) = file.metadata()
+            && metadata.blocks() * 512 < 2 * metadata.len()
         {
-            let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, 2 * about.len());
+            let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, 2 * metadata.len());
         }
     } else if free_bytes(catalog) >= 4 * RESERVE_BYTES
         && let Ok(file) = options.create(true).open(catalog.with_extension("reserve"))
@@ -35,15 +35,15 @@ pub(super) fn keep(catalog: &Path) {
 /// is kept for later changes.
 pub(super) fn release(catalog: &Path) {
     let path = catalog.with_extension("reserve");
-    if let Ok(about) = fs::symlink_metadata(&path)
-        && about.is_file()
+    if let Ok(metadata) = fs::symlink_metadata(&path)
+        && metadata.is_file()
         && free_bytes(catalog) < RESERVE_BYTES / 4
         && let Ok(file) = File::options().write(true).open(&path)
     {
         // The file is one extent, which btrfs frees only as a whole and only at a sync.
         let _ = file.set_len(0);
         let _ = rustix::fs::syncfs(&file);
-        let _ = fallocate(&file, FallocateFlags::empty(), 0, about.len() / 2);
+        let _ = fallocate(&file, FallocateFlags::empty(), 0, metadata.len() / 2);
     }
 }
 

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_ids_fit_and_come_back() {
+    fn the_largest_ids_round_trip_through_their_keys() {
         for id in [
             PartitionId::new(0, 0, 0),
             PartitionId::new(1, 2, 3),

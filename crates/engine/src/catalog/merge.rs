@@ -9,35 +9,35 @@ use std::sync::Arc;
 use corelog_shard::PartitionId;
 
 use super::model::{Group, Stream, Topic};
-use super::named::{HasName, Named};
+use super::named_map::{HasName, NamedMap};
 use super::record::{GroupRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{CatalogError, Model};
+use super::{CatalogError, CatalogModel};
 use crate::groups::GroupId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Side {
+pub(crate) enum MergeSide {
     Local,
     Bucket,
 }
 
 /// The incarnations of two different streams, topics or partitions that have the same id.
-pub(crate) struct Clash {
+pub(crate) struct IdConflict {
     pub(crate) local: Vec<u64>,
     pub(crate) remote: Vec<u64>,
     /// The bucket's is the same partition after a purge.
     pub(crate) is_purge: bool,
 }
 
-pub(crate) struct Merged {
-    pub(crate) model: Model,
+pub(crate) struct MergedCatalog {
+    pub(crate) model: CatalogModel,
     /// The previous and the new name of each item whose name was taken.
     pub(crate) renamed: Vec<(String, String)>,
     /// Ids that the sides gave to different groups. The newer side's group has the id now.
-    pub(crate) contested: BTreeSet<GroupId>,
+    pub(crate) conflicting_groups: BTreeSet<GroupId>,
 }
 
-trait Item: HasName {
+trait MergeItem: HasName {
     const KIND: &str;
 
     fn created_us(&self) -> u64;
@@ -45,7 +45,7 @@ trait Item: HasName {
     fn incarnations(&self) -> Vec<u64>;
 }
 
-impl Item for Stream {
+impl MergeItem for Stream {
     const KIND: &str = "stream";
 
     fn created_us(&self) -> u64 {
@@ -57,7 +57,7 @@ impl Item for Stream {
     }
 }
 
-impl Item for Topic {
+impl MergeItem for Topic {
     const KIND: &str = "topic";
 
     fn created_us(&self) -> u64 {
@@ -70,86 +70,97 @@ impl Item for Topic {
 }
 
 /// One item of the result.
-struct Pair<'a, T> {
+struct ItemVersions<'a, T> {
     id: u32,
     local: Option<&'a T>,
     remote: Option<&'a T>,
     /// The version whose name and options apply, and its side.
-    chosen: (&'a T, Side),
+    chosen: (&'a T, MergeSide),
 }
 
 struct Merger<'a> {
-    newer: Side,
+    newer: MergeSide,
     /// Incarnations that the directory has deleted with full knowledge of the bucket.
     deleted: HashSet<u64>,
-    decide: &'a mut dyn FnMut(&Clash) -> Side,
+    resolve_conflict: &'a mut dyn FnMut(&IdConflict) -> MergeSide,
     rows: Vec<Row>,
     renamed: Vec<(String, String)>,
-    contested: BTreeSet<GroupId>,
+    conflicting_groups: BTreeSet<GroupId>,
 }
 
-impl Model {
+impl CatalogModel {
     /// Adds `remote` to this catalog. Where both have an item, `newer` supplies its name and options.
     pub(crate) fn merge(
         &self,
-        remote: &Model,
-        newer: Side,
-        decide: &mut dyn FnMut(&Clash) -> Side,
-    ) -> Result<Merged, CatalogError> {
-        let deleted = self.ended().filter(|_| newer == Side::Local).collect();
+        remote: &CatalogModel,
+        newer: MergeSide,
+        resolve_conflict: &mut dyn FnMut(&IdConflict) -> MergeSide,
+    ) -> Result<MergedCatalog, CatalogError> {
+        let deleted = self.bucket_tombstones().filter(|_| newer == MergeSide::Local).collect();
         let firsts = [self, remote].map(|model| model.first_incarnation);
         let rows = vec![
             Row::FirstIncarnation(firsts.into_iter().filter(|first| *first > 0).min().unwrap_or(1)),
             Row::NextIncarnation(self.next_incarnation.max(remote.next_incarnation)),
-            Row::CreatedBelow(self.created_below),
-            Row::Journals(self.journals()),
+            Row::DirectoriesCreatedBelow(self.directories_created_below),
+            Row::JournalCount(self.journal_count()),
         ];
-        let (renamed, contested) = Default::default();
-        let mut merger = Merger { newer, deleted, decide, rows, renamed, contested };
-        for (stream, name) in merger.pairs(Some(&self.streams), Some(&remote.streams)) {
+        let (renamed, conflicting_groups) = Default::default();
+        let mut merger =
+            Merger { newer, deleted, resolve_conflict, rows, renamed, conflicting_groups };
+        for (stream, name) in merger.merge_items(Some(&self.streams), Some(&remote.streams)) {
             let record = Some(StreamRecord { name, ..stream.chosen.0.record.clone() });
             merger.rows.push(Row::Stream { id: stream.id, record });
             let [ours, theirs] = [stream.local, stream.remote].map(|side| Some(&side?.topics));
-            for (topic, name) in merger.pairs(ours, theirs) {
-                merger.topic(stream.id, &topic, name);
+            for (topic, name) in merger.merge_items(ours, theirs) {
+                merger.merge_topic(stream.id, &topic, name);
             }
         }
-        let Merger { rows, renamed, contested, deleted, .. } = merger;
-        let mut model = Model::load(rows, Arc::default()).map_err(CatalogError::damaged)?;
+        let Merger { rows, renamed, conflicting_groups, deleted, .. } = merger;
+        let mut model = CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged)?;
         let live = model.incarnations();
-        let ended = deleted.into_iter().filter(|one| !live.contains_key(one));
-        for row in ended.map(|one| Row::Ended(one, true)).chain(self.local_rows(&live)) {
+        let ended = deleted.into_iter().filter(|incarnation| !live.contains_key(incarnation));
+        for row in ended
+            .map(|incarnation| Row::BucketTombstone(incarnation, true))
+            .chain(self.local_rows(&live))
+        {
             model.apply(row).map_err(CatalogError::damaged)?;
         }
-        Ok(Merged { model, renamed, contested })
+        Ok(MergedCatalog { model, renamed, conflicting_groups })
     }
 
     /// The rows about directories that still apply to a catalog with the partitions `live`.
     fn local_rows(&self, live: &HashMap<u64, PartitionId>) -> Vec<Row> {
-        let unmade = self.unmade.iter().filter(|incarnation| live.contains_key(incarnation));
-        let deleted = self.deleted().filter(|ended| !live.contains_key(&ended.incarnation));
-        let unmade = unmade.map(|incarnation| Row::Unmade(*incarnation, true));
-        unmade.chain(deleted.map(Row::Deleted)).chain(self.applied.map(Row::Applied)).collect()
+        let unmade =
+            self.pending_directories.iter().filter(|incarnation| live.contains_key(incarnation));
+        let deleted =
+            self.directory_tombstones().filter(|ended| !live.contains_key(&ended.incarnation));
+        let unmade = unmade.map(|incarnation| Row::DirectoryPending(*incarnation, true));
+        unmade
+            .chain(deleted.map(Row::DirectoryTombstone))
+            .chain(self.applied_index.map(Row::AppliedIndex))
+            .collect()
     }
 
     /// True if both descend from one catalog.
-    pub(crate) fn has_origin_of(&self, other: &Model) -> bool {
+    pub(crate) fn has_same_origin(&self, other: &CatalogModel) -> bool {
         self.first_incarnation == other.first_incarnation
     }
 }
 
 impl Merger<'_> {
-    fn pairs<'a, T: Item>(
+    fn merge_items<'a, T: MergeItem>(
         &mut self,
-        local: Option<&'a Named<T>>,
-        remote: Option<&'a Named<T>>,
-    ) -> Vec<(Pair<'a, T>, Arc<str>)> {
+        local: Option<&'a NamedMap<T>>,
+        remote: Option<&'a NamedMap<T>>,
+    ) -> Vec<(ItemVersions<'a, T>, Arc<str>)> {
         let mut pairs = Vec::new();
-        for (id, mut local, remote) in by_id(local, remote) {
+        for (id, mut local, remote) in pair_by_id(local, remote) {
             let mut remote = remote.filter(|theirs| {
                 let is_listed = local.is_some_and(|ours| ours.created_us() == theirs.created_us());
                 let all = theirs.incarnations();
-                is_listed || all.is_empty() || !all.iter().all(|one| self.deleted.contains(one))
+                is_listed
+                    || all.is_empty()
+                    || !all.iter().all(|incarnation| self.deleted.contains(incarnation))
             });
             let mut side = self.newer;
             if let Some((ours, theirs)) = local.zip(remote)
@@ -157,30 +168,31 @@ impl Merger<'_> {
             {
                 let (is_purge, local_ones) = (false, ours.incarnations());
                 let shared: HashSet<u64> = local_ones.iter().copied().collect();
-                let clash = Clash { local: local_ones, remote: theirs.incarnations(), is_purge };
-                if clash.remote.iter().any(|one| shared.contains(one)) {
+                let conflict =
+                    IdConflict { local: local_ones, remote: theirs.incarnations(), is_purge };
+                if conflict.remote.iter().any(|incarnation| shared.contains(incarnation)) {
                     // The later record comes from a rebuild, which knows neither name nor options.
                     let is_original = ours.created_us() < theirs.created_us();
-                    side = if is_original { Side::Local } else { Side::Bucket };
-                } else if (self.decide)(&clash) == Side::Local {
+                    side = if is_original { MergeSide::Local } else { MergeSide::Bucket };
+                } else if (self.resolve_conflict)(&conflict) == MergeSide::Local {
                     remote = None;
                 } else {
                     local = None;
                 }
             }
             let chosen = prefer(side, local, remote);
-            pairs.extend(chosen.map(|chosen| Pair { id, local, remote, chosen }));
+            pairs.extend(chosen.map(|chosen| ItemVersions { id, local, remote, chosen }));
         }
-        self.with_names(T::KIND, pairs)
+        self.assign_unique_names(T::KIND, pairs)
     }
 
     /// Gives each item a unique name. Those of the newer side keep theirs.
-    fn with_names<'a, T: HasName>(
+    fn assign_unique_names<'a, T: HasName>(
         &mut self,
         kind: &str,
-        pairs: Vec<Pair<'a, T>>,
-    ) -> Vec<(Pair<'a, T>, Arc<str>)> {
-        let name_of = |pair: &Pair<'a, T>| Arc::clone(pair.chosen.0.name());
+        pairs: Vec<ItemVersions<'a, T>>,
+    ) -> Vec<(ItemVersions<'a, T>, Arc<str>)> {
+        let name_of = |pair: &ItemVersions<'a, T>| Arc::clone(pair.chosen.0.name());
         let all: HashSet<_> = pairs.iter().map(name_of).collect();
         let newer: HashSet<_> =
             pairs.iter().filter(|pair| pair.chosen.1 == self.newer).map(name_of).collect();
@@ -197,7 +209,7 @@ impl Merger<'_> {
         named.collect()
     }
 
-    fn topic(&mut self, stream: u32, topic: &Pair<'_, Topic>, name: Arc<str>) {
+    fn merge_topic(&mut self, stream: u32, topic: &ItemVersions<'_, Topic>, name: Arc<str>) {
         let mut partitions = Vec::new();
         for number in 0_u32.. {
             let [ours, theirs] = [topic.local, topic.remote]
@@ -205,7 +217,7 @@ impl Merger<'_> {
             let theirs = theirs.filter(|theirs| !self.deleted.contains(&theirs.incarnation));
             let side = match ours.zip(theirs) {
                 Some((ours, theirs)) if ours.incarnation != theirs.incarnation => {
-                    (self.decide)(&Clash {
+                    (self.resolve_conflict)(&IdConflict {
                         local: vec![ours.incarnation],
                         remote: vec![theirs.incarnation],
                         is_purge: ours.created_us == theirs.created_us
@@ -224,25 +236,26 @@ impl Merger<'_> {
         let record = Some(TopicRecord { name, next_group, ..record });
         self.rows.push(Row::Topic { stream, id: topic.id, record });
         self.rows.extend(partitions);
-        self.groups(stream, topic);
+        self.merge_groups(stream, topic);
     }
 
-    fn groups(&mut self, stream: u32, topic: &Pair<'_, Topic>) {
+    fn merge_groups(&mut self, stream: u32, topic: &ItemVersions<'_, Topic>) {
         let [ours, theirs] = [topic.local, topic.remote].map(|side| Some(&side?.groups));
         let (Topic { record: chosen_topic, .. }, side) = topic.chosen;
         let is_rebuilt = topic.local.zip(topic.remote);
         let is_rebuilt = is_rebuilt.is_some_and(|(a, b)| a.created_us() != b.created_us());
-        let mut pairs: Vec<Pair<'_, Group>> = Vec::new();
-        for (id, local, remote) in by_id(ours, theirs) {
+        let mut pairs: Vec<ItemVersions<'_, Group>> = Vec::new();
+        for (id, local, remote) in pair_by_id(ours, theirs) {
             if !is_rebuilt && local.zip(remote).is_some_and(|(a, b)| a.name() != b.name()) {
-                self.contested.insert(GroupId::new(stream, topic.id, id));
+                self.conflicting_groups.insert(GroupId::new(stream, topic.id, id));
             }
             // Ids are never reused, so a catalog that has issued this one and lacks it has deleted it.
-            let is_alive = |(_, of): &(&Group, Side)| *of == side || id >= chosen_topic.next_group;
+            let is_alive =
+                |(_, of): &(&Group, MergeSide)| *of == side || id >= chosen_topic.next_group;
             let chosen = prefer(side, local, remote).filter(is_alive);
-            pairs.extend(chosen.map(|chosen| Pair { id, local, remote, chosen }));
+            pairs.extend(chosen.map(|chosen| ItemVersions { id, local, remote, chosen }));
         }
-        for (Pair { id, chosen, .. }, name) in self.with_names("group", pairs) {
+        for (ItemVersions { id, chosen, .. }, name) in self.assign_unique_names("group", pairs) {
             let record = Some(GroupRecord { name, ..chosen.0.record.clone() });
             self.rows.push(Row::Group { stream, topic: topic.id, id, record });
         }
@@ -250,17 +263,17 @@ impl Merger<'_> {
 }
 
 /// The version of `side`, or else the other one.
-fn prefer<T>(side: Side, local: Option<T>, remote: Option<T>) -> Option<(T, Side)> {
-    let (local, remote) = (local.zip(Some(Side::Local)), remote.zip(Some(Side::Bucket)));
-    if side == Side::Local { local.or(remote) } else { remote.or(local) }
+fn prefer<T>(side: MergeSide, local: Option<T>, remote: Option<T>) -> Option<(T, MergeSide)> {
+    let (local, remote) = (local.zip(Some(MergeSide::Local)), remote.zip(Some(MergeSide::Bucket)));
+    if side == MergeSide::Local { local.or(remote) } else { remote.or(local) }
 }
 
-fn by_id<'a, T: HasName>(
-    local: Option<&'a Named<T>>,
-    remote: Option<&'a Named<T>>,
+fn pair_by_id<'a, T: HasName>(
+    local: Option<&'a NamedMap<T>>,
+    remote: Option<&'a NamedMap<T>>,
 ) -> impl Iterator<Item = (u32, Option<&'a T>, Option<&'a T>)> {
-    let items = [local, remote].into_iter().flatten().flat_map(Named::iter);
+    let items = [local, remote].into_iter().flatten().flat_map(NamedMap::iter);
     let ids: BTreeSet<u32> = items.map(|(id, _)| id).collect();
-    let get = |side: Option<&'a Named<T>>, id| side?.get(id);
+    let get = |side: Option<&'a NamedMap<T>>, id| side?.get(id);
     ids.into_iter().map(move |id| (id, get(local, id), get(remote, id)))
 }

@@ -8,62 +8,62 @@ use std::sync::atomic::AtomicU32;
 use corelog_format::Identifier;
 use corelog_shard::{Follow, PartitionId};
 
-use super::named::{HasName, Named};
+use super::named_map::{HasName, NamedMap};
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{Claim, Ended, Entry};
-use crate::data_dir::Contents;
-use crate::groups::{GroupId, Roster, Seats};
+use super::{EndedIncarnation, OwnerClaim, PartitionEntry};
+use crate::data_dir::DirContents;
+use crate::groups::{GroupId, MembershipRegistry, Roster};
 use crate::topic::TopicOptions;
 
 /// Streams with all that is below them.
 #[derive(Debug, Default)]
-pub(crate) struct Model {
-    pub(super) streams: Named<Stream>,
+pub(crate) struct CatalogModel {
+    pub(super) streams: NamedMap<Stream>,
     /// The first incarnation that this catalog gave.
     pub(super) first_incarnation: u64,
     pub(super) next_incarnation: u64,
     /// One above the highest incarnation that this catalog has stored as issued.
     pub(super) issued_below: u64,
     /// See [`Row::CreatedBelow`].
-    pub(super) created_below: u64,
+    pub(super) directories_created_below: u64,
     /// See [`Row::Unmade`].
-    pub(super) unmade: BTreeSet<u64>,
+    pub(super) pending_directories: BTreeSet<u64>,
     /// See [`Row::Journals`].
-    journals: u32,
+    journal_count: u32,
     /// See [`Row::Applied`]. `None` unless the catalog is replicated.
-    pub(crate) applied: Option<u64>,
+    pub(crate) applied_index: Option<u64>,
     /// Tombstones: the only directories that may be deleted.
-    deleted: BTreeSet<Ended>,
+    directory_tombstones: BTreeSet<EndedIncarnation>,
     /// See [`Row::Ended`].
-    ended: BTreeSet<u64>,
+    bucket_tombstones: BTreeSet<u64>,
     /// See [`Row::EndedSince`].
-    pub(super) ended_since: BTreeMap<u64, u64>,
+    pub(super) grace_period_starts: BTreeMap<u64, u64>,
     /// See [`Row::Claim`].
-    pub(super) claim: Option<Claim>,
+    pub(super) claim: Option<OwnerClaim>,
     /// The directory has or had a bucket. Not stored.
     pub(super) is_tiered: bool,
     /// Ids whose directories hold data that the catalog does not list. Not stored.
-    pub(super) reserved: BTreeSet<PartitionId>,
+    pub(super) reserved_ids: BTreeSet<PartitionId>,
     /// Memberships in consumer groups, all of them.
-    seats: Arc<Seats>,
+    memberships: Arc<MembershipRegistry>,
 }
 
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) record: StreamRecord,
-    pub(super) topics: Named<Topic>,
+    pub(super) topics: NamedMap<Topic>,
 }
 
 #[derive(Debug)]
 pub(super) struct Topic {
     pub(super) record: TopicRecord,
     pub(super) partitions: Vec<PartitionRecord>,
-    pub(super) groups: Named<Group>,
+    pub(super) groups: NamedMap<Group>,
     /// Batches that went round its partitions.
-    pub(super) routed: Arc<AtomicU32>,
+    pub(super) round_robin: Arc<AtomicU32>,
     /// Its options without retention, which apply if the stored ones may be outdated. Not stored.
-    pub(super) suspended: Option<Arc<TopicOptions>>,
+    pub(super) options_without_retention: Option<Arc<TopicOptions>>,
 }
 
 #[derive(Debug)]
@@ -91,14 +91,14 @@ impl HasName for Group {
     }
 }
 
-impl Model {
+impl CatalogModel {
     /// The catalog of all its rows, in the order streams, topics, partitions, groups, each by id.
     /// The error says what no sound catalog has.
     pub(super) fn load(
         rows: impl IntoIterator<Item = Row>,
-        seats: Arc<Seats>,
-    ) -> Result<Model, String> {
-        let mut model = Model { seats, ..Model::default() };
+        memberships: Arc<MembershipRegistry>,
+    ) -> Result<CatalogModel, String> {
+        let mut model = CatalogModel { memberships, ..CatalogModel::default() };
         for row in rows {
             model.apply(row)?;
         }
@@ -120,22 +120,28 @@ impl Model {
         match row {
             Row::FirstIncarnation(first) => self.first_incarnation = first,
             Row::NextIncarnation(next) => (self.next_incarnation, self.issued_below) = (next, next),
-            Row::CreatedBelow(below) => self.created_below = below,
-            Row::Journals(count) => self.journals = count,
-            Row::Applied(index) => self.applied = Some(index),
-            Row::Unmade(incarnation, true) => drop(self.unmade.insert(incarnation)),
-            Row::Unmade(incarnation, false) => drop(self.unmade.remove(&incarnation)),
-            Row::Ended(incarnation, is_ended) => {
-                self.ended_since.remove(&incarnation);
+            Row::DirectoriesCreatedBelow(below) => self.directories_created_below = below,
+            Row::JournalCount(count) => self.journal_count = count,
+            Row::AppliedIndex(index) => self.applied_index = Some(index),
+            Row::DirectoryPending(incarnation, true) => {
+                _ = self.pending_directories.insert(incarnation)
+            }
+            Row::DirectoryPending(incarnation, false) => {
+                _ = self.pending_directories.remove(&incarnation)
+            }
+            Row::BucketTombstone(incarnation, is_ended) => {
+                self.grace_period_starts.remove(&incarnation);
                 match is_ended {
-                    true => self.ended.insert(incarnation),
-                    false => self.ended.remove(&incarnation),
+                    true => self.bucket_tombstones.insert(incarnation),
+                    false => self.bucket_tombstones.remove(&incarnation),
                 };
             }
-            Row::EndedSince(incarnation, us) => drop(self.ended_since.insert(incarnation, us)),
+            Row::GracePeriodStart(incarnation, us) => {
+                _ = self.grace_period_starts.insert(incarnation, us)
+            }
             Row::Claim(claim) => (self.claim, self.is_tiered) = (Some(claim), true),
-            Row::Deleted(ended) => drop(self.deleted.insert(ended)),
-            Row::Removed(ended) => drop(self.deleted.remove(&ended)),
+            Row::DirectoryTombstone(ended) => drop(self.directory_tombstones.insert(ended)),
+            Row::DirectoryTombstoneDropped(ended) => drop(self.directory_tombstones.remove(&ended)),
             Row::Stream { id, record: None } => {
                 self.streams.remove(id).ok_or_else(|| format!("there is no stream {id}"))?;
             }
@@ -147,12 +153,13 @@ impl Model {
             }
             Row::Partition { id, record } => self.put_partition(id, record)?,
             Row::Group { stream, topic, id, record } => {
-                let seats = Arc::clone(&self.seats);
+                let memberships = Arc::clone(&self.memberships);
                 let topic_item = self.topic_mut(stream, topic)?;
-                let placed = match record {
+                let is_applied = match record {
                     Some(record) => {
                         let count = topic_item.record.partitions();
-                        let roster = Roster::new(GroupId::new(stream, topic, id), count, &seats);
+                        let roster =
+                            Roster::new(GroupId::new(stream, topic, id), count, &memberships);
                         topic_item.groups.insert(id, Group { record, roster })
                     }
                     None => {
@@ -160,7 +167,7 @@ impl Model {
                         removed.map(|group| group.roster.close()).is_some()
                     }
                 };
-                if !placed {
+                if !is_applied {
                     return Err(format!(
                         "stream {stream}, topic {topic}, group {id} is missing or has a \
                          duplicate name"
@@ -176,14 +183,22 @@ impl Model {
         let mut rows = vec![
             Row::FirstIncarnation(self.first_incarnation),
             Row::NextIncarnation(self.next_incarnation),
-            Row::CreatedBelow(self.created_below),
+            Row::DirectoriesCreatedBelow(self.directories_created_below),
         ];
-        rows.extend((self.journals > 0).then_some(Row::Journals(self.journals)));
-        rows.extend(self.applied.map(Row::Applied));
-        rows.extend(self.unmade.iter().map(|incarnation| Row::Unmade(*incarnation, true)));
-        rows.extend(self.deleted().map(Row::Deleted));
-        rows.extend(self.ended().map(|incarnation| Row::Ended(incarnation, true)));
-        rows.extend(self.ended_since.iter().map(|(ended, us)| Row::EndedSince(*ended, *us)));
+        rows.extend((self.journal_count > 0).then_some(Row::JournalCount(self.journal_count)));
+        rows.extend(self.applied_index.map(Row::AppliedIndex));
+        rows.extend(
+            self.pending_directories
+                .iter()
+                .map(|incarnation| Row::DirectoryPending(*incarnation, true)),
+        );
+        rows.extend(self.directory_tombstones().map(Row::DirectoryTombstone));
+        rows.extend(
+            self.bucket_tombstones().map(|incarnation| Row::BucketTombstone(incarnation, true)),
+        );
+        rows.extend(
+            self.grace_period_starts.iter().map(|(ended, us)| Row::GracePeriodStart(*ended, *us)),
+        );
         rows.extend(self.claim.map(Row::Claim));
         for (id, stream) in self.streams.iter() {
             rows.push(Row::Stream { id, record: Some(stream.record.clone()) });
@@ -205,13 +220,13 @@ impl Model {
     }
 
     fn put_stream(&mut self, id: u32, record: StreamRecord) -> Result<(), String> {
-        let placed = if self.streams.get(id).is_some() {
+        let is_applied = if self.streams.get(id).is_some() {
             let name = Arc::clone(&record.name);
-            self.streams.change(id, &name, |stream| stream.record = record)
+            self.streams.update(id, &name, |stream| stream.record = record)
         } else {
-            self.streams.insert(id, Stream { record, topics: Named::default() })
+            self.streams.insert(id, Stream { record, topics: NamedMap::default() })
         };
-        if placed { Ok(()) } else { Err(format!("stream {id} has a duplicate name")) }
+        if is_applied { Ok(()) } else { Err(format!("stream {id} has a duplicate name")) }
     }
 
     fn put_partition(
@@ -221,15 +236,15 @@ impl Model {
     ) -> Result<(), String> {
         let topic = self.topic_mut(id.stream, id.topic)?;
         let partitions = &mut topic.partitions;
-        let (place, count) = (id.partition as usize, partitions.len());
+        let (index, count) = (id.partition as usize, partitions.len());
         match record {
-            Some(record) if place == count => partitions.push(record),
+            Some(record) if index == count => partitions.push(record),
             // Another life under the same id: it was emptied.
-            Some(record) if place < count => {
-                partitions[place] = record;
-                topic.groups.iter().for_each(|(_, group)| group.roster.purged(id.partition));
+            Some(record) if index < count => {
+                partitions[index] = record;
+                topic.groups.iter().for_each(|(_, group)| group.roster.on_purge(id.partition));
             }
-            None if place + 1 == count => drop(partitions.pop()),
+            None if index + 1 == count => drop(partitions.pop()),
             _ => return Err(format!("{id} is out of sequence among its topic's partitions")),
         }
         Ok(())
@@ -249,8 +264,8 @@ impl Model {
         self.streams.get(id).map(|stream| (id, stream))
     }
 
-    pub(crate) fn seats(&self) -> &Seats {
-        &self.seats
+    pub(crate) fn memberships(&self) -> &MembershipRegistry {
+        &self.memberships
     }
 
     /// The members of a consumer group, where there is such a group.
@@ -260,7 +275,7 @@ impl Model {
     }
 
     /// All partitions with their topics' configurations, in the order of their ids.
-    pub(crate) fn entries(&self) -> Vec<Entry> {
+    pub(crate) fn entries(&self) -> Vec<PartitionEntry> {
         let mut entries = Vec::new();
         for (stream, item) in self.streams.iter() {
             for (topic, item) in item.topics.iter() {
@@ -271,40 +286,42 @@ impl Model {
     }
 
     /// The deletions that may be incomplete.
-    pub(crate) fn deleted(&self) -> impl Iterator<Item = Ended> {
-        self.deleted.iter().copied()
+    pub(crate) fn directory_tombstones(&self) -> impl Iterator<Item = EndedIncarnation> {
+        self.directory_tombstones.iter().copied()
     }
 
     /// The deleted incarnations that may still have objects in the bucket.
-    pub(crate) fn ended(&self) -> impl Iterator<Item = u64> {
-        self.ended.iter().copied()
+    pub(crate) fn bucket_tombstones(&self) -> impl Iterator<Item = u64> {
+        self.bucket_tombstones.iter().copied()
     }
 
-    pub(crate) fn is_deleted(&self, ended: Ended) -> bool {
-        self.deleted.contains(&ended)
+    pub(crate) fn has_tombstone(&self, ended: EndedIncarnation) -> bool {
+        self.directory_tombstones.contains(&ended)
     }
 
     /// True if a directory with these contents holds data that is not recorded as deleted.
-    pub(crate) fn is_data(&self, id: PartitionId, contents: Contents) -> bool {
+    pub(crate) fn holds_live_data(&self, id: PartitionId, contents: DirContents) -> bool {
         match contents {
-            Contents::Nothing => false,
-            Contents::Incarnation(incarnation) => !self.is_deleted(Ended { id, incarnation }),
-            Contents::Foreign | Contents::Damaged => true,
+            DirContents::Empty => false,
+            DirContents::Incarnation(incarnation) => {
+                !self.has_tombstone(EndedIncarnation { id, incarnation })
+            }
+            DirContents::SegmentsWithoutManifest | DirContents::Damaged => true,
         }
     }
 
     /// True if the directory of this incarnation is known to have existed.
-    pub(crate) fn was_created(&self, incarnation: u64) -> bool {
-        incarnation < self.created_below && !self.is_unmade(incarnation)
+    pub(crate) fn was_directory_created(&self, incarnation: u64) -> bool {
+        incarnation < self.directories_created_below && !self.is_directory_pending(incarnation)
     }
 
     /// True if this incarnation gets its directory on first use, and is not known to have it.
-    pub(crate) fn is_unmade(&self, incarnation: u64) -> bool {
-        self.unmade.contains(&incarnation)
+    pub(crate) fn is_directory_pending(&self, incarnation: u64) -> bool {
+        self.pending_directories.contains(&incarnation)
     }
 
-    pub(crate) fn journals(&self) -> u32 {
-        self.journals
+    pub(crate) fn journal_count(&self) -> u32 {
+        self.journal_count
     }
 
     /// Every partition, by incarnation.
@@ -318,13 +335,13 @@ impl Model {
     }
 
     /// True if the incarnation was issued after this copy of the catalog was made.
-    pub(crate) fn is_newer(&self, incarnation: u64) -> bool {
+    pub(crate) fn was_issued_later(&self, incarnation: u64) -> bool {
         incarnation >= self.issued_below
     }
 
     /// True until a version 2 catalog, which does not record creations, has been upgraded.
-    pub(crate) fn creations_unknown(&self) -> bool {
-        self.created_below == 0
+    pub(crate) fn lacks_creation_records(&self) -> bool {
+        self.directories_created_below == 0
     }
 
     pub(crate) fn options(&self, stream: u32, topic: u32) -> Option<&Arc<TopicOptions>> {
@@ -336,7 +353,7 @@ impl Model {
     }
 
     /// True where there is such a partition.
-    pub(crate) fn has(&self, id: PartitionId) -> bool {
+    pub(crate) fn has_partition(&self, id: PartitionId) -> bool {
         let topic = self.streams.get(id.stream).and_then(|stream| stream.topics.get(id.topic));
         topic.is_some_and(|topic| (id.partition as usize) < topic.partitions.len())
     }
@@ -347,7 +364,7 @@ impl Model {
     }
 
     /// One partition with its topic's configuration.
-    pub(crate) fn entry(&self, id: PartitionId) -> Option<Entry> {
+    pub(crate) fn entry(&self, id: PartitionId) -> Option<PartitionEntry> {
         let topic = self.streams.get(id.stream)?.topics.get(id.topic)?;
         topic.entries(id.stream, id.topic, id.partition).next()
     }
@@ -355,24 +372,24 @@ impl Model {
 
 impl Stream {
     fn put_topic(&mut self, id: u32, record: Option<TopicRecord>) -> Option<()> {
-        let placed = match record {
+        let is_applied = match record {
             None => self.topics.remove(id).is_some(),
             Some(record) if self.topics.get(id).is_some() => {
                 let name = Arc::clone(&record.name);
-                self.topics.change(id, &name, |topic| topic.put(record))
+                self.topics.update(id, &name, |topic| topic.set_record(record))
             }
             Some(record) => {
                 let topic = Topic {
                     record,
                     partitions: Vec::new(),
-                    groups: Named::default(),
-                    routed: Arc::default(),
-                    suspended: None,
+                    groups: NamedMap::default(),
+                    round_robin: Arc::default(),
+                    options_without_retention: None,
                 };
                 self.topics.insert(id, topic)
             }
         };
-        placed.then_some(())
+        is_applied.then_some(())
     }
 
     pub(super) fn find_topic(&self, topic: Identifier<'_>) -> Option<(u32, &Topic)> {
@@ -384,10 +401,10 @@ impl Stream {
 impl Topic {
     /// The options that its partitions follow.
     fn options(&self) -> &Arc<TopicOptions> {
-        self.suspended.as_ref().unwrap_or(&self.record.options)
+        self.options_without_retention.as_ref().unwrap_or(&self.record.options)
     }
 
-    fn put(&mut self, record: TopicRecord) {
+    fn set_record(&mut self, record: TopicRecord) {
         let (before, after) = (self.record.partitions(), record.partitions());
         self.record = record;
         if before != after {
@@ -401,19 +418,19 @@ impl Topic {
         stream: u32,
         topic: u32,
         from: u32,
-    ) -> impl Iterator<Item = Entry> + '_ {
+    ) -> impl Iterator<Item = PartitionEntry> + '_ {
         let numbered = (from..).zip(self.partitions.iter().skip(from as usize));
-        let follow = self.follow();
-        numbered.map(move |(partition, record)| Entry {
+        let topic_state = self.state_for_partitions();
+        numbered.map(move |(partition, record)| PartitionEntry {
             id: PartitionId::new(stream, topic, partition),
             incarnation: record.incarnation,
-            config: self.record.options.config().log(),
-            follow: follow.clone(),
+            config: self.record.options.config().log_config(),
+            topic_state: topic_state.clone(),
         })
     }
 
     /// What its partitions are told of it.
-    fn follow(&self) -> Follow {
+    fn state_for_partitions(&self) -> Follow {
         let groups = self.groups.iter().map(|(id, _)| id).collect();
         let retention = self.options().config().retention();
         Follow { retention, groups, next_group: self.record.next_group }

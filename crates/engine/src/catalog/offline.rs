@@ -11,38 +11,38 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 
 use super::row::Row;
-use super::store::{self, Store};
-use super::{CatalogCopy, CatalogError, Claim, Model, contained, now_us};
-use crate::data_dir::{Contents, DataDir};
+use super::store::{self, CatalogStore};
+use super::{CatalogCopy, CatalogError, CatalogModel, OwnerClaim, catch_panic, now_us};
+use crate::data_dir::{DataDir, DirContents};
 use crate::groups::GroupId;
 use crate::observe::Events;
 use crate::topic::TopicConfig;
 
-impl Model {
+impl CatalogModel {
     /// The catalog of `dir`. Opening a catalog writes to it, so this opens a copy.
-    pub(crate) fn read(dir: &DataDir) -> Result<Model, CatalogError> {
-        let (path, copy) = (dir.catalog(), dir.root().join("catalog.copy.redb"));
-        let damaged = |why| CatalogError::Damaged { path: dir.catalog(), why };
+    pub(crate) fn read(dir: &DataDir) -> Result<CatalogModel, CatalogError> {
+        let (path, copy) = (dir.catalog_path(), dir.root().join("catalog.copy.redb"));
+        let damaged = |why| CatalogError::Damaged { path: dir.catalog_path(), why };
         if !path.is_file() {
             return Err(damaged("it is missing".to_owned()));
         }
-        let rows = contained(|| {
+        let rows = catch_panic(|| {
             fs::copy(&path, &copy).map_err(|source| IoError::new(IoOp::Write, &copy, source))?;
-            Store::open(&copy, now_us(), Events::new(dir.root(), Duration::MAX))?.rows()
+            CatalogStore::open(&copy, now_us(), Events::new(dir.root(), Duration::MAX))?.rows()
         });
         for temporary in [copy.with_extension("reserve"), copy] {
             let _ = fs::remove_file(temporary);
         }
         match rows {
             Err(why) | Ok(Err(CatalogError::Damaged { why, .. })) => Err(damaged(why)),
-            Ok(rows) => Model::load(rows?, Arc::default()).map_err(damaged),
+            Ok(rows) => CatalogModel::load(rows?, Arc::default()).map_err(damaged),
         }
     }
 
     /// The catalog with these rows of a bucket.
-    pub(crate) fn from_remote(rows: &[u8]) -> Result<Model, CatalogError> {
+    pub(crate) fn from_remote(rows: &[u8]) -> Result<CatalogModel, CatalogError> {
         let rows = CatalogCopy::from_remote(rows)?.rows;
-        Model::load(rows, Arc::default()).map_err(CatalogError::damaged)
+        CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged)
     }
 
     /// A catalog with placeholder names for the incarnations in `found`, which is sorted by id. Its topics
@@ -50,19 +50,19 @@ impl Model {
     pub(crate) fn placeholder(
         found: &[(PartitionId, u64)],
         groups: &BTreeSet<GroupId>,
-    ) -> Result<Model, CatalogError> {
+    ) -> Result<CatalogModel, CatalogError> {
         let next = found.iter().map(|(_, one)| one.saturating_add(1)).fold(now_us(), u64::max);
-        let load = |rows| Model::load(rows, Arc::default()).map_err(CatalogError::damaged);
+        let load = |rows| CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged);
         let model = load(vec![Row::FirstIncarnation(next), Row::NextIncarnation(next)])?;
         let found: Vec<_> =
-            found.iter().map(|(id, one)| (*id, Contents::Incarnation(*one))).collect();
+            found.iter().map(|(id, one)| (*id, DirContents::Incarnation(*one))).collect();
         let options = TopicConfig { enforce_fsync: true, ..TopicConfig::default() }.into();
         let model = load([model.rows(), model.adopt(&found, &options, true)?.1.rows].concat())?;
-        load([model.rows(), model.after_openings(None, groups).rows].concat())
+        load([model.rows(), model.plan_after_open(None, groups).rows].concat())
     }
 
     /// What this catalog last sent to its bucket.
-    pub(crate) fn claim(&self) -> Option<Claim> {
+    pub(crate) fn claim(&self) -> Option<OwnerClaim> {
         self.claim
     }
 
@@ -70,7 +70,7 @@ impl Model {
     pub(crate) fn write(&self, path: &Path, published: &RemoteCatalog) -> Result<(), CatalogError> {
         let (&RemoteCatalog { owner, sequence, generation, .. }, mut rows) =
             (published, self.rows());
-        rows.push(Row::Claim(Claim { owner, sequence, generation, is_fenced: false }));
+        rows.push(Row::Claim(OwnerClaim { owner, sequence, generation, is_fenced: false }));
         store::create(path, &rows)
     }
 }

@@ -8,44 +8,44 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use corelog_format::{Identifier, Name, OptionsBlock};
 use corelog_shard::{Follow, PartitionId};
 
-use super::Entry;
+use super::PartitionEntry;
 use super::error::{CatalogItem, ChangeError};
-use super::model::{Model, Stream, Topic};
-use super::named::Named;
+use super::model::{CatalogModel, Stream, Topic};
+use super::named_map::NamedMap;
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
 use crate::topic::{
-    Legacy, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX, TopicOptions,
-    TopicUpdate,
+    LegacyRetention, PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX,
+    TopicOptions, TopicUpdate,
 };
 
 /// What a change comes to. The rows are one transaction; when they are durable, what ended is taken
 /// out of service and its directory goes, and what began is opened. An id may end and begin: its
 /// log is emptied, in a life of its own.
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub(crate) struct ChangePlan {
     pub(super) rows: Vec<Row>,
     /// Lives that end, in the order of their rows.
-    pub(crate) ended: Vec<Ended>,
+    pub(crate) ended: Vec<EndedIncarnation>,
     /// Lives that begin.
-    pub(crate) begun: Vec<Entry>,
+    pub(crate) created: Vec<PartitionEntry>,
     /// What partitions that go on are told of their topic.
-    pub(crate) follows: Vec<(PartitionId, Follow)>,
+    pub(crate) topic_updates: Vec<(PartitionId, Follow)>,
 }
 
 /// A partition's life that is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Ended {
+pub(crate) struct EndedIncarnation {
     pub(crate) id: PartitionId,
     pub(crate) incarnation: u64,
 }
 
-type Planned<T> = Result<(T, Plan), ChangeError>;
+type PlanResult<T> = Result<(T, ChangePlan), ChangeError>;
 
-impl Model {
+impl CatalogModel {
     /// A new stream; answers its id.
-    pub(crate) fn create_stream(&self, name: &str, now_us: u64) -> Planned<u32> {
-        let name = checked(name)?;
+    pub(crate) fn create_stream(&self, name: &str, now_us: u64) -> PlanResult<u32> {
+        let name = validate_name(name)?;
         if let Some(id) = self.streams.id_of(&name) {
             return Err(ChangeError::NameTaken {
                 what: CatalogItem::Stream,
@@ -53,17 +53,21 @@ impl Model {
                 id,
             });
         }
-        let is_reserved =
-            |id| self.reserved_from(PartitionId::new(id, 0, 0)).is_some_and(|at| at.stream == id);
-        let id =
-            free(CatalogItem::Stream, self.streams.lowest_unreserved(is_reserved), STREAMS_MAX)?;
+        let is_reserved = |id| {
+            self.first_reserved_from(PartitionId::new(id, 0, 0)).is_some_and(|at| at.stream == id)
+        };
+        let id = check_id_limit(
+            CatalogItem::Stream,
+            self.streams.lowest_unreserved(is_reserved),
+            STREAMS_MAX,
+        )?;
         let record = Some(StreamRecord { created_us: now_us, name });
-        Ok((id, Plan { rows: vec![Row::Stream { id, record }], ..Plan::default() }))
+        Ok((id, ChangePlan { rows: vec![Row::Stream { id, record }], ..ChangePlan::default() }))
     }
 
-    pub(crate) fn rename_stream(&self, stream: Identifier<'_>, name: &str) -> Planned<()> {
-        let (id, stream) = self.stream(stream)?;
-        let name = checked(name)?;
+    pub(crate) fn rename_stream(&self, stream: Identifier<'_>, name: &str) -> PlanResult<()> {
+        let (id, stream) = self.require_stream(stream)?;
+        let name = validate_name(name)?;
         if let Some(other) = self.streams.id_of(&name)
             && other != id
         {
@@ -71,29 +75,29 @@ impl Model {
             return Err(ChangeError::NameTaken { what, name, id });
         }
         let record = Some(StreamRecord { name, ..stream.record.clone() });
-        Ok(((), Plan { rows: vec![Row::Stream { id, record }], ..Plan::default() }))
+        Ok(((), ChangePlan { rows: vec![Row::Stream { id, record }], ..ChangePlan::default() }))
     }
 
     /// A stream with all that is in it goes.
-    pub(crate) fn delete_stream(&self, stream: Identifier<'_>) -> Planned<()> {
-        let (id, stream) = self.stream(stream)?;
-        let mut plan = Plan::default();
+    pub(crate) fn delete_stream(&self, stream: Identifier<'_>) -> PlanResult<()> {
+        let (id, stream) = self.require_stream(stream)?;
+        let mut plan = ChangePlan::default();
         for (topic_id, topic) in stream.topics.iter() {
-            plan.end_topic(id, topic_id, topic);
+            plan.delete_topic(id, topic_id, topic);
         }
         plan.rows.push(Row::Stream { id, record: None });
         Ok(((), plan))
     }
 
     /// All partitions of a stream are emptied.
-    pub(crate) fn purge_stream(&self, stream: Identifier<'_>) -> Planned<()> {
-        let (id, stream) = self.stream(stream)?;
-        let mut plan = Plan::default();
-        let mut lives = Lives::new(self);
+    pub(crate) fn purge_stream(&self, stream: Identifier<'_>) -> PlanResult<()> {
+        let (id, stream) = self.require_stream(stream)?;
+        let mut plan = ChangePlan::default();
+        let mut allocator = IncarnationAllocator::new(self);
         for (topic_id, topic) in stream.topics.iter() {
-            plan.purge_topic(id, topic_id, topic, &mut lives);
+            plan.purge_topic(id, topic_id, topic, &mut allocator);
         }
-        lives.close(&mut plan);
+        allocator.finish(&mut plan);
         Ok(((), plan))
     }
 
@@ -104,9 +108,9 @@ impl Model {
         name: &str,
         options: &TopicOptions,
         now_us: u64,
-    ) -> Planned<(u32, u32)> {
-        let (stream_id, stream) = self.stream(stream)?;
-        let name = checked(name)?;
+    ) -> PlanResult<(u32, u32)> {
+        let (stream_id, stream) = self.require_stream(stream)?;
+        let name = validate_name(name)?;
         if let Some(id) = stream.topics.id_of(&name) {
             return Err(ChangeError::NameTaken {
                 what: CatalogItem::Topic,
@@ -124,11 +128,11 @@ impl Model {
         name: &str,
         options: &TopicOptions,
         now_us: u64,
-    ) -> Planned<Vec<PartitionId>> {
-        let (name, no_topics) = (checked(name)?, Named::default());
+    ) -> PlanResult<Vec<PartitionId>> {
+        let (name, no_topics) = (validate_name(name)?, NamedMap::default());
         let ((stream, before), topics) =
             match self.find_stream(Identifier::String(Name::new(stream)?)) {
-                Some((id, found)) => ((id, Plan::default()), &found.topics),
+                Some((id, found)) => ((id, ChangePlan::default()), &found.topics),
                 None => (self.create_stream(stream, now_us)?, &no_topics),
             };
         let ids = |topic, count| {
@@ -137,7 +141,7 @@ impl Model {
         if let Some(id) = topics.id_of(&name)
             && let Some(topic) = topics.get(id)
         {
-            topic.record.options.check_same_fixed(options)?;
+            topic.record.options.check_fixed_settings_match(options)?;
             return Ok((ids(id, topic.record.partitions()), before));
         }
         let ((_, id), mut plan) = self.new_topic(stream, topics, name, options, now_us)?;
@@ -149,28 +153,29 @@ impl Model {
     fn new_topic(
         &self,
         stream_id: u32,
-        topics: &Named<Topic>,
+        topics: &NamedMap<Topic>,
         name: Arc<str>,
         options: &TopicOptions,
         now_us: u64,
-    ) -> Planned<(u32, u32)> {
+    ) -> PlanResult<(u32, u32)> {
         options.config().validate()?;
         let count = options.config().partitions;
         // A topic may begin without partitions.
-        per_request(count, 0)?;
+        check_partitions_per_request(count, 0)?;
         let is_reserved = |id| {
-            let next = self.reserved_from(PartitionId::new(stream_id, id, 0));
+            let next = self.first_reserved_from(PartitionId::new(stream_id, id, 0));
             next.is_some_and(|at| (at.stream, at.topic) == (stream_id, id))
         };
-        let id = free(CatalogItem::Topic, topics.lowest_unreserved(is_reserved), TOPICS_MAX)?;
-        let options = Arc::new(options.clone().with_legacy(Legacy::default()));
+        let id =
+            check_id_limit(CatalogItem::Topic, topics.lowest_unreserved(is_reserved), TOPICS_MAX)?;
+        let options = Arc::new(options.clone().with_legacy(LegacyRetention::default()));
         let record = TopicRecord { created_us: now_us, name, options, next_group: 0 };
-        let mut plan = Plan::default();
+        let mut plan = ChangePlan::default();
         let row = Row::Topic { stream: stream_id, id, record: Some(record.clone()) };
         plan.rows.push(row);
-        let mut lives = Lives::new(self);
-        plan.begin(stream_id, id, &record, 0..count, &mut lives, now_us);
-        lives.close(&mut plan);
+        let mut allocator = IncarnationAllocator::new(self);
+        plan.create_partitions(stream_id, id, &record, 0..count, &mut allocator, now_us);
+        allocator.finish(&mut plan);
         Ok(((stream_id, id), plan))
     }
 
@@ -181,10 +186,10 @@ impl Model {
         topic: Identifier<'_>,
         name: &str,
         patch: &OptionsBlock<'_>,
-    ) -> Planned<(u32, u32)> {
-        let (stream_id, stream) = self.stream(stream)?;
-        let (id, topic) = found_topic(stream, topic)?;
-        let name = checked(name)?;
+    ) -> PlanResult<(u32, u32)> {
+        let (stream_id, stream) = self.require_stream(stream)?;
+        let (id, topic) = require_topic(stream, topic)?;
+        let name = validate_name(name)?;
         if let Some(other) = stream.topics.id_of(&name)
             && other != id
         {
@@ -194,8 +199,8 @@ impl Model {
         let options = Arc::new(topic.record.options.patched(patch)?);
         let record = TopicRecord { name, options, ..topic.record.clone() };
         let rows = vec![Row::Topic { stream: stream_id, id, record: Some(record.clone()) }];
-        let mut plan = Plan { rows, ..Plan::default() };
-        plan.tell(stream_id, id, topic, &record, 0..topic.partitions.len() as u32);
+        let mut plan = ChangePlan { rows, ..ChangePlan::default() };
+        plan.notify_partitions(stream_id, id, topic, &record, 0..topic.partitions.len() as u32);
         Ok(((stream_id, id), plan))
     }
 
@@ -204,8 +209,8 @@ impl Model {
         stream: Identifier<'_>,
         topic: Identifier<'_>,
         update: &TopicUpdate,
-    ) -> Planned<(u32, u32)> {
-        let (_, found) = found_topic(self.stream(stream)?.1, topic)?;
+    ) -> PlanResult<(u32, u32)> {
+        let (_, found) = require_topic(self.require_stream(stream)?.1, topic)?;
         let name = update.name.as_deref().unwrap_or(&found.record.name);
         let patch = update.patch(found.record.options.config())?;
         self.update_topic(stream, topic, name, &patch.block())
@@ -215,23 +220,27 @@ impl Model {
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
-    ) -> Planned<()> {
-        let (stream_id, stream) = self.stream(stream)?;
-        let (id, topic) = found_topic(stream, topic)?;
-        let mut plan = Plan::default();
-        plan.end_topic(stream_id, id, topic);
+    ) -> PlanResult<()> {
+        let (stream_id, stream) = self.require_stream(stream)?;
+        let (id, topic) = require_topic(stream, topic)?;
+        let mut plan = ChangePlan::default();
+        plan.delete_topic(stream_id, id, topic);
         Ok(((), plan))
     }
 
     /// All partitions of a topic are emptied; offsets begin at 0 again, stored ones are gone,
     /// groups stay.
-    pub(crate) fn purge_topic(&self, stream: Identifier<'_>, topic: Identifier<'_>) -> Planned<()> {
-        let (stream_id, stream) = self.stream(stream)?;
-        let (id, topic) = found_topic(stream, topic)?;
-        let mut plan = Plan::default();
-        let mut lives = Lives::new(self);
-        plan.purge_topic(stream_id, id, topic, &mut lives);
-        lives.close(&mut plan);
+    pub(crate) fn purge_topic(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+    ) -> PlanResult<()> {
+        let (stream_id, stream) = self.require_stream(stream)?;
+        let (id, topic) = require_topic(stream, topic)?;
+        let mut plan = ChangePlan::default();
+        let mut allocator = IncarnationAllocator::new(self);
+        plan.purge_topic(stream_id, id, topic, &mut allocator);
+        allocator.finish(&mut plan);
         Ok(((), plan))
     }
 
@@ -242,28 +251,28 @@ impl Model {
         topic: Identifier<'_>,
         count: u32,
         now_us: u64,
-    ) -> Planned<(u32, u32)> {
-        let (stream_id, stream) = self.stream(stream)?;
-        let (id, topic) = found_topic(stream, topic)?;
-        per_request(count, 1)?;
+    ) -> PlanResult<(u32, u32)> {
+        let (stream_id, stream) = self.require_stream(stream)?;
+        let (id, topic) = require_topic(stream, topic)?;
+        check_partitions_per_request(count, 1)?;
         let before = topic.record.partitions();
         let after = before + count;
         if after > PARTITIONS_MAX {
             return Err(ChangeError::Full { what: CatalogItem::Partition, max: PARTITIONS_MAX });
         }
-        if let Some(partition) = self.reserved_from(PartitionId::new(stream_id, id, before))
+        if let Some(partition) = self.first_reserved_from(PartitionId::new(stream_id, id, before))
             && partition < PartitionId::new(stream_id, id, after)
         {
             return Err(ChangeError::Unlisted { partition });
         }
         let record = topic.record.with_partitions(after);
-        record.options.config().check_together()?;
-        let mut plan = Plan::default();
+        record.options.config().check_cross_option_constraints()?;
+        let mut plan = ChangePlan::default();
         plan.rows.push(Row::Topic { stream: stream_id, id, record: Some(record.clone()) });
-        let mut lives = Lives::new(self);
-        plan.begin(stream_id, id, &record, before..after, &mut lives, now_us);
-        lives.close(&mut plan);
-        plan.tell_resized(stream_id, id, topic, &record);
+        let mut allocator = IncarnationAllocator::new(self);
+        plan.create_partitions(stream_id, id, &record, before..after, &mut allocator, now_us);
+        allocator.finish(&mut plan);
+        plan.notify_resized(stream_id, id, topic, &record);
         Ok(((stream_id, id), plan))
     }
 
@@ -273,18 +282,18 @@ impl Model {
         stream: Identifier<'_>,
         topic: Identifier<'_>,
         count: u32,
-    ) -> Planned<(u32, u32)> {
-        let (stream_id, stream) = self.stream(stream)?;
-        let (id, topic) = found_topic(stream, topic)?;
-        per_request(count, 1)?;
+    ) -> PlanResult<(u32, u32)> {
+        let (stream_id, stream) = self.require_stream(stream)?;
+        let (id, topic) = require_topic(stream, topic)?;
+        check_partitions_per_request(count, 1)?;
         let there = topic.record.partitions();
         let Some(after) = there.checked_sub(count) else {
             return Err(ChangeError::TooFewPartitions { asked: count, there });
         };
-        let mut plan = Plan::default();
-        plan.end_partitions(stream_id, id, topic, after);
+        let mut plan = ChangePlan::default();
+        plan.delete_partitions(stream_id, id, topic, after);
         let record = topic.record.with_partitions(after);
-        plan.tell_resized(stream_id, id, topic, &record);
+        plan.notify_resized(stream_id, id, topic, &record);
         plan.rows.push(Row::Topic { stream: stream_id, id, record: Some(record) });
         Ok(((stream_id, id), plan))
     }
@@ -297,10 +306,10 @@ impl Model {
         topic: Identifier<'_>,
         name: &str,
         now_us: u64,
-    ) -> Planned<(u32, u32, u32)> {
-        let (stream_id, stream) = self.stream(stream)?;
-        let (topic_id, topic) = found_topic(stream, topic)?;
-        let name = checked(name)?;
+    ) -> PlanResult<(u32, u32, u32)> {
+        let (stream_id, stream) = self.require_stream(stream)?;
+        let (topic_id, topic) = require_topic(stream, topic)?;
+        let name = validate_name(name)?;
         if let Some(id) = topic.groups.id_of(&name) {
             let (what, name) = (CatalogItem::ConsumerGroup, name.to_string());
             return Err(ChangeError::NameTaken { what, name, id });
@@ -315,7 +324,7 @@ impl Model {
             Row::Topic { stream: stream_id, id: topic_id, record: topic_record },
             Row::Group { stream: stream_id, topic: topic_id, id, record },
         ];
-        Ok(((stream_id, topic_id, id), Plan { rows, ..Plan::default() }))
+        Ok(((stream_id, topic_id, id), ChangePlan { rows, ..ChangePlan::default() }))
     }
 
     pub(crate) fn delete_group(
@@ -323,31 +332,39 @@ impl Model {
         stream: Identifier<'_>,
         topic: Identifier<'_>,
         group: Identifier<'_>,
-    ) -> Planned<()> {
-        let (stream_id, stream) = self.stream(stream)?;
-        let (topic_id, topic) = found_topic(stream, topic)?;
-        let id =
-            topic.groups.find(group).ok_or_else(|| unknown(CatalogItem::ConsumerGroup, group))?;
+    ) -> PlanResult<()> {
+        let (stream_id, stream) = self.require_stream(stream)?;
+        let (topic_id, topic) = require_topic(stream, topic)?;
+        let id = topic
+            .groups
+            .find(group)
+            .ok_or_else(|| unknown_item_error(CatalogItem::ConsumerGroup, group))?;
         let row = Row::Group { stream: stream_id, topic: topic_id, id, record: None };
-        let mut plan = Plan { rows: vec![row], ..Plan::default() };
-        plan.tell(stream_id, topic_id, topic, &topic.record, 0..topic.partitions.len() as u32);
+        let mut plan = ChangePlan { rows: vec![row], ..ChangePlan::default() };
+        plan.notify_partitions(
+            stream_id,
+            topic_id,
+            topic,
+            &topic.record,
+            0..topic.partitions.len() as u32,
+        );
         let groups = topic.groups.iter().map(|(other, _)| other).filter(|other| *other != id);
         let groups: Arc<[u32]> = groups.collect();
-        plan.follows.iter_mut().for_each(|(_, follow)| follow.groups = Arc::clone(&groups));
+        plan.topic_updates.iter_mut().for_each(|(_, follow)| follow.groups = Arc::clone(&groups));
         Ok(((), plan))
     }
 
     /// The first reserved id at or after `id`.
-    fn reserved_from(&self, id: PartitionId) -> Option<PartitionId> {
-        self.reserved.range(id..).next().copied()
+    fn first_reserved_from(&self, id: PartitionId) -> Option<PartitionId> {
+        self.reserved_ids.range(id..).next().copied()
     }
 
-    fn stream(&self, stream: Identifier<'_>) -> Result<(u32, &Stream), ChangeError> {
-        self.find_stream(stream).ok_or_else(|| unknown(CatalogItem::Stream, stream))
+    fn require_stream(&self, stream: Identifier<'_>) -> Result<(u32, &Stream), ChangeError> {
+        self.find_stream(stream).ok_or_else(|| unknown_item_error(CatalogItem::Stream, stream))
     }
 }
 
-impl Plan {
+impl ChangePlan {
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -361,77 +378,93 @@ impl Plan {
     }
 
     /// This plan, which also drops the tombstones of completed deletions.
-    pub(crate) fn forgetting(mut self, removed: Vec<Ended>) -> Plan {
-        self.rows.splice(..0, removed.into_iter().map(Row::Removed));
+    pub(crate) fn with_tombstones_dropped(mut self, removed: Vec<EndedIncarnation>) -> ChangePlan {
+        self.rows.splice(..0, removed.into_iter().map(Row::DirectoryTombstoneDropped));
         self
     }
 
     /// This plan, which also records that these incarnations have their directories.
-    pub(crate) fn with_made(mut self, incarnations: Vec<u64>) -> Plan {
-        self.rows.extend(incarnations.into_iter().map(|life| Row::Unmade(life, false)));
+    pub(crate) fn with_pending_directories_cleared(mut self, incarnations: Vec<u64>) -> ChangePlan {
+        self.rows.extend(
+            incarnations.into_iter().map(|incarnation| Row::DirectoryPending(incarnation, false)),
+        );
         self
     }
 
     /// This plan, which also records the number of journal files if one is given.
-    pub(crate) fn with_journals(mut self, count: Option<u32>) -> Plan {
-        self.rows.extend(count.map(Row::Journals));
+    pub(crate) fn with_journal_count(mut self, count: Option<u32>) -> ChangePlan {
+        self.rows.extend(count.map(Row::JournalCount));
         self
     }
 
     /// This plan, with new partitions that get their directories on first use if `is_lazy`.
-    pub(crate) fn creating(mut self, model: &Model, is_lazy: bool) -> Plan {
-        let begun = self.begun.iter().filter(|_| is_lazy);
-        self.rows.extend(begun.map(|entry| Row::Unmade(entry.incarnation, true)));
+    pub(crate) fn with_pending_directories(
+        mut self,
+        model: &CatalogModel,
+        is_lazy: bool,
+    ) -> ChangePlan {
+        let begun = self.created.iter().filter(|_| is_lazy);
+        self.rows.extend(begun.map(|entry| Row::DirectoryPending(entry.incarnation, true)));
         let ended = self.ended.iter().map(|ended| ended.incarnation);
-        let unused = ended.filter(|life| model.is_unmade(*life)).collect();
-        self.with_made(unused)
+        let unused = ended.filter(|incarnation| model.is_directory_pending(*incarnation)).collect();
+        self.with_pending_directories_cleared(unused)
     }
 
-    fn end(&mut self, ended: Ended) {
-        self.rows.push(Row::Deleted(ended));
+    fn end_incarnation(&mut self, ended: EndedIncarnation) {
+        self.rows.push(Row::DirectoryTombstone(ended));
         self.ended.push(ended);
     }
 
-    fn begin(
+    fn create_partitions(
         &mut self,
         stream: u32,
         topic: u32,
         record: &TopicRecord,
         partitions: Range<u32>,
-        lives: &mut Lives,
+        allocator: &mut IncarnationAllocator,
         now_us: u64,
     ) {
         for partition in partitions {
             let id = PartitionId::new(stream, topic, partition);
-            let incarnation = lives.next();
+            let incarnation = allocator.next();
             let new = Some(PartitionRecord { incarnation, created_us: now_us });
             self.rows.push(Row::Partition { id, record: new });
             let (config, retention) =
                 (record.options.config(), record.options.config().retention());
-            let follow = Follow { retention, ..Follow::default() };
-            self.begun.push(Entry { id, incarnation, config: config.log(), follow });
+            let topic_state = Follow { retention, ..Follow::default() };
+            self.created.push(PartitionEntry {
+                id,
+                incarnation,
+                config: config.log_config(),
+                topic_state,
+            });
         }
     }
 
     /// New partitions learn of the groups. The others only need their share of a size limit.
-    fn tell_resized(&mut self, stream: u32, id: u32, topic: &Topic, record: &TopicRecord) {
+    fn notify_resized(&mut self, stream: u32, id: u32, topic: &Topic, record: &TopicRecord) {
         let is_limited = record.options.config().max_topic_size.is_some();
         let first = if is_limited { 0 } else { topic.record.partitions() };
-        self.tell(stream, id, topic, record, first..record.partitions());
+        self.notify_partitions(stream, id, topic, record, first..record.partitions());
     }
 
     /// Tells the partitions `whom` what `record` says now; the groups are those of `topic`.
-    fn tell(
+    fn notify_partitions(
         &mut self,
         stream: u32,
         id: u32,
         topic: &Topic,
         record: &TopicRecord,
-        whom: Range<u32>,
+        partitions: Range<u32>,
     ) {
-        let retention = topic.suspended.as_ref().unwrap_or(&record.options).config().retention();
+        let retention = topic
+            .options_without_retention
+            .as_ref()
+            .unwrap_or(&record.options)
+            .config()
+            .retention();
         let groups: Arc<[u32]> = topic.groups.iter().map(|(group, _)| group).collect();
-        self.follows.extend(whom.map(|partition| {
+        self.topic_updates.extend(partitions.map(|partition| {
             let groups = Arc::clone(&groups);
             let follow = Follow { retention, groups, next_group: record.next_group };
             (PartitionId::new(stream, id, partition), follow)
@@ -439,43 +472,49 @@ impl Plan {
     }
 
     /// The partitions from number `from` on end, the last one first.
-    fn end_partitions(&mut self, stream: u32, topic: u32, item: &Topic, from: u32) {
+    fn delete_partitions(&mut self, stream: u32, topic: u32, item: &Topic, from: u32) {
         let first = self.ended.len();
-        for Entry { id, incarnation, .. } in item.entries(stream, topic, from) {
-            self.end(Ended { id, incarnation });
+        for PartitionEntry { id, incarnation, .. } in item.entries(stream, topic, from) {
+            self.end_incarnation(EndedIncarnation { id, incarnation });
         }
         let gone = self.ended[first..].iter().rev();
         self.rows.extend(gone.map(|ended| Row::Partition { id: ended.id, record: None }));
     }
 
-    fn end_topic(&mut self, stream: u32, id: u32, topic: &Topic) {
+    fn delete_topic(&mut self, stream: u32, id: u32, topic: &Topic) {
         for (group, _) in topic.groups.iter() {
             self.rows.push(Row::Group { stream, topic: id, id: group, record: None });
         }
-        self.end_partitions(stream, id, topic, 0);
+        self.delete_partitions(stream, id, topic, 0);
         self.rows.push(Row::Topic { stream, id, record: None });
     }
 
-    fn purge_topic(&mut self, stream: u32, id: u32, topic: &Topic, lives: &mut Lives) {
+    fn purge_topic(
+        &mut self,
+        stream: u32,
+        id: u32,
+        topic: &Topic,
+        allocator: &mut IncarnationAllocator,
+    ) {
         for (old, record) in topic.entries(stream, id, 0).zip(&topic.partitions) {
-            self.end(Ended { id: old.id, incarnation: old.incarnation });
-            let incarnation = lives.next();
+            self.end_incarnation(EndedIncarnation { id: old.id, incarnation: old.incarnation });
+            let incarnation = allocator.next();
             let record = Some(PartitionRecord { incarnation, ..*record });
             self.rows.push(Row::Partition { id: old.id, record });
-            self.begun.push(Entry { incarnation, ..old });
+            self.created.push(PartitionEntry { incarnation, ..old });
         }
     }
 }
 
 /// Gives incarnations out, each once.
-struct Lives {
+struct IncarnationAllocator {
     first: u64,
     next: u64,
 }
 
-impl Lives {
-    fn new(model: &Model) -> Lives {
-        Lives { first: model.next_incarnation, next: model.next_incarnation }
+impl IncarnationAllocator {
+    fn new(model: &CatalogModel) -> IncarnationAllocator {
+        IncarnationAllocator { first: model.next_incarnation, next: model.next_incarnation }
     }
 
     fn next(&mut self) -> u64 {
@@ -484,21 +523,21 @@ impl Lives {
     }
 
     /// What was given must never be given again.
-    fn close(self, plan: &mut Plan) {
+    fn finish(self, plan: &mut ChangePlan) {
         if self.next != self.first {
             plan.rows.push(Row::NextIncarnation(self.next));
         }
     }
 }
 
-fn found_topic<'a>(
+fn require_topic<'a>(
     stream: &'a Stream,
     topic: Identifier<'_>,
 ) -> Result<(u32, &'a Topic), ChangeError> {
-    stream.find_topic(topic).ok_or_else(|| unknown(CatalogItem::Topic, topic))
+    stream.find_topic(topic).ok_or_else(|| unknown_item_error(CatalogItem::Topic, topic))
 }
 
-pub(super) fn unknown(what: CatalogItem, identifier: Identifier<'_>) -> ChangeError {
+pub(super) fn unknown_item_error(what: CatalogItem, identifier: Identifier<'_>) -> ChangeError {
     let identifier = match identifier {
         Identifier::Numeric(id) => id.to_string(),
         Identifier::String(name) => format!("{:?}", name.as_str()),
@@ -506,15 +545,15 @@ pub(super) fn unknown(what: CatalogItem, identifier: Identifier<'_>) -> ChangeEr
     ChangeError::Unknown { what, identifier }
 }
 
-fn checked(name: &str) -> Result<Arc<str>, ChangeError> {
+fn validate_name(name: &str) -> Result<Arc<str>, ChangeError> {
     Name::new(name).map(|name| name.as_str().into()).map_err(ChangeError::Name)
 }
 
-fn free(what: CatalogItem, id: u32, max: u32) -> Result<u32, ChangeError> {
+fn check_id_limit(what: CatalogItem, id: u32, max: u32) -> Result<u32, ChangeError> {
     if id < max { Ok(id) } else { Err(ChangeError::Full { what, max }) }
 }
 
-fn per_request(asked: u32, min: u32) -> Result<(), ChangeError> {
+fn check_partitions_per_request(asked: u32, min: u32) -> Result<(), ChangeError> {
     let max = PARTITIONS_PER_REQUEST_MAX;
     let fits = (min..=max).contains(&asked);
     if fits { Ok(()) } else { Err(ChangeError::PartitionsPerRequest { asked, min, max }) }

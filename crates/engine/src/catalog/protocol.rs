@@ -13,32 +13,36 @@
 
 use corelog_shard::PartitionId;
 
-use super::plan::{Ended, Plan};
-use super::{Entry, Model};
+use super::plan::{ChangePlan, EndedIncarnation};
+use super::{CatalogModel, PartitionEntry};
 
 /// One thing to do. Each may be done again after a crash.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum DirectoryStep {
     /// The partition is no longer served, and its files are closed.
     Close(PartitionId),
     /// The directory goes to the trash, durably, where it is one of this life.
-    MoveAway(Ended),
+    MoveToTrash(EndedIncarnation),
     /// The partition is served; its directory is made where there is none.
-    Open(Entry),
+    Open(PartitionEntry),
 }
 
 /// What a change that is in the catalog now asks for. A life begins when the one before it is out
 /// of the way.
-pub(crate) fn after(plan: &Plan) -> Vec<Step> {
-    let closes = plan.ended.iter().map(|ended| Step::Close(ended.id));
-    let moves = plan.ended.iter().map(|ended| Step::MoveAway(*ended));
-    let opens = plan.begun.iter().map(|entry| Step::Open(entry.clone()));
+pub(crate) fn steps_after_change(plan: &ChangePlan) -> Vec<DirectoryStep> {
+    let closes = plan.ended.iter().map(|ended| DirectoryStep::Close(ended.id));
+    let moves = plan.ended.iter().map(|ended| DirectoryStep::MoveToTrash(*ended));
+    let opens = plan.created.iter().map(|entry| DirectoryStep::Open(entry.clone()));
     closes.chain(moves).chain(opens).collect()
 }
 
 /// What startup has to do: complete recorded deletions, then open every partition.
-pub(crate) fn opening(model: &Model) -> Vec<Step> {
-    model.deleted().map(Step::MoveAway).chain(model.entries().into_iter().map(Step::Open)).collect()
+pub(crate) fn startup_steps(model: &CatalogModel) -> Vec<DirectoryStep> {
+    model
+        .directory_tombstones()
+        .map(DirectoryStep::MoveToTrash)
+        .chain(model.entries().into_iter().map(DirectoryStep::Open))
+        .collect()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use corelog_format::{Compression, Name, OptionsBlock};
 use corelog_storage::LogConfig;
 
 use super::CatalogError;
-use crate::topic::{Legacy, NO_LIMIT, PARTITIONS_MAX, TopicConfig, TopicOptions};
+use crate::topic::{LegacyRetention, NO_LIMIT, PARTITIONS_MAX, TopicConfig, TopicOptions};
 
 /// The version that this build writes and the only one it reads.
 pub(super) const VERSION: u16 = 2;
@@ -44,17 +44,17 @@ mod topic {
     pub(super) const PARTITIONS: Field = field(4, 4);
     pub(super) const CREATED_US: Field = field(8, 8);
     pub(super) const SEGMENT_BYTES: Field = field(16, 8);
-    pub(super) const MESSAGES: Field = field(24, 4);
+    pub(super) const MESSAGES_REQUIRED_TO_SAVE: Field = field(24, 4);
     pub(super) const NAME_LEN: Field = field(28, 1);
     pub(super) const COMPRESSION: Field = field(29, 1);
     pub(super) const RESERVED: Field = field(30, 2);
-    pub(super) const BYTES: Field = field(32, 8);
+    pub(super) const BYTES_REQUIRED_TO_SAVE: Field = field(32, 8);
     pub(super) const FLUSH_AFTER_US: Field = field(40, 8);
     pub(super) const INDEX_STEP: Field = field(48, 8);
     pub(super) const MESSAGE_EXPIRY_US: Field = field(56, 8);
     pub(super) const MAX_TOPIC_SIZE: Field = field(64, 8);
     pub(super) const NEXT_GROUP: Field = field(72, 4);
-    pub(super) const EXPLICIT_LEN: Field = field(76, 4);
+    pub(super) const EXPLICIT_OPTIONS_LEN: Field = field(76, 4);
     pub(super) const LEN: usize = 80;
 }
 
@@ -120,7 +120,7 @@ impl Field {
 }
 
 /// The version of a record, its fixed part's length, and its zeros.
-fn check(
+fn check_fixed_part(
     record: &'static str,
     bytes: &[u8],
     len: usize,
@@ -172,7 +172,7 @@ fn encode_named(created_us: u64, name: &str) -> Vec<u8> {
 }
 
 fn decode_named(record: &'static str, bytes: &[u8]) -> Result<(u64, Arc<str>), CatalogError> {
-    check(record, bytes, named::LEN, named::RESERVED)?;
+    check_fixed_part(record, bytes, named::LEN, named::RESERVED)?;
     let name_len = named::NAME_LEN.get(bytes);
     let (name, rest) = name_and_rest(record, &bytes[named::LEN..], name_len)?;
     if !rest.is_empty() {
@@ -229,10 +229,10 @@ impl TopicRecord {
         put(topic::PARTITIONS, u64::from(config.partitions));
         put(topic::CREATED_US, self.created_us);
         put(topic::SEGMENT_BYTES, config.segment_bytes);
-        put(topic::MESSAGES, u64::from(config.messages_required_to_save));
+        put(topic::MESSAGES_REQUIRED_TO_SAVE, u64::from(config.messages_required_to_save));
         put(topic::NAME_LEN, self.name.len() as u64);
         put(topic::COMPRESSION, u64::from(config.compression_algorithm.code()));
-        put(topic::BYTES, config.size_of_messages_required_to_save);
+        put(topic::BYTES_REQUIRED_TO_SAVE, config.size_of_messages_required_to_save);
         // Durations: validated before they came here.
         put(topic::FLUSH_AFTER_US, config.flush_after.as_micros() as u64);
         put(topic::INDEX_STEP, config.index_step);
@@ -240,14 +240,14 @@ impl TopicRecord {
         put(topic::MESSAGE_EXPIRY_US, expiry_us);
         put(topic::MAX_TOPIC_SIZE, config.max_topic_size.unwrap_or(NO_LIMIT));
         put(topic::NEXT_GROUP, u64::from(self.next_group));
-        put(topic::EXPLICIT_LEN, explicit.len() as u64);
+        put(topic::EXPLICIT_OPTIONS_LEN, explicit.len() as u64);
         bytes.extend_from_slice(self.name.as_bytes());
         bytes.extend_from_slice(&explicit);
         bytes
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        check("topic", bytes, topic::LEN, topic::RESERVED)?;
+        check_fixed_part("topic", bytes, topic::LEN, topic::RESERVED)?;
         let get = |field: Field| field.get(bytes);
         let damaged = |why: String| CatalogError::damaged(format!("a topic record {why}"));
         let flags = get(topic::FLAGS);
@@ -255,7 +255,7 @@ impl TopicRecord {
             return Err(damaged(format!("has the flags {flags:#x}")));
         }
         let (name, explicit) = name_and_rest("topic", &bytes[topic::LEN..], get(topic::NAME_LEN))?;
-        if explicit.len() as u64 != get(topic::EXPLICIT_LEN) {
+        if explicit.len() as u64 != get(topic::EXPLICIT_OPTIONS_LEN) {
             return Err(damaged(format!("has {} bytes of options", explicit.len())));
         }
         let explicit = OptionsBlock::decode(explicit)
@@ -269,8 +269,8 @@ impl TopicRecord {
         let log = LogConfig {
             segment_bytes: get(topic::SEGMENT_BYTES),
             enforce_fsync: flags & ENFORCE_FSYNC != 0,
-            messages_required_to_save: get(topic::MESSAGES) as u32,
-            size_of_messages_required_to_save: get(topic::BYTES),
+            messages_required_to_save: get(topic::MESSAGES_REQUIRED_TO_SAVE) as u32,
+            size_of_messages_required_to_save: get(topic::BYTES_REQUIRED_TO_SAVE),
             preallocate_segments: flags & PREALLOCATE != 0,
             flush_after: Duration::from_micros(get(topic::FLUSH_AFTER_US)),
             index_step: get(topic::INDEX_STEP),
@@ -286,9 +286,9 @@ impl TopicRecord {
         if config.partitions > PARTITIONS_MAX {
             return Err(damaged(format!("has {} partitions", config.partitions)));
         }
-        let options = TopicOptions::stored(config, &explicit)
+        let options = TopicOptions::from_stored(config, &explicit)
             .ok_or_else(|| damaged("has unknown options".to_owned()))?
-            .with_legacy(Legacy {
+            .with_legacy(LegacyRetention {
                 expiry: flags & ROLL_BY_AGE == 0,
                 size: flags & EXACT_SIZE == 0,
             });
@@ -311,7 +311,7 @@ impl PartitionRecord {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        check("partition", bytes, partition::LEN, partition::RESERVED)?;
+        check_fixed_part("partition", bytes, partition::LEN, partition::RESERVED)?;
         if bytes.len() != partition::LEN {
             return Err(CatalogError::damaged("a partition record is too long".to_owned()));
         }

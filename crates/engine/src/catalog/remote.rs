@@ -9,7 +9,7 @@ use corelog_shard::PartitionId;
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{CatalogCopy, CatalogError, Model, key};
+use super::{CatalogCopy, CatalogError, CatalogModel, key};
 use crate::topic::STREAMS_MAX;
 
 const FIRST_INCARNATION: u8 = 1;
@@ -36,9 +36,10 @@ impl CatalogCopy {
     pub(crate) fn from_remote(bytes: &[u8]) -> Result<CatalogCopy, CatalogError> {
         let damaged =
             |why: String| CatalogError::Damaged { path: Path::new(CATALOG_KEY).into(), why };
-        let mut model = Model::load(decode(bytes, damaged)?, Arc::default()).map_err(damaged)?;
-        model.created_below = model.next_incarnation;
-        Ok(CatalogCopy::of(&model))
+        let mut model =
+            CatalogModel::load(decode(bytes, damaged)?, Arc::default()).map_err(damaged)?;
+        model.directories_created_below = model.next_incarnation;
+        Ok(CatalogCopy::from_model(&model))
     }
 }
 
@@ -49,7 +50,7 @@ pub(super) fn encode(rows: &[Row]) -> Vec<u8> {
         let (tag, key, record) = match row {
             Row::FirstIncarnation(first) => (FIRST_INCARNATION, *first, None),
             Row::NextIncarnation(next) => (NEXT_INCARNATION, *next, None),
-            Row::Applied(index) => (APPLIED, *index, None),
+            Row::AppliedIndex(index) => (APPLIED, *index, None),
             Row::Stream { id, record } => {
                 (STREAM, (*id).into(), record.as_ref().map(StreamRecord::encode))
             }
@@ -81,12 +82,12 @@ pub(super) fn decode(
     while !bytes.is_empty() {
         let (tag, key, record);
         (tag, key, record, bytes) =
-            split(bytes).ok_or_else(|| damaged("a row is cut off".into()))?;
+            split_first_row(bytes).ok_or_else(|| damaged("a row is cut off".into()))?;
         let record = Some(record).filter(|record| !record.is_empty());
         rows.push(match tag {
             FIRST_INCARNATION => Row::FirstIncarnation(key),
             NEXT_INCARNATION => Row::NextIncarnation(key),
-            APPLIED => Row::Applied(key),
+            APPLIED => Row::AppliedIndex(key),
             STREAM if key >= u64::from(STREAMS_MAX) => {
                 return Err(damaged(format!("a stream has the id {key}")));
             }
@@ -130,12 +131,12 @@ pub(super) fn first_incarnation(rows: &[u8]) -> Option<u64> {
 }
 
 fn encoded_rows(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {
-    let rows = std::iter::successors(split(bytes), |(.., rest)| split(rest));
+    let rows = std::iter::successors(split_first_row(bytes), |(.., rest)| split_first_row(rest));
     rows.map(|(tag, key, record, _)| (tag, key, record))
 }
 
 /// The first row's tag, key and record, and the rest.
-fn split(bytes: &[u8]) -> Option<(u8, u64, &[u8], &[u8])> {
+fn split_first_row(bytes: &[u8]) -> Option<(u8, u64, &[u8], &[u8])> {
     let (tag, bytes) = bytes.split_first()?;
     let (key, bytes) = bytes.split_first_chunk()?;
     let (len, bytes) = bytes.split_first_chunk()?;
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_id_that_does_not_fit_the_keys_is_damage() {
+    fn a_stream_id_above_the_maximum_fails_to_decode() {
         let row = |id| encode(&[Row::Stream { id, record: None }]);
         assert!(decode(&row(STREAMS_MAX - 1), CatalogError::damaged).is_ok());
         assert!(decode(&row(STREAMS_MAX), CatalogError::damaged).is_err());

@@ -8,33 +8,38 @@ use corelog_format::tier::{RemoteCatalog, SavedCatalog};
 use corelog_shard::PartitionId;
 
 use super::row::Row;
-use super::{CatalogError, Claim, Ended, Model, remote, store};
-use crate::data_dir::Contents;
+use super::{CatalogError, CatalogModel, EndedIncarnation, OwnerClaim, remote, store};
+use crate::data_dir::DirContents;
 
 /// The sources of the rows that an export lacks, because they describe local files.
-pub(crate) struct Remains<'a> {
+pub(crate) struct SurvivingState<'a> {
     /// Those that hold anything, sorted by id.
-    pub(crate) directories: &'a [(PartitionId, Contents)],
+    pub(crate) directories: &'a [(PartitionId, DirContents)],
     /// Earlier exports and planned rows.
     pub(crate) history: &'a [&'a [u8]],
-    pub(crate) journals: u32,
-    pub(crate) saved: Option<SavedCatalog>,
+    pub(crate) journal_count: u32,
+    pub(crate) saved_bucket_catalog: Option<SavedCatalog>,
     /// That of the previous catalog, if it can be read.
-    pub(crate) claim: Option<Claim>,
+    pub(crate) claim: Option<OwnerClaim>,
 }
 
-impl Model {
+impl CatalogModel {
     /// Replaces the catalog file `path`, atomically and durably.
     pub(crate) fn restore(
         path: &Path,
         export: &[u8],
-        remains: Remains<'_>,
+        remains: SurvivingState<'_>,
     ) -> Result<(), CatalogError> {
-        let Remains { directories, history, journals, saved, claim } = remains;
+        let SurvivingState { directories, history, journal_count, saved_bucket_catalog, claim } =
+            remains;
         let decode = |bytes| remote::decode(bytes, CatalogError::damaged);
-        let model = Model::load(decode(export)?, Arc::default()).map_err(CatalogError::damaged)?;
+        let model =
+            CatalogModel::load(decode(export)?, Arc::default()).map_err(CatalogError::damaged)?;
         let (live, mut rows, mut known) = (model.incarnations(), model.rows(), HashSet::new());
-        rows.extend([Row::CreatedBelow(model.next_incarnation), Row::Journals(journals)]);
+        rows.extend([
+            Row::DirectoriesCreatedBelow(model.next_incarnation),
+            Row::JournalCount(journal_count),
+        ]);
         for bytes in history {
             known.extend(decode(bytes)?.into_iter().filter_map(|row| match row {
                 Row::Partition { record, .. } => Some(record?.incarnation),
@@ -43,11 +48,11 @@ impl Model {
         }
         let has_ended = |it: &u64| model.has_issued(*it) && !live.contains_key(it);
         for &(id, contents) in directories {
-            if let Contents::Incarnation(incarnation) = contents
+            if let DirContents::Incarnation(incarnation) = contents
                 && known.contains(&incarnation)
                 && has_ended(&incarnation)
             {
-                rows.push(Row::Deleted(Ended { id, incarnation }));
+                rows.push(Row::DirectoryTombstone(EndedIncarnation { id, incarnation }));
             }
         }
         // A known partition without a directory counts as lost. The others have yet to be created.
@@ -55,17 +60,17 @@ impl Model {
             .binary_search_by_key(*id, |it| it.0)
             .map(|at| directories[at].1)
         {
-            Ok(contents) => matches!(contents, Contents::Incarnation(it) if has_ended(&it)),
+            Ok(contents) => matches!(contents, DirContents::Incarnation(it) if has_ended(&it)),
             Err(_) => !known.contains(incarnation),
         };
-        rows.extend(live.iter().filter(is_unmade).map(|(it, _)| Row::Unmade(*it, true)));
-        if let Some(SavedCatalog { catalog, .. }) = saved {
+        rows.extend(live.iter().filter(is_unmade).map(|(it, _)| Row::DirectoryPending(*it, true)));
+        if let Some(SavedCatalog { catalog, .. }) = saved_bucket_catalog {
             let RemoteCatalog { owner, sequence, generation, .. } = catalog;
             let is_fenced = claim.is_some_and(|claim| claim.is_fenced);
-            rows.push(Row::Claim(Claim { owner, sequence, generation, is_fenced }));
+            rows.push(Row::Claim(OwnerClaim { owner, sequence, generation, is_fenced }));
             let listed = catalog.partitions.iter().map(|it| it.incarnation);
             let ended = listed.filter(|it| known.contains(it)).chain(catalog.ended);
-            rows.extend(ended.filter(has_ended).map(|it| Row::Ended(it, true)));
+            rows.extend(ended.filter(has_ended).map(|it| Row::BucketTombstone(it, true)));
         } else {
             rows.extend(claim.map(Row::Claim));
         }

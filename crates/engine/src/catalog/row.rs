@@ -4,7 +4,7 @@
 use corelog_shard::PartitionId;
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
-use super::{Claim, Ended};
+use super::{EndedIncarnation, OwnerClaim};
 
 /// One row; without a record, the row goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,22 +33,22 @@ pub(crate) enum Row {
     /// The incarnation that the next partition gets.
     NextIncarnation(u64),
     /// Every partition with a lower incarnation has had its directory created.
-    CreatedBelow(u64),
+    DirectoriesCreatedBelow(u64),
     /// The number of journal files that may hold batches.
-    Journals(u32),
+    JournalCount(u32),
     /// Whether this incarnation is an exception to [`Row::CreatedBelow`]: it gets its directory on
     /// first use.
-    Unmade(u64, bool),
+    DirectoryPending(u64, bool),
     /// The position, in a replicated log, of the last change.
-    Applied(u64),
+    AppliedIndex(u64),
     /// A tombstone: this directory is to be deleted.
-    Deleted(Ended),
+    DirectoryTombstone(EndedIncarnation),
     /// The deletion is complete: its tombstone goes.
-    Removed(Ended),
+    DirectoryTombstoneDropped(EndedIncarnation),
     /// Whether this incarnation was deleted and may still have objects in the bucket.
-    Ended(u64, bool),
+    BucketTombstone(u64, bool),
     /// When the grace period of its objects began, in microseconds. Any [`Row::Ended`] removes it.
-    EndedSince(u64, u64),
+    GracePeriodStart(u64, u64),
     /// What was last sent to the bucket.
-    Claim(Claim),
+    Claim(OwnerClaim),
 }

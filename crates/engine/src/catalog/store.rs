@@ -21,7 +21,7 @@ use redb::{
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{CatalogError, Claim, Ended, headroom, key};
+use super::{CatalogError, EndedIncarnation, OwnerClaim, headroom, key};
 use crate::data_dir::durable;
 use crate::observe::Events;
 
@@ -44,15 +44,15 @@ const PARTITIONS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("partit
 const GROUPS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("groups");
 
 /// Tombstones: a partition's key and its incarnation.
-const DELETED: TableDefinition<'_, (u64, u64), ()> = TableDefinition::new("deleted");
+const DIRECTORY_TOMBSTONES: TableDefinition<'_, (u64, u64), ()> = TableDefinition::new("deleted");
 
 /// See [`Row::Unmade`]. Since version 4.
-const UNMADE: TableDefinition<'_, u64, ()> = TableDefinition::new("unmade");
+const PENDING_DIRECTORIES: TableDefinition<'_, u64, ()> = TableDefinition::new("unmade");
 
 /// See [`Row::Ended`]. Only a tiered directory has it, in any version; older releases ignore it.
-const ENDED: TableDefinition<'_, u64, ()> = TableDefinition::new("tier_ended");
+const BUCKET_TOMBSTONES: TableDefinition<'_, u64, ()> = TableDefinition::new("tier_ended");
 /// See [`Row::EndedSince`]. Likewise.
-const ENDED_SINCE: TableDefinition<'_, u64, u64> = TableDefinition::new("tier_ended_since");
+const GRACE_PERIOD_STARTS: TableDefinition<'_, u64, u64> = TableDefinition::new("tier_ended_since");
 /// The fields of [`Row::Claim`]. Likewise.
 const META_CLAIM: [&str; 4] = ["tier_owner", "tier_sequence", "tier_generation", "tier_fenced"];
 
@@ -70,32 +70,36 @@ const META_NEXT_INCARNATION: &str = "next_incarnation";
 
 /// The catalog file.
 #[derive(Debug)]
-pub(crate) struct Store {
+pub(crate) struct CatalogStore {
     /// `None` since a change failed: the file is to be written anew.
     database: RefCell<Option<Database>>,
     /// The file was read-only, so `database` is a copy in memory. A change must write the file anew.
-    is_copy: Cell<bool>,
+    is_memory_copy: Cell<bool>,
     path: PathBuf,
     events: Events,
 }
 
-impl Store {
+impl CatalogStore {
     /// Opens the catalog at `path`; creates an empty one where none is.
-    pub(super) fn open(path: &Path, now_us: u64, events: Events) -> Result<Store, CatalogError> {
+    pub(super) fn open(
+        path: &Path,
+        now_us: u64,
+        events: Events,
+    ) -> Result<CatalogStore, CatalogError> {
         // Not followed: a link that leads nowhere is no reason to begin an empty catalog.
         match fs::symlink_metadata(path) {
             Ok(meta) if meta.is_file() => {}
             Ok(_) => return Err(damaged(path, "it is not a regular file")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                create(path, &empty(now_us))?;
+                create(path, &empty_catalog_rows(now_us))?;
             }
             Err(error) => return Err(IoError::new(IoOp::Open, path, error).into()),
         }
-        let is_copy = Cell::new(false);
+        let is_memory_copy = Cell::new(false);
         let database = open(path).or_else(|error| match error {
             CatalogError::Io(error) if error.is_read_only() => {
-                is_copy.set(true);
-                open_copy(path)
+                is_memory_copy.set(true);
+                open_memory_copy(path)
             }
             CatalogError::Io(error) if error.is_full() => {
                 headroom::release(path);
@@ -103,17 +107,22 @@ impl Store {
             }
             error => Err(error),
         })?;
-        let store = Store { database: RefCell::new(None), is_copy, path: path.to_owned(), events };
+        let store = CatalogStore {
+            database: RefCell::new(None),
+            is_memory_copy,
+            path: path.to_owned(),
+            events,
+        };
         store.check_version(&database)?;
         store.database.replace(Some(database));
-        headroom::keep(path);
+        headroom::reserve(path);
         Ok(store)
     }
 
     fn check_version(&self, database: &Database) -> Result<(), CatalogError> {
-        let read = database.begin_read().map_err(|e| self.failed(e))?;
-        let meta = read.open_table(META).map_err(|e| self.failed(e))?;
-        let version = meta.get(META_VERSION).map_err(|e| self.failed(e))?.map(|v| v.value());
+        let read = database.begin_read().map_err(|e| self.convert_error(e))?;
+        let meta = read.open_table(META).map_err(|e| self.convert_error(e))?;
+        let version = meta.get(META_VERSION).map_err(|e| self.convert_error(e))?.map(|v| v.value());
         match version {
             Some(VERSION_MIN..=VERSION) => Ok(()),
             Some(found) if found > VERSION => Err(CatalogError::Newer {
@@ -130,11 +139,12 @@ impl Store {
     pub(super) fn rows(&self) -> Result<Vec<Row>, CatalogError> {
         let database = self.database.borrow();
         let database = database.as_ref().expect("rows are read before anything is changed");
-        let read = database.begin_read().map_err(|e| self.failed(e))?;
+        let read = database.begin_read().map_err(|e| self.convert_error(e))?;
         let mut rows = Vec::new();
-        let meta = read.open_table(META).map_err(|e| self.failed(e))?;
+        let meta = read.open_table(META).map_err(|e| self.convert_error(e))?;
         let number = |key| {
-            let value = meta.get(key).map_err(|e| self.failed(e))?.map(|value| value.value());
+            let value =
+                meta.get(key).map_err(|e| self.convert_error(e))?.map(|value| value.value());
             value.ok_or_else(|| self.damaged(format!("it has no {key}")))
         };
         let (first, next) = (number(META_FIRST_INCARNATION)?, number(META_NEXT_INCARNATION)?);
@@ -143,76 +153,99 @@ impl Store {
         }
         rows.extend([Row::FirstIncarnation(first), Row::NextIncarnation(next)]);
 
-        let created = meta.get(META_CREATED_BELOW).map_err(|e| self.failed(e))?;
-        rows.extend(created.map(|below| Row::CreatedBelow(below.value())));
+        let created = meta.get(META_CREATED_BELOW).map_err(|e| self.convert_error(e))?;
+        rows.extend(created.map(|below| Row::DirectoriesCreatedBelow(below.value())));
         if number(META_VERSION)? > VERSION_MIN {
-            let deleted = read.open_table(DELETED).map_err(|e| self.failed(e))?;
-            for row in deleted.iter().map_err(|e| self.failed(e))? {
-                let (partition, incarnation) = row.map_err(|e| self.failed(e))?.0.value();
-                rows.push(Row::Deleted(Ended { id: key::partition_id(partition), incarnation }));
+            let deleted =
+                read.open_table(DIRECTORY_TOMBSTONES).map_err(|e| self.convert_error(e))?;
+            for row in deleted.iter().map_err(|e| self.convert_error(e))? {
+                let (partition, incarnation) = row.map_err(|e| self.convert_error(e))?.0.value();
+                rows.push(Row::DirectoryTombstone(EndedIncarnation {
+                    id: key::partition_id(partition),
+                    incarnation,
+                }));
             }
         }
         if number(META_VERSION)? > VERSION_JOURNALED {
-            rows.push(Row::Applied(number(META_APPLIED)?));
+            rows.push(Row::AppliedIndex(number(META_APPLIED)?));
         }
         if number(META_VERSION)? > VERSION_PLAIN {
-            if let Some(count) = meta.get(META_JOURNALS).map_err(|e| self.failed(e))? {
+            if let Some(count) = meta.get(META_JOURNALS).map_err(|e| self.convert_error(e))? {
                 let count = u16::try_from(count.value());
                 let count = count.map_err(|_| self.damaged("it has too many journals".into()))?;
-                rows.push(Row::Journals(count.into()));
+                rows.push(Row::JournalCount(count.into()));
             }
-            let unmade = read.open_table(UNMADE).map_err(|e| self.failed(e))?;
-            for row in unmade.iter().map_err(|e| self.failed(e))? {
-                rows.push(Row::Unmade(row.map_err(|e| self.failed(e))?.0.value(), true));
+            let unmade = read.open_table(PENDING_DIRECTORIES).map_err(|e| self.convert_error(e))?;
+            for row in unmade.iter().map_err(|e| self.convert_error(e))? {
+                rows.push(Row::DirectoryPending(
+                    row.map_err(|e| self.convert_error(e))?.0.value(),
+                    true,
+                ));
             }
         }
-        if meta.get(META_CLAIM[0]).map_err(|e| self.failed(e))?.is_some() {
+        if meta.get(META_CLAIM[0]).map_err(|e| self.convert_error(e))?.is_some() {
             let [owner, sequence, generation, fenced] = META_CLAIM.map(number);
             let (owner, sequence, generation) = (owner?, sequence?, generation?);
-            rows.push(Row::Claim(Claim { owner, sequence, generation, is_fenced: fenced? != 0 }));
+            rows.push(Row::Claim(OwnerClaim {
+                owner,
+                sequence,
+                generation,
+                is_fenced: fenced? != 0,
+            }));
         }
-        match read.open_table(ENDED) {
+        match read.open_table(BUCKET_TOMBSTONES) {
             Err(TableError::TableDoesNotExist(_)) => {}
             ended => {
-                for row in ended.map_err(|e| self.failed(e))?.iter().map_err(|e| self.failed(e))? {
-                    rows.push(Row::Ended(row.map_err(|e| self.failed(e))?.0.value(), true));
+                for row in ended
+                    .map_err(|e| self.convert_error(e))?
+                    .iter()
+                    .map_err(|e| self.convert_error(e))?
+                {
+                    rows.push(Row::BucketTombstone(
+                        row.map_err(|e| self.convert_error(e))?.0.value(),
+                        true,
+                    ));
                 }
             }
         }
-        match read.open_table(ENDED_SINCE) {
+        match read.open_table(GRACE_PERIOD_STARTS) {
             Err(TableError::TableDoesNotExist(_)) => {}
             since => {
-                for row in since.map_err(|e| self.failed(e))?.iter().map_err(|e| self.failed(e))? {
-                    let (incarnation, us) = row.map_err(|e| self.failed(e))?;
-                    rows.push(Row::EndedSince(incarnation.value(), us.value()));
+                for row in since
+                    .map_err(|e| self.convert_error(e))?
+                    .iter()
+                    .map_err(|e| self.convert_error(e))?
+                {
+                    let (incarnation, us) = row.map_err(|e| self.convert_error(e))?;
+                    rows.push(Row::GracePeriodStart(incarnation.value(), us.value()));
                 }
             }
         }
-        let streams = read.open_table(STREAMS).map_err(|e| self.failed(e))?;
-        for row in streams.iter().map_err(|e| self.failed(e))? {
-            let (id, record) = row.map_err(|e| self.failed(e))?;
-            let record = StreamRecord::decode(record.value()).map_err(|e| self.named(e))?;
+        let streams = read.open_table(STREAMS).map_err(|e| self.convert_error(e))?;
+        for row in streams.iter().map_err(|e| self.convert_error(e))? {
+            let (id, record) = row.map_err(|e| self.convert_error(e))?;
+            let record = StreamRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
             rows.push(Row::Stream { id: id.value(), record: Some(record) });
         }
-        let topics = read.open_table(TOPICS).map_err(|e| self.failed(e))?;
-        for row in topics.iter().map_err(|e| self.failed(e))? {
-            let (topic, record) = row.map_err(|e| self.failed(e))?;
+        let topics = read.open_table(TOPICS).map_err(|e| self.convert_error(e))?;
+        for row in topics.iter().map_err(|e| self.convert_error(e))? {
+            let (topic, record) = row.map_err(|e| self.convert_error(e))?;
             let (stream, id) = key::topic_ids(topic.value());
-            let record = TopicRecord::decode(record.value()).map_err(|e| self.named(e))?;
+            let record = TopicRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
             rows.push(Row::Topic { stream, id, record: Some(record) });
         }
-        let partitions = read.open_table(PARTITIONS).map_err(|e| self.failed(e))?;
-        for row in partitions.iter().map_err(|e| self.failed(e))? {
-            let (partition, record) = row.map_err(|e| self.failed(e))?;
-            let record = PartitionRecord::decode(record.value()).map_err(|e| self.named(e))?;
+        let partitions = read.open_table(PARTITIONS).map_err(|e| self.convert_error(e))?;
+        for row in partitions.iter().map_err(|e| self.convert_error(e))? {
+            let (partition, record) = row.map_err(|e| self.convert_error(e))?;
+            let record = PartitionRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
             let id = key::partition_id(partition.value());
             rows.push(Row::Partition { id, record: Some(record) });
         }
-        let groups = read.open_table(GROUPS).map_err(|e| self.failed(e))?;
-        for row in groups.iter().map_err(|e| self.failed(e))? {
-            let (group, record) = row.map_err(|e| self.failed(e))?;
+        let groups = read.open_table(GROUPS).map_err(|e| self.convert_error(e))?;
+        for row in groups.iter().map_err(|e| self.convert_error(e))? {
+            let (group, record) = row.map_err(|e| self.convert_error(e))?;
             let (stream, topic, id) = key::group_ids(group.value());
-            let record = GroupRecord::decode(record.value()).map_err(|e| self.named(e))?;
+            let record = GroupRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
             rows.push(Row::Group { stream, topic, id, record: Some(record) });
         }
         Ok(rows)
@@ -228,31 +261,30 @@ impl Store {
         rows: &[Row],
         all: impl Fn() -> Vec<Row>,
     ) -> Result<(), CatalogError> {
-        if rows
-            .iter()
-            .any(|row| matches!(row, Row::Deleted(_) | Row::Claim(_) | Row::EndedSince(..)))
-        {
+        if rows.iter().any(|row| {
+            matches!(row, Row::DirectoryTombstone(_) | Row::Claim(_) | Row::GracePeriodStart(..))
+        }) {
             headroom::release(&self.path);
         }
         // Put back only when all is well: a panic leaves nothing that is half done behind either.
-        let database = match self.database.take().filter(|_| !self.is_copy.take()) {
+        let database = match self.database.take().filter(|_| !self.is_memory_copy.take()) {
             Some(database) => database,
-            None => self.renewed(&all())?,
+            None => self.rewrite_file(&all())?,
         };
-        let changed = change(&database, rows);
+        let changed = commit_rows(&database, rows);
         if let Err(error) = &changed {
             drop(database);
             self.events.catalog_failed(&self.path, error);
-            self.database.replace(self.renewed(&all()).ok());
+            self.database.replace(self.rewrite_file(&all()).ok());
         } else {
             self.database.replace(Some(database));
         }
-        headroom::keep(&self.path);
-        changed.map_err(|error| self.failed(error))
+        headroom::reserve(&self.path);
+        changed.map_err(|error| self.convert_error(error))
     }
 
     /// A file of `rows` in place of the one that is there.
-    fn renewed(&self, rows: &[Row]) -> Result<Database, CatalogError> {
+    fn rewrite_file(&self, rows: &[Row]) -> Result<Database, CatalogError> {
         let renewed = create(&self.path, rows).and_then(|()| open(&self.path));
         match &renewed {
             Ok(_) => self.events.catalog_renewed(&self.path),
@@ -261,8 +293,8 @@ impl Store {
         renewed
     }
 
-    fn failed(&self, error: impl Into<redb::Error>) -> CatalogError {
-        failed(&self.path, error)
+    fn convert_error(&self, error: impl Into<redb::Error>) -> CatalogError {
+        convert_error(&self.path, error)
     }
 
     fn damaged(&self, why: String) -> CatalogError {
@@ -270,7 +302,7 @@ impl Store {
     }
 
     /// A record's error with the file's name in it.
-    fn named(&self, error: CatalogError) -> CatalogError {
+    fn add_path(&self, error: CatalogError) -> CatalogError {
         match error {
             CatalogError::Damaged { why, .. } => self.damaged(why),
             other => other,
@@ -279,49 +311,53 @@ impl Store {
 }
 
 /// Writes `rows` in one durable transaction.
-fn change(database: &Database, rows: &[Row]) -> Result<(), redb::Error> {
+fn commit_rows(database: &Database, rows: &[Row]) -> Result<(), redb::Error> {
     let mut write = database.begin_write()?;
     write.set_durability(Durability::Immediate)?;
     // In two steps: what counts is whole before it counts, so that damage to it, after a kill, is
     // not taken for a change that was cut off and undone without a word.
     write.set_two_phase_commit(true);
-    put(&write, rows)?;
+    put_rows(&write, rows)?;
     Ok(write.commit()?)
 }
 
-fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
+fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let mut meta = write.open_table(META)?;
     let mut streams = write.open_table(STREAMS)?;
     let mut topics = write.open_table(TOPICS)?;
     let mut partitions = write.open_table(PARTITIONS)?;
     let mut groups = write.open_table(GROUPS)?;
-    let mut deleted = write.open_table(DELETED)?;
-    let tombstone = |ended: &Ended| (key::partition(ended.id), ended.incarnation);
+    let mut deleted = write.open_table(DIRECTORY_TOMBSTONES)?;
+    let tombstone = |ended: &EndedIncarnation| (key::partition(ended.id), ended.incarnation);
     let was_plain = meta.get(META_VERSION)?.is_none_or(|found| found.value() <= VERSION_PLAIN);
-    let is_newer =
-        |row: &Row| matches!(row, Row::Journals(1..) | Row::Unmade(_, true) | Row::Applied(_));
+    let is_newer = |row: &Row| {
+        matches!(
+            row,
+            Row::JournalCount(1..) | Row::DirectoryPending(_, true) | Row::AppliedIndex(_)
+        )
+    };
     let is_plain = was_plain && !rows.iter().any(is_newer);
-    let mut unmade = if is_plain { None } else { Some(write.open_table(UNMADE)?) };
+    let mut unmade = if is_plain { None } else { Some(write.open_table(PENDING_DIRECTORIES)?) };
     for row in rows {
         match row {
-            Row::Journals(0) => drop(meta.remove(META_JOURNALS)?),
-            Row::Journals(count) => drop(meta.insert(META_JOURNALS, u64::from(*count))?),
-            Row::Unmade(incarnation, is_unmade) => match &mut unmade {
+            Row::JournalCount(0) => drop(meta.remove(META_JOURNALS)?),
+            Row::JournalCount(count) => drop(meta.insert(META_JOURNALS, u64::from(*count))?),
+            Row::DirectoryPending(incarnation, is_unmade) => match &mut unmade {
                 Some(unmade) if *is_unmade => drop(unmade.insert(incarnation, ())?),
                 Some(unmade) => drop(unmade.remove(incarnation)?),
                 None => {}
             },
-            Row::Applied(index) => drop(meta.insert(META_APPLIED, index)?),
+            Row::AppliedIndex(index) => drop(meta.insert(META_APPLIED, index)?),
             Row::FirstIncarnation(first) => drop(meta.insert(META_FIRST_INCARNATION, first)?),
             Row::NextIncarnation(next) => drop(meta.insert(META_NEXT_INCARNATION, next)?),
-            Row::CreatedBelow(below) => drop(meta.insert(META_CREATED_BELOW, below)?),
-            Row::Ended(incarnation, is_ended) => {
-                write.open_table(ENDED_SINCE)?.remove(incarnation)?;
-                let mut ended = write.open_table(ENDED)?;
+            Row::DirectoriesCreatedBelow(below) => drop(meta.insert(META_CREATED_BELOW, below)?),
+            Row::BucketTombstone(incarnation, is_ended) => {
+                write.open_table(GRACE_PERIOD_STARTS)?.remove(incarnation)?;
+                let mut ended = write.open_table(BUCKET_TOMBSTONES)?;
                 if *is_ended { ended.insert(incarnation, ()) } else { ended.remove(incarnation) }?;
             }
-            Row::EndedSince(incarnation, us) => {
-                write.open_table(ENDED_SINCE)?.insert(incarnation, us)?;
+            Row::GracePeriodStart(incarnation, us) => {
+                write.open_table(GRACE_PERIOD_STARTS)?.insert(incarnation, us)?;
             }
             Row::Claim(claim) => {
                 let values =
@@ -330,8 +366,8 @@ fn put(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
                     meta.insert(key, value)?;
                 }
             }
-            Row::Deleted(ended) => drop(deleted.insert(tombstone(ended), ())?),
-            Row::Removed(ended) => drop(deleted.remove(tombstone(ended))?),
+            Row::DirectoryTombstone(ended) => drop(deleted.insert(tombstone(ended), ())?),
+            Row::DirectoryTombstoneDropped(ended) => drop(deleted.remove(tombstone(ended))?),
             Row::Stream { id, record: None } => drop(streams.remove(id)?),
             Row::Stream { id, record: Some(record) } => {
                 streams.insert(id, &record.encode()[..])?;
@@ -373,11 +409,11 @@ fn damaged(path: &Path, why: &str) -> CatalogError {
     CatalogError::Damaged { path: path.to_owned(), why: why.to_owned() }
 }
 
-impl Drop for Store {
+impl Drop for CatalogStore {
     /// Closing may truncate the file, which frees the space allocated after its end.
     fn drop(&mut self) {
         if self.database.take().is_some() {
-            headroom::keep(&self.path);
+            headroom::reserve(&self.path);
         }
     }
 }
@@ -392,17 +428,17 @@ fn open(path: &Path) -> Result<Database, CatalogError> {
     // The check reads all of it. Without it, a file that was changed by someone else is trusted,
     // and the store may panic over it later.
     let opened = builder().set_check_integrity_on_open(true).open(path);
-    opened.map_err(|error| failed(path, error))
+    opened.map_err(|error| convert_error(path, error))
 }
 
 /// Opens a copy in memory. redb's read-only mode would refuse a file that was not closed cleanly.
-fn open_copy(path: &Path) -> Result<Database, CatalogError> {
+fn open_memory_copy(path: &Path) -> Result<Database, CatalogError> {
     let bytes = fs::read(path).map_err(|source| IoError::new(IoOp::Read, path, source))?;
     let memory = InMemoryBackend::new();
     let copied = memory.set_len(bytes.len() as u64).and_then(|()| memory.write(0, &bytes));
     copied.map_err(|why| IoError::other(IoOp::Read, path, why))?;
     let opened = builder().set_check_integrity_on_open(true).create_with_backend(memory);
-    opened.map_err(|error| failed(path, error))
+    opened.map_err(|error| convert_error(path, error))
 }
 
 /// A catalog of `rows` under that name, complete and durable, whatever was there.
@@ -414,7 +450,8 @@ pub(super) fn create(path: &Path, rows: &[Row]) -> Result<(), CatalogError> {
         }
         _ => {}
     }
-    let made = fill(&temporary, rows).map_err(|error| failed(&temporary, error));
+    let made =
+        write_new_database(&temporary, rows).map_err(|error| convert_error(&temporary, error));
     made?;
     Ok(durable::install(&temporary, path)?)
 }
@@ -423,21 +460,22 @@ pub(super) fn create(path: &Path, rows: &[Row]) -> Result<(), CatalogError> {
 ///
 /// Incarnations begin at the time of creation: after a catalog was lost and a new one is made, no
 /// old directory passes for a partition of the new one.
-fn empty(now_us: u64) -> [Row; 3] {
-    [Row::FirstIncarnation, Row::NextIncarnation, Row::CreatedBelow].map(|row| row(now_us.max(1)))
+fn empty_catalog_rows(now_us: u64) -> [Row; 3] {
+    [Row::FirstIncarnation, Row::NextIncarnation, Row::DirectoriesCreatedBelow]
+        .map(|row| row(now_us.max(1)))
 }
 
-fn fill(path: &Path, rows: &[Row]) -> Result<(), redb::Error> {
+fn write_new_database(path: &Path, rows: &[Row]) -> Result<(), redb::Error> {
     let database = builder().create(path)?;
     let write = database.begin_write()?;
-    put(&write, rows)?;
+    put_rows(&write, rows)?;
     write.commit()?;
     database.close()?;
     Ok(())
 }
 
 /// redb's error in our words. Those of the disk keep the number that the system gave.
-fn failed(path: &Path, error: impl Into<redb::Error>) -> CatalogError {
+fn convert_error(path: &Path, error: impl Into<redb::Error>) -> CatalogError {
     match error.into() {
         redb::Error::Io(source) if source.raw_os_error().is_some() => {
             CatalogError::Io(IoError::new(IoOp::Write, path, source))

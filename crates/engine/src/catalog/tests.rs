@@ -7,41 +7,45 @@ use corelog_format::Identifier;
 use super::*;
 use crate::topic::{TopicConfig, TopicOptions};
 
-fn open(path: &Path) -> Result<CatalogKeeper, CatalogError> {
-    CatalogKeeper::open(path, GroupLimits::default(), &Events::of_test())
+fn open(path: &Path) -> Result<CatalogHandle, CatalogError> {
+    CatalogHandle::open(path, GroupLimits::default(), &Events::for_test())
 }
 
 /// Makes a change on the catalog's thread and waits for it.
 fn change<T: Send + 'static>(
-    catalog: &CatalogKeeper,
-    plan: impl FnOnce(&Model) -> Result<(T, Plan), ChangeError> + Send + 'static,
-) -> Result<(T, Plan), ChangeError> {
-    let (done, answer) = mpsc::channel();
-    catalog.run(move |desk| drop(done.send(desk.change(plan)))).unwrap();
-    answer.recv().unwrap()
+    catalog: &CatalogHandle,
+    plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+) -> Result<(T, ChangePlan), ChangeError> {
+    let (done, receiver) = mpsc::channel();
+    catalog.submit(move |writer| drop(done.send(writer.change(plan)))).unwrap();
+    receiver.recv().unwrap()
 }
 
 /// Creates a stream and a topic in it, both called `name`; answers the partitions.
-fn create(catalog: &CatalogKeeper, name: &'static str, partitions: u32) -> Vec<Entry> {
+fn create_stream_and_topic(
+    catalog: &CatalogHandle,
+    name: &'static str,
+    partitions: u32,
+) -> Vec<PartitionEntry> {
     let (stream, _) = change(catalog, move |model| model.create_stream(name, 1)).unwrap();
     let config = TopicConfig { partitions, enforce_fsync: true, ..TopicConfig::default() };
     let options = TopicOptions::from(config);
     let stream = Identifier::Numeric(stream);
-    change(catalog, move |model| model.create_topic(stream, name, &options, 2)).unwrap().1.begun
+    change(catalog, move |model| model.create_topic(stream, name, &options, 2)).unwrap().1.created
 }
 
-fn entries(catalog: &CatalogKeeper) -> Vec<Entry> {
+fn entries(catalog: &CatalogHandle) -> Vec<PartitionEntry> {
     catalog.model().entries()
 }
 
 #[test]
-fn what_was_created_is_there_after_a_reopen_with_incarnations_of_its_own() {
+fn created_items_survive_a_reopen_and_have_unique_incarnations() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("catalog.redb");
     let catalog = open(&path).unwrap();
     assert_eq!(entries(&catalog), []);
-    let first = create(&catalog, "first", 3);
-    let second = create(&catalog, "second", 1_000);
+    let first = create_stream_and_topic(&catalog, "first", 3);
+    let second = create_stream_and_topic(&catalog, "second", 1_000);
     let (group, _) = change(&catalog, |model| {
         model.create_group(Identifier::Numeric(1), Identifier::Numeric(0), "readers", 3)
     })
@@ -52,18 +56,21 @@ fn what_was_created_is_there_after_a_reopen_with_incarnations_of_its_own() {
     drop(catalog);
 
     let catalog = open(&path).unwrap();
-    let lives = |entries: &[Entry]| -> Vec<_> {
+    let ids_and_incarnations = |entries: &[PartitionEntry]| -> Vec<_> {
         entries.iter().map(|entry| (entry.id, entry.incarnation)).collect()
     };
-    assert!(lives(&entries(&catalog)) == lives(&[&first[..], &second[..]].concat()));
-    assert_eq!(entries(&catalog)[3].follow.groups[..], [0], "it is told of the group");
+    assert!(
+        ids_and_incarnations(&entries(&catalog))
+            == ids_and_incarnations(&[&first[..], &second[..]].concat())
+    );
+    assert_eq!(entries(&catalog)[3].topic_state.groups[..], [0], "it is told of the group");
     // Opening moves the counter up to the clock.
     let moved = catalog.model().next_incarnation;
     assert!(moved >= next);
     let field = |value| format!("next_incarnation: {value}");
     let before = before.replace(&field(next), &field(moved));
-    assert_eq!(sorted(&format!("{:?}", catalog.model())), sorted(&before));
-    let third = create(&catalog, "third", 1);
+    assert_eq!(sorted_words(&format!("{:?}", catalog.model())), sorted_words(&before));
+    let third = create_stream_and_topic(&catalog, "third", 1);
     let mut incarnations: Vec<u64> =
         [first, second, third].iter().flatten().map(|entry| entry.incarnation).collect();
     assert!(incarnations.is_sorted(), "no incarnation comes twice: {incarnations:?}");
@@ -73,36 +80,40 @@ fn what_was_created_is_there_after_a_reopen_with_incarnations_of_its_own() {
 
 /// What a file that is written anew gets is the whole catalog.
 #[test]
-fn the_rows_of_a_model_make_the_same_model() {
+fn loading_the_rows_of_a_model_reproduces_the_model() {
     let dir = tempfile::tempdir().unwrap();
     let catalog = open(&dir.path().join("catalog.redb")).unwrap();
-    create(&catalog, "first", 3);
+    create_stream_and_topic(&catalog, "first", 3);
     change(&catalog, |model| model.create_stream("empty", 1)).unwrap();
-    create(&catalog, "third", 2);
+    create_stream_and_topic(&catalog, "third", 2);
     for name in ["readers", "others"] {
-        let place = Identifier::Numeric(2);
-        let made = move |model: &Model| model.create_group(place, Identifier::Numeric(0), name, 3);
+        let stream = Identifier::Numeric(2);
+        let made =
+            move |model: &CatalogModel| model.create_group(stream, Identifier::Numeric(0), name, 3);
         change(&catalog, made).unwrap();
     }
     change(&catalog, |model| model.delete_stream(Identifier::Numeric(0))).unwrap();
-    let again = Model::load(catalog.model().rows(), Arc::default()).unwrap();
-    assert_eq!(sorted(&format!("{again:?}")), sorted(&format!("{:?}", catalog.model())));
+    let again = CatalogModel::load(catalog.model().rows(), Arc::default()).unwrap();
+    assert_eq!(
+        sorted_words(&format!("{again:?}")),
+        sorted_words(&format!("{:?}", catalog.model()))
+    );
 }
 
 /// Maps are printed in no order.
-fn sorted(text: &str) -> Vec<&str> {
+fn sorted_words(text: &str) -> Vec<&str> {
     let mut words: Vec<_> = text.split([',', '{', '}', ' ']).collect();
     words.sort_unstable();
     words
 }
 
 #[test]
-fn what_is_deleted_is_gone_after_a_reopen() {
+fn a_deleted_stream_stays_deleted_after_a_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("catalog.redb");
     let catalog = open(&path).unwrap();
-    create(&catalog, "first", 3);
-    let kept = create(&catalog, "second", 2);
+    create_stream_and_topic(&catalog, "first", 3);
+    let kept = create_stream_and_topic(&catalog, "second", 2);
     change(&catalog, |model| {
         model.create_group(Identifier::Numeric(0), Identifier::Numeric(0), "readers", 3)
     })
@@ -117,20 +128,20 @@ fn what_is_deleted_is_gone_after_a_reopen() {
 
 /// A catalog that is lost and made anew does not take old directories for its own.
 #[test]
-fn a_new_catalog_begins_with_new_incarnations() {
+fn a_recreated_catalog_issues_higher_incarnations() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("catalog.redb");
-    let first = create(&open(&path).unwrap(), "a", 1);
+    let first = create_stream_and_topic(&open(&path).unwrap(), "a", 1);
     fs::remove_file(&path).unwrap();
     let catalog = open(&path).unwrap();
-    let second = create(&catalog, "a", 1);
+    let second = create_stream_and_topic(&catalog, "a", 1);
     assert!(second[0].incarnation > first[0].incarnation);
     let first_issued = catalog.model().first_incarnation;
     assert!(first[0].incarnation < first_issued && first_issued <= second[0].incarnation);
 }
 
 #[test]
-fn a_first_open_that_was_interrupted_is_begun_again() {
+fn opening_discards_the_temporary_file_of_an_interrupted_creation() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("catalog.redb");
     fs::write(dir.path().join("catalog.tmp"), b"half a catalog").unwrap();
@@ -140,36 +151,36 @@ fn a_first_open_that_was_interrupted_is_begun_again() {
 }
 
 #[test]
-fn a_closed_catalog_takes_nothing() {
+fn a_closed_catalog_rejects_jobs() {
     let dir = tempfile::tempdir().unwrap();
     let catalog = open(&dir.path().join("catalog.redb")).unwrap();
     catalog.close();
-    assert_eq!(catalog.run(|_| ()), Err(NotTaken::Closed));
+    assert_eq!(catalog.submit(|_| ()), Err(CatalogQueueError::Closed));
 }
 
 #[test]
-fn a_job_that_panics_ends_alone() {
+fn a_panicking_job_does_not_stop_the_catalog_thread() {
     let dir = tempfile::tempdir().unwrap();
     let catalog = open(&dir.path().join("catalog.redb")).unwrap();
-    let (done, answer) = mpsc::channel::<()>();
+    let (done, receiver) = mpsc::channel::<()>();
     catalog
-        .run(move |_| {
+        .submit(move |_| {
             let _held = done;
             panic!("a bug in a job");
         })
         .unwrap();
-    assert!(answer.recv().is_err());
-    assert_eq!(create(&catalog, "a", 2).len(), 2);
+    assert!(receiver.recv().is_err());
+    assert_eq!(create_stream_and_topic(&catalog, "a", 2).len(), 2);
 }
 
 /// Every 64th byte of a catalog, changed: either it opens with what was in it (the byte is in free
 /// space), or it is refused by name. Nothing panics through, nothing else is served.
 #[test]
-fn damage_is_refused_by_name_or_does_not_matter() {
+fn a_corrupted_byte_is_harmless_or_reported_with_the_file_name() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("catalog.redb");
     let catalog = open(&path).unwrap();
-    let whole = create(&catalog, "a", 20);
+    let whole = create_stream_and_topic(&catalog, "a", 20);
     drop(catalog);
     let good = fs::read(&path).unwrap();
     let (mut refused, mut untouched) = (0, 0);
@@ -198,7 +209,7 @@ fn damage_is_refused_by_name_or_does_not_matter() {
 }
 
 #[test]
-fn a_catalog_of_another_version_is_refused_and_left_alone() {
+fn a_catalog_with_an_unsupported_version_fails_to_open() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("catalog.redb");
     drop(open(&path).unwrap());
@@ -224,10 +235,10 @@ fn a_catalog_of_another_version_is_refused_and_left_alone() {
 
 /// A change whose rows cannot be made durable changes nothing in memory.
 #[test]
-fn a_change_that_is_refused_changes_nothing() {
+fn a_rejected_change_leaves_the_model_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let catalog = open(&dir.path().join("catalog.redb")).unwrap();
-    create(&catalog, "a", 2);
+    create_stream_and_topic(&catalog, "a", 2);
     let before = format!("{:?}", catalog.model());
     for error in [
         change(&catalog, |model| model.create_stream("a", 1)).map(drop).unwrap_err(),

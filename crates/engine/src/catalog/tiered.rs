@@ -9,11 +9,13 @@ use corelog_format::tier::{RemoteCatalog, SavedCatalog};
 use corelog_shard::PartitionId;
 
 use super::row::Row;
-use super::{CatalogCopy, CatalogError, CatalogKeeper, Desk, Model, now_us, remote};
+use super::{
+    CatalogCopy, CatalogError, CatalogHandle, CatalogModel, CatalogWriter, now_us, remote,
+};
 
 /// A second copy of the owner record. It is stored with the rows, so it also dates them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct OwnerClaim {
     pub(crate) owner: u64,
     /// The rows include every change of the bucket's catalogs up to this sequence.
     pub(crate) sequence: u64,
@@ -24,22 +26,27 @@ pub(crate) struct Claim {
 }
 
 /// The local catalog at one moment, in the bucket's terms.
-pub(crate) struct TierView {
+pub(crate) struct TierCatalogView {
     /// The partitions, rows and tombstones.
     pub(crate) catalog: RemoteCatalog,
-    pub(crate) unmade: Vec<u64>,
-    pub(crate) claim: Option<Claim>,
+    pub(crate) pending_directories: Vec<u64>,
+    pub(crate) claim: Option<OwnerClaim>,
     is_replicated: bool,
 }
 
-impl TierView {
-    pub(crate) fn of(model: &Model) -> TierView {
-        let mut catalog = CatalogCopy::of(model).to_remote();
+impl TierCatalogView {
+    pub(crate) fn from_model(model: &CatalogModel) -> TierCatalogView {
+        let mut catalog = CatalogCopy::from_model(model).to_remote();
         // A rebuild or a take-over may have brought a deleted partition back.
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
-        catalog.ended = model.ended().filter(|ended| !live.contains(ended)).collect();
-        let unmade = model.unmade.iter().copied().collect();
-        TierView { catalog, unmade, claim: model.claim, is_replicated: model.applied.is_some() }
+        catalog.ended = model.bucket_tombstones().filter(|ended| !live.contains(ended)).collect();
+        let pending_directories = model.pending_directories.iter().copied().collect();
+        TierCatalogView {
+            catalog,
+            pending_directories,
+            claim: model.claim,
+            is_replicated: model.applied_index.is_some(),
+        }
     }
 
     /// True if `stored` has changes that this catalog has never seen. `expects_claim` is false if the
@@ -58,7 +65,7 @@ impl TierView {
     }
 
     /// The incarnations of `stored` that have neither a row nor a tombstone here.
-    pub(crate) fn unknown(&self, stored: &RemoteCatalog) -> Vec<u64> {
+    pub(crate) fn unknown_incarnations(&self, stored: &RemoteCatalog) -> Vec<u64> {
         let live = self.catalog.partitions.iter().map(|p| p.incarnation);
         let known: HashSet<u64> = live.chain(self.catalog.ended.iter().copied()).collect();
         let listed = stored.partitions.iter().map(|p| p.incarnation);
@@ -70,26 +77,27 @@ impl TierView {
         let is_later = self.claim.is_some_and(|claim| claim.sequence >= saved.sequence);
         !self.is_replicated
             && !is_later
-            && (self.is_behind(saved, true) || !self.unknown(saved).is_empty())
+            && (self.is_behind(saved, true) || !self.unknown_incarnations(saved).is_empty())
     }
 }
 
-impl CatalogKeeper {
+impl CatalogHandle {
     /// If this catalog is behind `saved`, suspends retention and reserves the ids that only `saved` has, so
     /// that a rebuild loses nothing. Both last for this run. Call it before any partition opens.
     /// Returns whether it is behind.
     pub(crate) fn protect_if_behind(&self, saved: &RemoteCatalog) -> bool {
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
-        if !TierView::of(&model).is_behind(saved, true) {
+        if !TierCatalogView::from_model(&model).is_behind(saved, true) {
             return false;
         }
         for p in &saved.partitions {
             let id = PartitionId::new(p.stream, p.topic, p.partition);
-            if !model.has(id) {
-                model.reserved.insert(id);
+            if !model.has_partition(id) {
+                model.reserved_ids.insert(id);
             }
             if let Ok(topic) = model.topic_mut(p.stream, p.topic) {
-                topic.suspended = Some(Arc::new(topic.record.options.without_retention()));
+                topic.options_without_retention =
+                    Some(Arc::new(topic.record.options.without_retention()));
             }
         }
         true
@@ -101,29 +109,35 @@ impl CatalogKeeper {
     }
 }
 
-impl Desk {
-    pub(crate) fn set_claim(&self, claim: Claim) -> Result<(), CatalogError> {
+impl CatalogWriter {
+    pub(crate) fn set_claim(&self, claim: OwnerClaim) -> Result<(), CatalogError> {
         if self.model().claim == Some(claim) {
             return Ok(());
         }
-        self.record(vec![Row::Claim(claim)])
+        self.commit_uncounted(vec![Row::Claim(claim)])
     }
 
     pub(crate) fn set_fenced(&self, owner: u64) -> Result<(), CatalogError> {
         let claim = self.model().claim.unwrap_or_default();
-        self.set_claim(Claim { owner, is_fenced: true, ..claim })
+        self.set_claim(OwnerClaim { owner, is_fenced: true, ..claim })
     }
 
     /// Applies a decision to discard in one transaction: the `unknown` incarnations get tombstones, and
     /// `claim` records that this catalog is no longer behind the bucket's.
-    pub(crate) fn discard(&self, unknown: &[u64], claim: Claim) -> Result<(), CatalogError> {
-        let tombstones = unknown.iter().map(|ended| Row::Ended(*ended, true));
-        self.record(tombstones.chain([Row::Claim(claim)]).collect())
+    pub(crate) fn discard_unknown(
+        &self,
+        unknown: &[u64],
+        claim: OwnerClaim,
+    ) -> Result<(), CatalogError> {
+        let tombstones = unknown.iter().map(|ended| Row::BucketTombstone(*ended, true));
+        self.commit_uncounted(tombstones.chain([Row::Claim(claim)]).collect())
     }
 
     /// Drops the tombstones of incarnations whose objects are deleted.
-    pub(crate) fn drop_tombstones(&self, incarnations: &[u64]) -> Result<(), CatalogError> {
-        self.record(incarnations.iter().map(|ended| Row::Ended(*ended, false)).collect())
+    pub(crate) fn drop_bucket_tombstones(&self, incarnations: &[u64]) -> Result<(), CatalogError> {
+        self.commit_uncounted(
+            incarnations.iter().map(|ended| Row::BucketTombstone(*ended, false)).collect(),
+        )
     }
 
     /// How long each of `ended` has been in its grace period. It starts now for those without one.
@@ -131,19 +145,19 @@ impl Desk {
         let (now_us, mut rows, mut ages) = (now_us(), Vec::new(), Vec::new());
         for &ended in ended {
             let age_us =
-                self.model().ended_since.get(&ended).and_then(|us| now_us.checked_sub(*us));
-            rows.extend(age_us.is_none().then_some(Row::EndedSince(ended, now_us)));
+                self.model().grace_period_starts.get(&ended).and_then(|us| now_us.checked_sub(*us));
+            rows.extend(age_us.is_none().then_some(Row::GracePeriodStart(ended, now_us)));
             ages.push((ended, Duration::from_micros(age_us.unwrap_or(0))));
         }
         if !rows.is_empty() {
             // The catalog logs a failure, which only prolongs the periods.
-            let _ = self.record(rows);
+            let _ = self.commit_uncounted(rows);
         }
         ages
     }
 
     /// Commits rows without counting a change, which would be published in turn.
-    fn record(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
+    fn commit_uncounted(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
         self.store.commit(&rows, || self.model().rows())?;
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         rows.into_iter().try_for_each(|row| model.apply(row)).map_err(CatalogError::damaged)
@@ -154,7 +168,8 @@ impl Desk {
 pub(crate) fn create_from_saved(path: &Path, saved: &SavedCatalog) -> Result<(), CatalogError> {
     let RemoteCatalog { owner, sequence, generation, .. } = saved.catalog;
     let mut copy = CatalogCopy::from_remote(&saved.catalog.rows)?;
-    copy.rows.push(Row::Claim(Claim { owner, sequence, generation, is_fenced: false }));
-    copy.rows.extend(saved.unmade.iter().map(|incarnation| Row::Unmade(*incarnation, true)));
+    copy.rows.push(Row::Claim(OwnerClaim { owner, sequence, generation, is_fenced: false }));
+    copy.rows
+        .extend(saved.unmade.iter().map(|incarnation| Row::DirectoryPending(*incarnation, true)));
     copy.write(path)
 }

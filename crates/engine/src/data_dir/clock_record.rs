@@ -36,7 +36,7 @@ const STEP_MAX_US: u64 = 3_600_000_000;
 ///
 /// While the record leads the clock, timestamps count up from it by one per batch. It is advanced
 /// here so that the next run starts above them, even if their batches are lost.
-pub(crate) fn take_floor_us(path: &Path, now_us: u64) -> Result<u64, ClockError> {
+pub(crate) fn reserve_timestamp_floor_us(path: &Path, now_us: u64) -> Result<u64, ClockError> {
     let slots = read_small(path, 2 * SLOT_LEN)?;
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
     let picked =

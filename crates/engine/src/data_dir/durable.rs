@@ -29,9 +29,9 @@ const DIR_MODE: u32 = 0o755;
 /// Those of the file system. As after a crash, the file then has its old contents or its new ones.
 pub fn replace(path: &Path, temporary: &str, bytes: &[u8], mode: u32) -> Result<(), IoError> {
     let temporary = path.with_file_name(temporary);
-    ignore_missing(fs::remove_file(&temporary)).map_err(failed(IoOp::Remove, &temporary))?;
-    write_new(&temporary, bytes, mode).map_err(failed(IoOp::Write, &temporary))?;
-    change(IoOp::Rename, path, Kind::File, || fs::rename(&temporary, path))
+    ignore_missing(fs::remove_file(&temporary)).map_err(to_io_error(IoOp::Remove, &temporary))?;
+    write_new(&temporary, bytes, mode).map_err(to_io_error(IoOp::Write, &temporary))?;
+    change_entry(IoOp::Rename, path, EntryKind::File, || fs::rename(&temporary, path))
 }
 
 /// Like [`replace`], for a file `draft` that the caller has written in the same directory.
@@ -39,8 +39,8 @@ pub fn replace(path: &Path, temporary: &str, bytes: &[u8], mode: u32) -> Result<
 /// # Errors
 /// As for [`replace`].
 pub fn install(draft: &Path, path: &Path) -> Result<(), IoError> {
-    File::open(draft).and_then(|file| file.sync_all()).map_err(failed(IoOp::Sync, draft))?;
-    change(IoOp::Rename, path, Kind::File, || fs::rename(draft, path))
+    File::open(draft).and_then(|file| file.sync_all()).map_err(to_io_error(IoOp::Sync, draft))?;
+    change_entry(IoOp::Rename, path, EntryKind::File, || fs::rename(draft, path))
 }
 
 /// Stores a record of at most one sector. An existing file is overwritten in place, which is atomic and works on a
@@ -56,10 +56,10 @@ pub fn overwrite(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
         }
         file.sync_data()
     };
-    if !unsynced().contains_key(path) {
+    if !unsynced_paths().contains_key(path) {
         match File::options().write(true).open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            file => return file.and_then(write).map_err(failed(IoOp::Write, path)),
+            file => return file.and_then(write).map_err(to_io_error(IoOp::Write, path)),
         }
     }
     replace(path, &format!("{}.tmp", path.file_stem().unwrap_or_default().display()), bytes, mode)
@@ -70,7 +70,7 @@ pub fn overwrite(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
 /// # Errors
 /// Those of the file system.
 pub fn create_marker(path: &Path, text: &str) -> Result<(), IoError> {
-    create(IoOp::Write, path, Kind::File, || write_new(path, text.as_bytes(), FILE_MODE))
+    create_entry(IoOp::Write, path, EntryKind::File, || write_new(path, text.as_bytes(), FILE_MODE))
 }
 
 /// Creates `dir` with `mode`, and its missing parents. If it exists, its entry is synced, because the process that
@@ -82,7 +82,9 @@ pub fn create_dir(dir: &Path, mode: u32) -> Result<(), IoError> {
     if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         create_dirs(parent)?;
     }
-    create(IoOp::CreateDir, dir, Kind::Directory, || DirBuilder::new().mode(mode).create(dir))
+    create_entry(IoOp::CreateDir, dir, EntryKind::Directory, || {
+        DirBuilder::new().mode(mode).create(dir)
+    })
 }
 
 /// Creates `dir` and its missing parents. Unlike [`create_dir`], it does not sync an existing directory.
@@ -90,7 +92,7 @@ pub fn create_dir(dir: &Path, mode: u32) -> Result<(), IoError> {
 /// # Errors
 /// As for [`create_dir`].
 pub fn create_dirs(dir: &Path) -> Result<(), IoError> {
-    if dir.is_dir() && !unsynced().contains_key(dir) {
+    if dir.is_dir() && !unsynced_paths().contains_key(dir) {
         return Ok(());
     }
     create_dir(dir, DIR_MODE)
@@ -101,10 +103,10 @@ pub fn create_dirs(dir: &Path) -> Result<(), IoError> {
 /// # Errors
 /// Those of the file system. After a failed sync it is moved back, if possible.
 pub fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
-    let open = |path| Directory::open(parent(path)).map_err(failed(IoOp::Rename, from));
+    let open = |path| Directory::open(parent(path)).map_err(to_io_error(IoOp::Rename, from));
     let target = open(to)?;
     let source = (parent(from) != parent(to)).then(|| open(from)).transpose()?;
-    fs::rename(from, to).map_err(failed(IoOp::Rename, from))?;
+    fs::rename(from, to).map_err(to_io_error(IoOp::Rename, from))?;
     let synced = target.sync().and_then(|()| source.map_or(Ok(()), |source| source.sync()));
     synced.inspect_err(|_| drop(fs::rename(to, from)))
 }
@@ -116,7 +118,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
 pub fn remove(path: &Path) -> Result<bool, IoError> {
     let existed = path.symlink_metadata().is_ok();
     let Some(kind) = prepare_removal(path)? else { return Ok(false) };
-    change(IoOp::Remove, path, kind, || ignore_missing(kind.remove(path))).map(|()| existed)
+    change_entry(IoOp::Remove, path, kind, || ignore_missing(kind.remove(path))).map(|()| existed)
 }
 
 /// Removes the entries of `dir` whose names match, with their contents. It syncs `dir` once, even if none matches.
@@ -125,47 +127,47 @@ pub fn remove(path: &Path) -> Result<bool, IoError> {
 /// Those of the file system.
 pub fn remove_matching(dir: &Path, matches: impl Fn(&str) -> bool) -> Result<(), IoError> {
     let mut paths: Vec<PathBuf> = list(dir)?.iter().map(fs::DirEntry::path).collect();
-    paths.extend(unsynced().keys().filter(|path| parent(path) == dir).cloned());
+    paths.extend(unsynced_paths().keys().filter(|path| parent(path) == dir).cloned());
     paths.retain(|path| path.file_name().and_then(OsStr::to_str).is_some_and(&matches));
-    let directory = Directory::open(dir).map_err(failed(IoOp::Open, dir))?;
+    let directory = Directory::open(dir).map_err(to_io_error(IoOp::Open, dir))?;
     let mut removed = Vec::new();
     for path in &paths {
         let Some(kind) = prepare_removal(path)? else { continue };
         let result = match kind {
-            Kind::File => fs::remove_file(path),
-            Kind::Directory => fs::remove_dir_all(path),
+            EntryKind::File => fs::remove_file(path),
+            EntryKind::Directory => fs::remove_dir_all(path),
         };
-        ignore_missing(result).map_err(failed(IoOp::Remove, path))?;
+        ignore_missing(result).map_err(to_io_error(IoOp::Remove, path))?;
         removed.push((path.as_path(), kind));
     }
-    directory.commit(&removed)
+    directory.sync_and_record(&removed)
 }
 
 /// Syncs entries that the caller has just created in bulk, or that a killed process may have left unsynced. After an
 /// error the caller must create them again or abandon them: calling this again proves nothing.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), IoError> {
-    Directory::open(dir).map_err(failed(IoOp::SyncDir, dir))?.sync()
+    Directory::open(dir).map_err(to_io_error(IoOp::SyncDir, dir))?.sync()
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum EntryKind {
     File,
     Directory,
 }
 
-impl Kind {
+impl EntryKind {
     fn remove(self, path: &Path) -> io::Result<()> {
         match self {
-            Kind::File => fs::remove_file(path),
-            Kind::Directory => fs::remove_dir(path),
+            EntryKind::File => fs::remove_file(path),
+            EntryKind::Directory => fs::remove_dir(path),
         }
     }
 }
 
 /// The paths whose last change was followed by a failed directory sync. They belong to the process, because reopening
 /// an engine does not make them durable.
-fn unsynced() -> MutexGuard<'static, BTreeMap<PathBuf, Kind>> {
-    static PATHS: Mutex<BTreeMap<PathBuf, Kind>> = Mutex::new(BTreeMap::new());
+fn unsynced_paths() -> MutexGuard<'static, BTreeMap<PathBuf, EntryKind>> {
+    static PATHS: Mutex<BTreeMap<PathBuf, EntryKind>> = Mutex::new(BTreeMap::new());
     PATHS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -183,14 +185,14 @@ impl<'a> Directory<'a> {
 
     fn sync(&self) -> Result<(), IoError> {
         #[cfg(test)]
-        tests::injected_failure().map_err(failed(IoOp::SyncDir, self.path))?;
-        self.file.sync_all().map_err(failed(IoOp::SyncDir, self.path))
+        tests::injected_failure().map_err(to_io_error(IoOp::SyncDir, self.path))?;
+        self.file.sync_all().map_err(to_io_error(IoOp::SyncDir, self.path))
     }
 
     /// Syncs, and records the outcome for the `changed` entries.
-    fn commit(&self, changed: &[(&Path, Kind)]) -> Result<(), IoError> {
+    fn sync_and_record(&self, changed: &[(&Path, EntryKind)]) -> Result<(), IoError> {
         let synced = self.sync();
-        let mut unsynced = unsynced();
+        let mut unsynced = unsynced_paths();
         for &(path, kind) in changed {
             match synced {
                 Ok(()) => unsynced.remove(path),
@@ -202,56 +204,58 @@ impl<'a> Directory<'a> {
 }
 
 /// Changes the entry `path` with `apply`, and syncs its directory.
-fn change(
+fn change_entry(
     op: IoOp,
     path: &Path,
-    kind: Kind,
+    kind: EntryKind,
     apply: impl FnOnce() -> io::Result<()>,
 ) -> Result<(), IoError> {
-    let directory = Directory::open(parent(path)).map_err(failed(op, path))?;
-    apply().map_err(failed(op, path))?;
-    directory.commit(&[(path, kind)])
+    let directory = Directory::open(parent(path)).map_err(to_io_error(op, path))?;
+    apply().map_err(to_io_error(op, path))?;
+    directory.sync_and_record(&[(path, kind)])
 }
 
 /// Creates the entry `path` with `make`, unless it exists, and syncs its directory.
-fn create(
+fn create_entry(
     op: IoOp,
     path: &Path,
-    kind: Kind,
+    kind: EntryKind,
     make: impl FnOnce() -> io::Result<()>,
 ) -> Result<(), IoError> {
-    let directory = Directory::open(parent(path)).map_err(failed(op, path))?;
-    if unsynced().contains_key(path) {
+    let directory = Directory::open(parent(path)).map_err(to_io_error(op, path))?;
+    if unsynced_paths().contains_key(path) {
         match ignore_missing(kind.remove(path)) {
             // A directory that is in use cannot be created again.
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
-                return directory.commit(&[(path, kind)]);
+                return directory.sync_and_record(&[(path, kind)]);
             }
-            removed => removed.map_err(failed(IoOp::Remove, path))?,
+            removed => removed.map_err(to_io_error(IoOp::Remove, path))?,
         }
     }
     match make() {
         // It is never undone: an earlier call may have succeeded, and its caller relies on it.
         Err(error) if error.kind() == ErrorKind::AlreadyExists => directory.sync(),
         Err(error) => Err(IoError::new(op, path, error)),
-        Ok(()) => directory.commit(&[(path, kind)]).inspect_err(|_| drop(kind.remove(path))),
+        Ok(()) => {
+            directory.sync_and_record(&[(path, kind)]).inspect_err(|_| drop(kind.remove(path)))
+        }
     }
 }
 
 /// Returns what there is to remove at `path`. If the sync of an earlier removal failed, the entry is first created
 /// again, empty, so that the next sync has a removal to cover.
-fn prepare_removal(path: &Path) -> Result<Option<Kind>, IoError> {
+fn prepare_removal(path: &Path) -> Result<Option<EntryKind>, IoError> {
     match fs::symlink_metadata(path) {
-        Ok(found) => Ok(Some(if found.is_dir() { Kind::Directory } else { Kind::File })),
+        Ok(found) => Ok(Some(if found.is_dir() { EntryKind::Directory } else { EntryKind::File })),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            let Some(kind) = unsynced().get(path).copied() else { return Ok(None) };
+            let Some(kind) = unsynced_paths().get(path).copied() else { return Ok(None) };
             let created = match kind {
-                Kind::File => File::create_new(path).map(drop),
-                Kind::Directory => fs::create_dir(path),
+                EntryKind::File => File::create_new(path).map(drop),
+                EntryKind::Directory => fs::create_dir(path),
             };
             match created {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-                created => created.map(|()| Some(kind)).map_err(failed(IoOp::Remove, path)),
+                created => created.map(|()| Some(kind)).map_err(to_io_error(IoOp::Remove, path)),
             }
         }
         Err(error) => Err(IoError::new(IoOp::Remove, path, error)),
@@ -272,6 +276,6 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-fn failed(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> IoError {
+fn to_io_error(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> IoError {
     move |source| IoError::new(op, path, source)
 }

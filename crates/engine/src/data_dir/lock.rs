@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use corelog_io::{IoError, IoOp, found};
 use rustix::fs::{FlockOperation, OFlags, flock};
 
-use crate::data_dir::{DataDir, is_full, is_read_only};
+use crate::data_dir::{DataDir, is_disk_full, is_read_only};
 
 /// A process id has at most 10 digits; more than this is not read from a lock file.
 const PID_BYTES_MAX: u64 = 32;
@@ -49,19 +49,19 @@ pub enum LockError {
 
 impl DirLock {
     /// Locks `dir`; fails at once where it is locked.
-    pub(crate) fn take(dir: &DataDir) -> Result<DirLock, LockError> {
-        DirLock::take_with(dir, true)
+    pub(crate) fn acquire(dir: &DataDir) -> Result<DirLock, LockError> {
+        DirLock::acquire_with(dir, true)
     }
 
     /// As [`DirLock::take`]. Unless the caller `must_write`, an existing data directory may be read-only.
-    pub(crate) fn take_with(dir: &DataDir, must_write: bool) -> Result<DirLock, LockError> {
+    pub(crate) fn acquire_with(dir: &DataDir, must_write: bool) -> Result<DirLock, LockError> {
         let flags = (OFlags::DIRECTORY | OFlags::CLOEXEC).bits() as i32;
         let root = dir.root();
         let opened = OpenOptions::new().read(true).custom_flags(flags).open(root);
         let directory = opened.map_err(|source| IoError::new(IoOp::Open, root, source))?;
-        let path = dir.lock();
-        if !lock(&directory, root)? {
-            return Err(LockError::Held { dir: root.to_owned(), pid: holder(&path) });
+        let path = dir.lock_path();
+        if !try_lock(&directory, root)? {
+            return Err(LockError::Held { dir: root.to_owned(), pid: read_holder_pid(&path) });
         }
         let (file, is_writable) = match open_lock_file(&path, true) {
             Err(error) if error.is_read_only() && !must_write && is_read_only(root) => {
@@ -70,14 +70,14 @@ impl DirLock {
             opened => (Some(opened?), true),
         };
         if let Some(file) = &file
-            && !lock(file, &path)?
+            && !try_lock(file, &path)?
         {
-            return Err(LockError::Held { dir: root.to_owned(), pid: holder(&path) });
+            return Err(LockError::Held { dir: root.to_owned(), pid: read_holder_pid(&path) });
         }
         // The process id only improves an error message; a full disk must still open.
         if is_writable
-            && let Some(Err(source)) = file.as_ref().map(sign)
-            && !is_full(&source)
+            && let Some(Err(source)) = file.as_ref().map(write_pid)
+            && !is_disk_full(&source)
         {
             return Err(IoError::new(IoOp::Write, &path, source).into());
         }
@@ -104,7 +104,7 @@ fn open_lock_file(path: &Path, write: bool) -> Result<File, IoError> {
 }
 
 /// True when the lock was taken, false when another has it.
-fn lock(file: &File, path: &Path) -> Result<bool, IoError> {
+fn try_lock(file: &File, path: &Path) -> Result<bool, IoError> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(true),
         Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),
@@ -112,13 +112,13 @@ fn lock(file: &File, path: &Path) -> Result<bool, IoError> {
     }
 }
 
-fn sign(mut file: &File) -> io::Result<()> {
+fn write_pid(mut file: &File) -> io::Result<()> {
     file.set_len(0)?;
     writeln!(file, "{}", std::process::id())
 }
 
 /// The process id in a lock file, if it holds one.
-fn holder(path: &Path) -> Option<u32> {
+fn read_holder_pid(path: &Path) -> Option<u32> {
     // A pipe of that name is not waited for.
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path).ok()?;
@@ -137,66 +137,66 @@ impl From<IoError> for LockError {
 mod tests {
     use super::*;
 
-    fn locked(dir: &Path) -> Result<DirLock, LockError> {
-        DirLock::take(&DataDir::create(dir).unwrap())
+    fn lock_dir(dir: &Path) -> Result<DirLock, LockError> {
+        DirLock::acquire(&DataDir::create(dir).unwrap())
     }
 
     #[test]
-    fn the_second_is_refused_and_told_who_has_it_until_the_first_lets_go() {
+    fn a_second_lock_fails_with_the_holder_pid_until_the_first_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
-        let first = locked(dir.path()).unwrap();
-        let error = locked(dir.path()).unwrap_err();
+        let first = lock_dir(dir.path()).unwrap();
+        let error = lock_dir(dir.path()).unwrap_err();
         let here = std::process::id();
         assert!(matches!(error, LockError::Held { pid: Some(pid), .. } if pid == here), "{error}");
         assert!(error.to_string().contains(&dir.path().display().to_string()), "{error}");
         drop(first);
-        locked(dir.path()).unwrap();
+        lock_dir(dir.path()).unwrap();
         assert!(dir.path().join("LOCK").exists(), "it is never removed");
     }
 
     #[test]
-    fn descriptors_that_a_child_has_inherited_keep_nobody_out() {
+    fn inherited_descriptors_do_not_keep_a_dropped_lock_held() {
         let dir = tempfile::tempdir().unwrap();
-        let lock = locked(dir.path()).unwrap();
+        let lock = lock_dir(dir.path()).unwrap();
         // As after a fork: second descriptors of the same open file descriptions.
         let inherited =
             [lock.file.as_ref().unwrap().try_clone().unwrap(), lock.dir.try_clone().unwrap()];
-        assert!(locked(dir.path()).is_err());
+        assert!(lock_dir(dir.path()).is_err());
         drop(lock);
-        locked(dir.path()).unwrap();
+        lock_dir(dir.path()).unwrap();
         drop(inherited);
     }
 
     #[test]
-    fn deleting_the_lock_file_lets_nobody_in() {
+    fn deleting_the_lock_file_does_not_release_the_lock() {
         let dir = tempfile::tempdir().unwrap();
-        let _first = locked(dir.path()).unwrap();
+        let _first = lock_dir(dir.path()).unwrap();
         std::fs::remove_file(dir.path().join("LOCK")).unwrap();
-        let error = locked(dir.path()).unwrap_err();
+        let error = lock_dir(dir.path()).unwrap_err();
         assert!(matches!(error, LockError::Held { pid: None, .. }), "{error}");
         assert!(!dir.path().join("LOCK").exists(), "the refused one leaves nothing behind");
     }
 
     #[test]
-    fn a_tool_that_holds_only_the_file_keeps_us_out_too() {
+    fn locking_fails_while_another_tool_locks_only_the_lock_file() {
         let dir = tempfile::tempdir().unwrap();
         let tool = File::create(dir.path().join("LOCK")).unwrap();
         flock(&tool, FlockOperation::LockExclusive).unwrap();
-        assert!(matches!(locked(dir.path()), Err(LockError::Held { .. })));
+        assert!(matches!(lock_dir(dir.path()), Err(LockError::Held { .. })));
     }
 
     #[test]
-    fn what_is_no_lock_file_is_named() {
+    fn a_symlinked_lock_file_or_a_file_as_the_directory_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/etc/hostname", dir.path().join("LOCK")).unwrap();
-        let error = locked(dir.path()).unwrap_err();
+        let error = lock_dir(dir.path()).unwrap_err();
         assert!(error.to_string().contains("LOCK"), "{error}");
         std::fs::remove_file(dir.path().join("LOCK")).unwrap();
         std::fs::write(dir.path().join("LOCK"), [0xFF; 100]).unwrap();
-        let _held = locked(dir.path()).unwrap();
+        let _held = lock_dir(dir.path()).unwrap();
         let file = dir.path().join("file");
         std::fs::write(&file, b"").unwrap();
-        let error = locked(&file).unwrap_err();
+        let error = lock_dir(&file).unwrap_err();
         assert!(
             matches!(&error, LockError::Io(e) if e.source.kind() == io::ErrorKind::NotADirectory),
             "{error}"

@@ -33,11 +33,11 @@ const LOCK_FILE: &str = "LOCK";
 
 /// What a partition's directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Contents {
+pub(crate) enum DirContents {
     /// No messages and no manifest, or no directory.
-    Nothing,
+    Empty,
     /// Segments without a manifest, as an Iggy server writes them.
-    Foreign,
+    SegmentsWithoutManifest,
     /// A manifest that cannot be decoded.
     Damaged,
     /// This incarnation.
@@ -65,35 +65,35 @@ impl DataDir {
         &self.root
     }
 
-    pub(crate) fn lock(&self) -> PathBuf {
+    pub(crate) fn lock_path(&self) -> PathBuf {
         self.root.join(LOCK_FILE)
     }
 
-    pub(crate) fn clock(&self) -> PathBuf {
+    pub(crate) fn clock_path(&self) -> PathBuf {
         self.root.join("clock")
     }
 
-    pub(crate) fn catalog(&self) -> PathBuf {
+    pub(crate) fn catalog_path(&self) -> PathBuf {
         self.root.join(CATALOG_FILE)
     }
 
     /// When the catalog was last written. Every start, change and clean stop writes it.
     pub(crate) fn catalog_modified_us(&self) -> Option<u64> {
-        let modified = fs::metadata(self.catalog()).and_then(|file| file.modified()).ok()?;
+        let modified = fs::metadata(self.catalog_path()).and_then(|file| file.modified()).ok()?;
         u64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_micros()).ok()
     }
 
-    pub(crate) fn journals(&self) -> PathBuf {
+    pub(crate) fn journal_dir(&self) -> PathBuf {
         self.root.join(JOURNAL_DIR)
     }
 
-    pub(crate) fn trash(&self) -> PathBuf {
+    pub(crate) fn trash_dir(&self) -> PathBuf {
         self.root.join("trash")
     }
 
     /// Reads the manifest of a partition's directory, or lists it if there is none.
-    pub(crate) fn contents(&self, id: PartitionId) -> Result<Contents, IoError> {
-        let dir = self.partition(id);
+    pub(crate) fn contents(&self, id: PartitionId) -> Result<DirContents, IoError> {
+        let dir = self.partition_dir(id);
         let slots = read_small(&dir.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         let holds_messages = |entry: &fs::DirEntry| {
@@ -102,20 +102,23 @@ impl DataDir {
             if first > 0 || !entry.metadata().is_ok_and(|file| file.len() == 0))
         };
         Ok(match Manifest::pick(a, b) {
-            Ok(Some((manifest, _))) => Contents::Incarnation(manifest.incarnation),
-            Err(_) => Contents::Damaged,
-            Ok(None) if list(&dir)?.iter().any(holds_messages) => Contents::Foreign,
-            Ok(None) => Contents::Nothing,
+            Ok(Some((manifest, _))) => DirContents::Incarnation(manifest.incarnation),
+            Err(_) => DirContents::Damaged,
+            Ok(None) if list(&dir)?.iter().any(holds_messages) => {
+                DirContents::SegmentsWithoutManifest
+            }
+            Ok(None) => DirContents::Empty,
         })
     }
 
     /// The partitions that have a directory, whoever made it. What has no number for a name is no
     /// partition's.
     /// A directory that cannot be listed is an error in its place.
-    pub(crate) fn partitions(&self) -> (Vec<PartitionId>, Vec<IoError>) {
+    pub(crate) fn list_partitions(&self) -> (Vec<PartitionId>, Vec<IoError>) {
         let (mut found, mut errors) = (Vec::new(), Vec::new());
-        let mut ids =
-            |dir: &Path| numbers_in(dir).map_err(|error| errors.push(error)).unwrap_or_default();
+        let mut ids = |dir: &Path| {
+            numeric_subdirectories(dir).map_err(|error| errors.push(error)).unwrap_or_default()
+        };
         let streams = self.root.join("streams");
         for stream in ids(&streams) {
             let topics = streams.join(stream.to_string()).join("topics");
@@ -133,8 +136,8 @@ impl DataDir {
 
     /// Removes the directories above a partition's that are empty now. As far as it goes: they are
     /// no harm.
-    pub(crate) fn remove_empty_above(&self, id: PartitionId) {
-        let partition = self.partition(id);
+    pub(crate) fn remove_empty_parents(&self, id: PartitionId) {
+        let partition = self.partition_dir(id);
         let above = partition.ancestors().skip(1);
         for dir in above.take_while(|dir| *dir != self.root) {
             if fs::remove_dir(dir).is_err() {
@@ -144,7 +147,7 @@ impl DataDir {
     }
 
     /// The directory of a partition. Made of numbers only: no name ever becomes a path.
-    pub(crate) fn partition(&self, id: PartitionId) -> PathBuf {
+    pub(crate) fn partition_dir(&self, id: PartitionId) -> PathBuf {
         self.root.join(partition_path(id))
     }
 }
@@ -164,7 +167,7 @@ pub fn replace_file(path: &Path, temporary: &str, bytes: &[u8], mode: u32) -> io
 }
 
 /// True for a full disk or an exhausted quota.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
@@ -179,7 +182,7 @@ pub(crate) fn is_read_only(root: &Path) -> bool {
 /// The existing file with which to probe for O_DIRECT if `root` is full or read-only. A read-only
 /// directory may have no lock file.
 pub(crate) fn probe_fallback(root: &Path, error: &io::Error) -> Option<&'static str> {
-    if is_full(error) { Some(LOCK_FILE) } else { is_read_only(root).then_some(CATALOG_FILE) }
+    if is_disk_full(error) { Some(LOCK_FILE) } else { is_read_only(root).then_some(CATALOG_FILE) }
 }
 
 /// The first `max` bytes of a regular file; empty if it does not exist.
@@ -203,7 +206,7 @@ pub(crate) fn read_small(path: &Path, max: usize) -> Result<Vec<u8>, IoError> {
 }
 
 /// What a file system may keep in its top directory, often readable only by root.
-const OF_FILE_SYSTEM: [&str; 6] =
+const FILE_SYSTEM_ENTRIES: [&str; 6] =
     ["lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.user", "aquota.group"];
 
 /// The entries of `dir`, without the file system's own; none if there is no such directory.
@@ -213,7 +216,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
         !entry
             .as_ref()
             .map(fs::DirEntry::file_name)
-            .is_ok_and(|name| OF_FILE_SYSTEM.iter().any(|it| name == *it))
+            .is_ok_and(|name| FILE_SYSTEM_ENTRIES.iter().any(|it| name == *it))
     };
     match fs::read_dir(dir).and_then(|entries| entries.filter(is_listed).collect()) {
         Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),
@@ -222,7 +225,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
 }
 
 /// The directories, and links to directories, in `dir` whose names are ids.
-fn numbers_in(dir: &Path) -> Result<Vec<u32>, IoError> {
+fn numeric_subdirectories(dir: &Path) -> Result<Vec<u32>, IoError> {
     let mut numbers = Vec::new();
     for entry in list(dir)? {
         let name = entry.file_name();
@@ -243,14 +246,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_lies_where_the_reference_server_looks_for_it() {
+    fn a_partition_path_matches_the_iggy_server_layout() {
         let dir = DataDir { root: PathBuf::from("/data") };
-        let path = dir.partition(PartitionId::new(3, 14, 159));
+        let path = dir.partition_dir(PartitionId::new(3, 14, 159));
         assert_eq!(path, Path::new("/data/streams/3/topics/14/partitions/159"));
     }
 
     #[test]
-    fn missing_directories_are_created_and_a_file_in_the_way_is_named() {
+    fn create_makes_missing_parents_and_reports_a_file_that_blocks_the_path() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("a/b/c");
         assert_eq!(DataDir::create(&deep).unwrap().root(), deep);

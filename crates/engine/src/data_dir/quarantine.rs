@@ -25,17 +25,17 @@ const READ_BYTES: u64 = 1 << 20;
 const FILES_MAX: usize = 16;
 /// The distance between index entries, and the number of them above which all are dropped.
 const INDEX_STEP: u64 = 16 << 10;
-const INDEXED_MAX: usize = 2 << 20;
-const HEADER: u64 = BATCH_HEADER_LEN as u64;
-const FRAME_HEADER: u64 = FRAME_HEADER_LEN as u64;
+const INDEX_ENTRIES_MAX: usize = 2 << 20;
+const BATCH_HEADER_BYTES: u64 = BATCH_HEADER_LEN as u64;
+const FRAME_HEADER_BYTES: u64 = FRAME_HEADER_LEN as u64;
 
 /// The quarantines of a data directory. For `corelog-cluster`; not a stable API.
 #[derive(Debug)]
 pub struct Quarantine {
     root: PathBuf,
     /// So that each version of a file is searched once.
-    runs: HashMap<(PathBuf, SystemTime), Vec<Run>>,
-    indexed: usize,
+    runs: HashMap<(PathBuf, SystemTime), Vec<BatchRun>>,
+    index_entries: usize,
 }
 
 /// A file in a partition's quarantine.
@@ -47,7 +47,7 @@ struct QuarantinedFile {
 
 /// Sound batches whose offsets and positions are consecutive.
 #[derive(Debug, Default)]
-struct Run {
+struct BatchRun {
     /// The base offsets and positions of the first and of some others.
     index: Vec<(u64, u64)>,
     /// The offset and the position after the last.
@@ -57,7 +57,7 @@ struct Run {
 impl Quarantine {
     /// `root` is the data directory.
     pub fn new(root: &Path) -> Quarantine {
-        Quarantine { root: root.to_owned(), runs: HashMap::new(), indexed: 0 }
+        Quarantine { root: root.to_owned(), runs: HashMap::new(), index_entries: 0 }
     }
 
     /// True if the partition's quarantine is known to hold no part of a segment.
@@ -83,7 +83,7 @@ impl Quarantine {
         mut visit: impl FnMut(&[u8], &Batch<'_>),
     ) -> io::Result<()> {
         self.files(id, None)?.iter().try_for_each(|file| {
-            Reader::open(&file.path)?.scan(id, |_, before, batch| visit(before, batch))
+            QuarantineReader::open(&file.path)?.scan(id, |_, before, batch| visit(before, batch))
         })
     }
 
@@ -96,7 +96,7 @@ impl Quarantine {
         proof: (u64, u64),
         report: impl Fn(&Path, &io::Error),
     ) -> Bytes {
-        if self.indexed > INDEXED_MAX {
+        if self.index_entries > INDEX_ENTRIES_MAX {
             *self = Quarantine::new(&self.root);
         }
         let files = self
@@ -123,7 +123,7 @@ impl Quarantine {
         offset: u64,
         (end, timestamp): (u64, u64),
     ) -> io::Result<Option<(u64, Vec<u8>)>> {
-        let reader = Reader::open(path)?;
+        let reader = QuarantineReader::open(path)?;
         let key = (path.to_owned(), reader.file.metadata()?.modified()?);
         if !self.runs.contains_key(&key) {
             // After an error, the runs before it stay usable.
@@ -134,13 +134,13 @@ impl Quarantine {
                 let mut run = runs.pop_if(|run| run.end == start).unwrap_or_default();
                 if run.index.last().is_none_or(|last| at - last.1 >= INDEX_STEP) {
                     run.index.push(start);
-                    self.indexed += 1;
+                    self.index_entries += 1;
                 }
                 run.end = (header.end_offset().unwrap_or(u64::MAX), at + header.batch_length);
                 runs.push(run);
             })?;
         }
-        let may_prove = |run: &&Run| offset.max(run.index[0].0) < end && end <= run.end.0;
+        let may_prove = |run: &&BatchRun| offset.max(run.index[0].0) < end && end <= run.end.0;
         for run in self.runs[&key].iter().filter(may_prove) {
             let (last_at, last) = reader.seek(run, end - 1)?;
             if (last.end_offset(), last.base_timestamp) == (Some(end), timestamp) {
@@ -179,18 +179,22 @@ impl Quarantine {
 }
 
 /// One quarantined file. Its offsets are unknown, and it may begin with damage.
-struct Reader {
+struct QuarantineReader {
     file: File,
     len: u64,
     budget: RefCell<SearchBudget>,
 }
 
-impl Reader {
-    fn open(path: &Path) -> io::Result<Reader> {
+impl QuarantineReader {
+    fn open(path: &Path) -> io::Result<QuarantineReader> {
         let file = File::open(path)?;
         let len = file.metadata()?.len();
         // A false header can state the longest length, however short the file is.
-        Ok(Reader { file, len, budget: SearchBudget::of_file(len + 4 * BATCH_BYTES_MAX).into() })
+        Ok(QuarantineReader {
+            file,
+            len,
+            budget: SearchBudget::of_file(len + 4 * BATCH_BYTES_MAX).into(),
+        })
     }
 
     /// Visits each sound batch with its position and the bytes before it. Gives up after too many false headers.
@@ -202,7 +206,7 @@ impl Reader {
         let mut at = 0;
         while at < self.len && !self.budget.borrow().is_used_up() {
             let header = self.header(at)?.filter(|it| it.partition_id == u64::from(id.partition));
-            let (len, lead) = (header.map_or(0, |it| it.batch_length), at.min(FRAME_HEADER));
+            let (len, lead) = (header.map_or(0, |it| it.batch_length), at.min(FRAME_HEADER_BYTES));
             let bytes = self.read(at - lead, lead + len)?;
             let (before, bytes) = bytes.split_at(lead as usize);
             if let Ok(batch) = UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify_stored)
@@ -210,7 +214,7 @@ impl Reader {
                 visit(at, before, &batch);
                 at += len;
             } else {
-                at = self.after_damage(at, header)?;
+                at = self.skip_damage(at, header)?;
             }
         }
         Ok(())
@@ -218,7 +222,7 @@ impl Reader {
 
     /// Prefers the damaged batch's header and sound frames to a search, because a payload may contain batches.
     /// `Walk` does the same, but needs the first and last offset.
-    fn after_damage(&self, at: u64, header: Option<BatchHeader>) -> io::Result<u64> {
+    fn skip_damage(&self, at: u64, header: Option<BatchHeader>) -> io::Result<u64> {
         if let Some(header) = header
             && let Some(next) = self.header(at + header.batch_length)?
             && header.end_offset() == Some(next.base_offset)
@@ -228,16 +232,16 @@ impl Reader {
         let frames = skip_sound_frames(self.len - at, |from, len| self.read(at + from, len))?;
         let mut from = at + frames.map_or(1, |(end, _)| end);
         while from < self.len {
-            if let Some((found, _)) = next_any_header(&self.read(from, 16 * HEADER)?) {
+            if let Some((found, _)) = next_any_header(&self.read(from, 16 * BATCH_HEADER_BYTES)?) {
                 return Ok(from + found as u64);
             }
-            from += 15 * HEADER;
+            from += 15 * BATCH_HEADER_BYTES;
         }
         Ok(from)
     }
 
     /// The position and header of the first batch of `run` that ends after `offset`.
-    fn seek(&self, run: &Run, offset: u64) -> io::Result<(u64, BatchHeader)> {
+    fn seek(&self, run: &BatchRun, offset: u64) -> io::Result<(u64, BatchHeader)> {
         let mut at = run.index[run.index.partition_point(|it| it.0 <= offset).saturating_sub(1)].1;
         loop {
             let header = self.header(at)?.ok_or(io::ErrorKind::InvalidData)?;
@@ -249,7 +253,7 @@ impl Reader {
     }
 
     fn header(&self, at: u64) -> io::Result<Option<BatchHeader>> {
-        Ok(BatchHeader::parse_any(&self.read(at, HEADER)?).ok())
+        Ok(BatchHeader::parse_any(&self.read(at, BATCH_HEADER_BYTES)?).ok())
     }
 
     /// Pads with zeros, because a copy lacks its trailing ones.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::list;
 
-const SEARCH_EVERY: Duration = Duration::from_secs(30);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// The levels from `streams` down to a partition's directory.
 const PARTITION_DEPTH: usize = 5;
 
@@ -25,35 +25,39 @@ pub struct Volume {
 
 /// The file systems that hold partitions. For Corelog's own crates; not a stable API.
 pub struct Volumes {
-    data: Vec<PathBuf>,
-    others: Vec<PathBuf>,
+    data_dirs: Vec<PathBuf>,
+    other_dirs: Vec<PathBuf>,
     /// One directory per device.
-    found: BTreeMap<u64, PathBuf>,
-    searched: Option<Instant>,
+    dirs_by_device: BTreeMap<u64, PathBuf>,
+    last_scan: Option<Instant>,
 }
 
 impl Volumes {
     /// For the partitions of these `data` directories, and for the `others` themselves.
-    pub fn new(data: Vec<PathBuf>, others: Vec<PathBuf>) -> Volumes {
-        Volumes { data, others, found: BTreeMap::new(), searched: None }
+    pub fn new(data_dirs: Vec<PathBuf>, other_dirs: Vec<PathBuf>) -> Volumes {
+        Volumes { data_dirs, other_dirs, dirs_by_device: BTreeMap::new(), last_scan: None }
     }
 
     /// Measures each file system that reports a size. Blocks.
     pub fn measure(&mut self) -> Vec<Volume> {
-        let is_due = self.searched.is_none_or(|at| at.elapsed() > SEARCH_EVERY);
-        if is_due || self.found.iter().any(|(known, dir)| device(dir) != Some(*known)) {
-            (self.found, self.searched) = (BTreeMap::new(), Some(Instant::now()));
-            self.others.iter().for_each(|dir| search(dir, 0, &mut self.found));
-            for data in &self.data {
+        let is_due = self.last_scan.is_none_or(|at| at.elapsed() > RESCAN_INTERVAL);
+        if is_due || self.dirs_by_device.iter().any(|(known, dir)| device(dir) != Some(*known)) {
+            (self.dirs_by_device, self.last_scan) = (BTreeMap::new(), Some(Instant::now()));
+            self.other_dirs.iter().for_each(|dir| find_devices(dir, 0, &mut self.dirs_by_device));
+            for data in &self.data_dirs {
                 match data.join("streams") {
                     streams if streams.exists() => {
-                        search(&streams, PARTITION_DEPTH, &mut self.found)
+                        find_devices(&streams, PARTITION_DEPTH, &mut self.dirs_by_device)
                     }
-                    _ => search(data, 0, &mut self.found),
+                    _ => find_devices(data, 0, &mut self.dirs_by_device),
                 }
             }
         }
-        self.found.values().flat_map(|dir| measure(dir)).filter(|it| it.total_bytes > 0).collect()
+        self.dirs_by_device
+            .values()
+            .flat_map(|dir| measure(dir))
+            .filter(|it| it.total_bytes > 0)
+            .collect()
     }
 }
 
@@ -71,7 +75,7 @@ fn device(dir: &Path) -> Option<u64> {
     dir.metadata().ok().filter(|it| it.is_dir()).map(|it| it.dev())
 }
 
-fn search(dir: &Path, depth: usize, found: &mut BTreeMap<u64, PathBuf>) {
+fn find_devices(dir: &Path, depth: usize, found: &mut BTreeMap<u64, PathBuf>) {
     let Some(device) = device(dir) else { return };
     found.entry(device).or_insert_with(|| dir.to_owned());
     let Some(depth) = depth.checked_sub(1) else { return };
@@ -79,7 +83,7 @@ fn search(dir: &Path, depth: usize, found: &mut BTreeMap<u64, PathBuf>) {
         |name: &str| matches!(name, "topics" | "partitions") || name.parse::<u32>().is_ok();
     for entry in list(dir).unwrap_or_default() {
         if entry.file_name().to_str().is_some_and(is_ours) {
-            search(&entry.path(), depth, found);
+            find_devices(&entry.path(), depth, found);
         }
     }
 }

@@ -12,9 +12,9 @@
 //! | `seats` | the lock around each group, and the limits on all groups |
 
 mod error;
-mod flight;
 mod group;
-mod seats;
+mod membership;
+mod progress;
 mod slot;
 
 use std::fmt;
@@ -23,8 +23,8 @@ use corelog_shard::PartitionId;
 use corelog_storage::ConsumerKey;
 
 pub use error::{GroupError, GroupOffsetError, GroupPollError};
-pub(crate) use group::Turn;
-pub(crate) use seats::{GroupLimits, Roster, Seats};
+pub(crate) use group::OwnershipEpoch;
+pub(crate) use membership::{GroupLimits, MembershipRegistry, Roster};
 pub(crate) use slot::PartitionSlot;
 
 /// A consumer group's address.

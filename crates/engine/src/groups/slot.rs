@@ -9,18 +9,18 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use super::flight::{Flight, Stored};
-use super::group::{Group, Stable};
-use super::{ClientId, GroupError, GroupId, Member, Roster, Turn};
+use super::group::{Group, StablePartition};
+use super::progress::{PartitionProgress, StoredOffsetState};
+use super::{ClientId, GroupError, GroupId, Member, OwnershipEpoch, Roster};
 
 /// Slots in one thread's cache; it starts over beyond that.
-const CACHED_MAX: usize = 1 << 14;
+const CACHED_SLOTS_MAX: usize = 1 << 14;
 
 /// The identity of a catalog, a group in it, and a partition.
-type Key = (usize, GroupId, u32);
+type SlotCacheKey = (usize, GroupId, u32);
 
 thread_local! {
-    static CACHE: RefCell<HashMap<Key, Weak<PartitionSlot>>> = RefCell::default();
+    static CACHE: RefCell<HashMap<SlotCacheKey, Weak<PartitionSlot>>> = RefCell::default();
 }
 
 /// One partition of one group. Its methods match those of [`Roster`].
@@ -29,7 +29,7 @@ pub(crate) struct PartitionSlot {
     roster: Weak<Roster>,
     group: GroupId,
     partition: u32,
-    state: Mutex<Option<Stable>>,
+    state: Mutex<Option<StablePartition>>,
 }
 
 impl PartitionSlot {
@@ -37,7 +37,7 @@ impl PartitionSlot {
         roster: &Arc<Roster>,
         group: GroupId,
         partition: u32,
-        state: Option<Stable>,
+        state: Option<StablePartition>,
     ) -> Arc<PartitionSlot> {
         let (roster, state) = (Arc::downgrade(roster), Mutex::new(state));
         Arc::new(PartitionSlot { roster, group, partition, state })
@@ -45,7 +45,7 @@ impl PartitionSlot {
 
     /// The slot from this thread's cache if it is still current, and otherwise from `find`.
     pub(crate) fn cached<E>(
-        key: Key,
+        key: SlotCacheKey,
         find: impl FnOnce() -> Result<Arc<PartitionSlot>, E>,
     ) -> Result<Arc<PartitionSlot>, E> {
         // The cache may be gone if the thread is exiting.
@@ -58,7 +58,7 @@ impl PartitionSlot {
         let slot = find()?;
         let _ = CACHE.try_with(|cache| {
             let mut cache = cache.borrow_mut();
-            if cache.len() >= CACHED_MAX {
+            if cache.len() >= CACHED_SLOTS_MAX {
                 cache.clear();
             }
             cache.insert(key, Arc::downgrade(&slot));
@@ -66,59 +66,71 @@ impl PartitionSlot {
         Ok(slot)
     }
 
-    pub(super) fn empty_into(&self, group: &mut Group) {
+    pub(super) fn check_in_to(&self, group: &mut Group) {
         if let Some(state) = self.lock().take() {
             group.check_in(self.partition, &state);
         }
     }
 
-    pub(crate) fn begin_poll(&self, client: ClientId) -> Result<(Turn, bool), GroupError> {
-        let begun = self.if_owner(client, |state| (state.turn, state.flight.begin_poll()));
-        begun.map_or_else(|| self.roster(client)?.begin_poll(client, self.partition), Ok)
+    pub(crate) fn begin_poll(
+        &self,
+        client: ClientId,
+    ) -> Result<(OwnershipEpoch, bool), GroupError> {
+        let result =
+            self.with_state_if_owner(client, |state| (state.epoch, state.progress.begin_poll()));
+        result.map_or_else(|| self.roster(client)?.begin_poll(client, self.partition), Ok)
     }
 
-    pub(crate) fn learn(&self, turn: Turn, stored: Option<u64>) {
-        if !self.if_in_turn(turn, |flight| flight.learn(stored))
+    pub(crate) fn record_offset_lookup(&self, epoch: OwnershipEpoch, stored: Option<u64>) {
+        if !self.update_if_epoch_matches(epoch, |progress| progress.record_offset_lookup(stored))
             && let Some(roster) = self.roster.upgrade()
         {
-            roster.learn(self.partition, turn, stored);
+            roster.record_offset_lookup(self.partition, epoch, stored);
         }
     }
 
     pub(crate) fn end_poll(
         &self,
         client: ClientId,
-        turn: Turn,
+        epoch: OwnershipEpoch,
         last: Option<u64>,
         has_stored: bool,
     ) -> Result<(), GroupError> {
-        match self.if_in_turn(turn, |flight| flight.end_poll(last, has_stored)) {
+        match self.update_if_epoch_matches(epoch, |progress| progress.end_poll(last, has_stored)) {
             true => Ok(()),
-            false => self.roster(client)?.end_poll(client, self.partition, turn, last, has_stored),
+            false => self.roster(client)?.end_poll(client, self.partition, epoch, last, has_stored),
         }
     }
 
-    pub(crate) fn begin_store(&self, client: ClientId) -> Result<Turn, GroupError> {
-        let begun = self.if_owner(client, |state| state.turn);
-        begun.map_or_else(|| self.roster(client)?.begin_store(client, self.partition), Ok)
+    pub(crate) fn begin_store(&self, client: ClientId) -> Result<OwnershipEpoch, GroupError> {
+        let result = self.with_state_if_owner(client, |state| state.epoch);
+        result.map_or_else(|| self.roster(client)?.begin_store(client, self.partition), Ok)
     }
 
-    pub(crate) fn end_store(&self, turn: Turn, stored: Option<Option<u64>>) {
-        let known = stored.map_or(Stored::Unknown, Stored::from);
-        if !self.if_in_turn(turn, |flight| flight.set_stored(known))
+    pub(crate) fn end_store(&self, epoch: OwnershipEpoch, stored: Option<Option<u64>>) {
+        let known = stored.map_or(StoredOffsetState::Unknown, StoredOffsetState::from);
+        if !self.update_if_epoch_matches(epoch, |progress| progress.set_stored(known))
             && let Some(roster) = self.roster.upgrade()
         {
-            roster.end_store(self.partition, turn, stored);
+            roster.end_store(self.partition, epoch, stored);
         }
     }
 
-    fn if_owner<T>(&self, client: ClientId, then: impl FnOnce(&mut Stable) -> T) -> Option<T> {
+    fn with_state_if_owner<T>(
+        &self,
+        client: ClientId,
+        then: impl FnOnce(&mut StablePartition) -> T,
+    ) -> Option<T> {
         self.lock().as_mut().filter(|state| state.owner == client).map(then)
     }
 
-    fn if_in_turn(&self, turn: Turn, then: impl FnOnce(&mut Flight)) -> bool {
+    fn update_if_epoch_matches(
+        &self,
+        epoch: OwnershipEpoch,
+        then: impl FnOnce(&mut PartitionProgress),
+    ) -> bool {
         let mut state = self.lock();
-        state.as_mut().filter(|it| it.turn == turn).map(|it| then(&mut it.flight)).is_some()
+        state.as_mut().filter(|it| it.epoch == epoch).map(|it| then(&mut it.progress)).is_some()
     }
 
     /// A group that is gone has no members.
@@ -126,7 +138,7 @@ impl PartitionSlot {
         self.roster.upgrade().ok_or(GroupError::NotMember(Member { group: self.group, client }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Stable>> {
+    fn lock(&self) -> MutexGuard<'_, Option<StablePartition>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -136,14 +148,14 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::groups::seats::LOCKS;
-    use crate::groups::{GroupLimits, Seats};
+    use crate::groups::membership::LOCKS;
+    use crate::groups::{GroupLimits, MembershipRegistry};
 
     const GROUP: GroupId = GroupId::new(0, 0, 0);
 
     fn roster() -> Arc<Roster> {
-        let limits = GroupLimits { patience: Duration::MAX, ..GroupLimits::default() };
-        Roster::new(GROUP, 4, &Arc::new(Seats::new(limits)))
+        let limits = GroupLimits { reassignment_timeout: Duration::MAX, ..GroupLimits::default() };
+        Roster::new(GROUP, 4, &Arc::new(MembershipRegistry::new(limits)))
     }
 
     fn slot(roster: &Arc<Roster>, partition: u32) -> Arc<PartitionSlot> {
@@ -158,16 +170,16 @@ mod tests {
         LOCKS.set(0);
         for number in 0..100 {
             let slot = slot(&roster, number % 4);
-            let (turn, _) = slot.begin_poll(client).unwrap();
-            slot.learn(turn, None);
-            slot.end_poll(client, turn, Some(7), false).unwrap();
+            let (epoch, _) = slot.begin_poll(client).unwrap();
+            slot.record_offset_lookup(epoch, None);
+            slot.end_poll(client, epoch, Some(7), false).unwrap();
             slot.end_store(slot.begin_store(client).unwrap(), Some(Some(7)));
         }
         assert_eq!(LOCKS.get(), 4);
     }
 
     #[test]
-    fn a_group_behaves_the_same_with_and_without_slots() {
+    fn a_group_behaves_the_same_with_and_without_the_fast_path() {
         for seed in 0..200 {
             let (mut rng, fast, plain) = (fastrand::Rng::with_seed(seed), roster(), roster());
             let (mut polls, mut stores) = (Vec::new(), Vec::new());
@@ -177,31 +189,31 @@ mod tests {
                 match rng.u32(..40) {
                     0..3 => assert_eq!(fast.join(client), plain.join(client)),
                     3 => assert_eq!(fast.leave(client), plain.leave(client)),
-                    4 if flag => [&fast, &plain].iter().for_each(|it| it.purged(partition)),
+                    4 if flag => [&fast, &plain].iter().for_each(|it| it.on_purge(partition)),
                     4 => [&fast, &plain].iter().for_each(|it| it.set_partitions(partition + 2)),
                     5..18 => {
                         let slot = slot(&fast, partition);
-                        let begun = slot.begin_poll(client);
-                        assert_eq!(begun, plain.begin_poll(client, partition), "{seed}");
-                        polls.extend(begun.map(|(turn, _)| (slot, client, turn)));
+                        let result = slot.begin_poll(client);
+                        assert_eq!(result, plain.begin_poll(client, partition), "{seed}");
+                        polls.extend(result.map(|(epoch, _)| (slot, client, epoch)));
                     }
                     18..26 => {
                         let slot = slot(&fast, partition);
-                        let begun = slot.begin_store(client);
-                        assert_eq!(begun, plain.begin_store(client, partition), "{seed}");
-                        stores.extend(begun.map(|turn| (slot, turn)));
+                        let result = slot.begin_store(client);
+                        assert_eq!(result, plain.begin_store(client, partition), "{seed}");
+                        stores.extend(result.map(|epoch| (slot, epoch)));
                     }
                     26..34 => {
-                        let Some((slot, client, turn)) = polls.pop() else { continue };
-                        slot.learn(turn, None);
-                        plain.learn(slot.partition, turn, None);
-                        let expected = plain.end_poll(client, slot.partition, turn, offset, flag);
-                        assert_eq!(slot.end_poll(client, turn, offset, flag), expected, "{seed}");
+                        let Some((slot, client, epoch)) = polls.pop() else { continue };
+                        slot.record_offset_lookup(epoch, None);
+                        plain.record_offset_lookup(slot.partition, epoch, None);
+                        let expected = plain.end_poll(client, slot.partition, epoch, offset, flag);
+                        assert_eq!(slot.end_poll(client, epoch, offset, flag), expected, "{seed}");
                     }
                     _ => {
-                        let Some((slot, turn)) = stores.pop() else { continue };
-                        slot.end_store(turn, flag.then_some(offset));
-                        plain.end_store(slot.partition, turn, flag.then_some(offset));
+                        let Some((slot, epoch)) = stores.pop() else { continue };
+                        slot.end_store(epoch, flag.then_some(offset));
+                        plain.end_store(slot.partition, epoch, flag.then_some(offset));
                     }
                 }
                 assert_eq!(fast.details(), plain.details(), "{seed}");

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::jobs::guests::Job;
+use crate::jobs::user_tasks::Job;
 
 /// Why a task did not run to completion on a shard.
 #[derive(Debug, thiserror::Error)]
@@ -31,63 +31,63 @@ pub enum RunError {
 
 /// Where code on a shard answers. Code and door share it: an executor that dies never drops the code,
 /// and whoever waits for the answer is to hear of it all the same.
-pub(crate) struct Answer<T> {
-    done: Mutex<Option<oneshot::Sender<T>>>,
+pub(crate) struct ReplySlot<T> {
+    sender: Mutex<Option<oneshot::Sender<T>>>,
 }
 
 /// An answer that will not come.
-pub(crate) trait GiveUp: Send + Sync {
+pub(crate) trait CancelReply: Send + Sync {
     /// Tells whoever waits, if the answer was not given.
-    fn give_up(&self);
+    fn cancel(&self);
 }
 
-impl<T> Answer<T> {
-    pub(crate) fn new(done: oneshot::Sender<T>) -> Arc<Answer<T>> {
-        Arc::new(Answer { done: Mutex::new(Some(done)) })
+impl<T> ReplySlot<T> {
+    pub(crate) fn new(sender: oneshot::Sender<T>) -> Arc<ReplySlot<T>> {
+        Arc::new(ReplySlot { sender: Mutex::new(Some(sender)) })
     }
 
-    fn send(&self, answer: T) {
-        if let Some(done) = self.take() {
+    fn send(&self, reply: T) {
+        if let Some(sender) = self.take_sender() {
             // Nobody waits any more where this fails.
-            let _ = done.send(answer);
+            let _ = sender.send(reply);
         }
     }
 
-    fn take(&self) -> Option<oneshot::Sender<T>> {
-        self.done.lock().unwrap_or_else(PoisonError::into_inner).take()
+    fn take_sender(&self) -> Option<oneshot::Sender<T>> {
+        self.sender.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
-impl<T: Send> GiveUp for Answer<T> {
-    fn give_up(&self) {
-        drop(self.take());
+impl<T: Send> CancelReply for ReplySlot<T> {
+    fn cancel(&self) {
+        drop(self.take_sender());
     }
 }
 
 /// `code`, which answers at `answer`, or drops it.
 pub(crate) fn job<C, T, F>(
     code: impl FnOnce(C) -> F + Send + 'static,
-    answer: &Arc<Answer<Result<T, RunError>>>,
+    reply: &Arc<ReplySlot<Result<T, RunError>>>,
 ) -> Job<C>
 where
     C: 'static,
     T: Send + 'static,
     F: Future<Output = T> + 'static,
 {
-    let answer = Arc::clone(answer);
+    let reply = Arc::clone(reply);
     Box::new(move |context| {
         Box::pin(async move {
-            let made = catch_unwind(AssertUnwindSafe(|| code(context)));
-            let result = match made {
-                Ok(future) => caught(future).await,
+            let created = catch_unwind(AssertUnwindSafe(|| code(context)));
+            let result = match created {
+                Ok(future) => catch_panic(future).await,
                 Err(_) => Err(RunError::Panicked),
             };
-            answer.send(result);
+            reply.send(result);
         })
     })
 }
 
 /// Runs an embedder's task, and turns its panic into an error.
-pub(crate) fn caught<F: Future>(task: F) -> impl Future<Output = Result<F::Output, RunError>> {
+pub(crate) fn catch_panic<F: Future>(task: F) -> impl Future<Output = Result<F::Output, RunError>> {
     corelog_io::task::caught(Box::pin(task), |_| RunError::Panicked)
 }

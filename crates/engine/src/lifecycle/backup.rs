@@ -22,15 +22,17 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Client, ControlError, PartitionId, Unavailable};
 use corelog_storage::{AppendError, LogError, MANIFEST_FILE, Snapshot};
 
-use self::remote::Download;
-use super::copy::{Copier, failed, write};
+use self::remote::PartitionDownload;
+use super::copy::{Copier, to_io_error, write_new_file};
 use super::error::OpenError;
 use super::tier::owner_file;
 use super::tier::settings::Tier;
-use crate::catalog::{CatalogCopy, CatalogError, Entry, Jobs, Model, NotTaken};
+use crate::catalog::{
+    CatalogCopy, CatalogError, CatalogJobQueue, CatalogModel, CatalogQueueError, PartitionEntry,
+};
 use crate::data_dir::{DataDir, create_dirs, durable, list, sync_dir};
-use crate::lifecycle::reconcile::Works;
-use crate::limits::BUSY_WAIT;
+use crate::lifecycle::reconcile::Reconciler;
+use crate::limits::BUSY_RETRY_DELAY;
 
 /// Partitions that flush at a time.
 const SNAPSHOTS_IN_FLIGHT: usize = 64;
@@ -59,7 +61,7 @@ pub struct BackupReport {
 }
 
 /// What a backup does with evicted segments.
-pub(crate) enum Evicted {
+pub(crate) enum EvictedSegments {
     Omit,
     Download(Option<Box<Tier>>),
 }
@@ -149,55 +151,56 @@ pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
 
 /// Copies `from` to `to`. The caller keeps partitions from being deleted meanwhile.
 pub(crate) fn back_up(
-    works: &Works,
+    reconciler: &Reconciler,
     to: &Path,
     client: &Client,
-    jobs: &Jobs,
-    evicted: &Evicted,
+    jobs: &CatalogJobQueue,
+    evicted: &EvictedSegments,
     expected: &Expected,
 ) -> Result<BackupReport, BackupError> {
-    let from = works.dir();
-    let to = prepare(from, to)?;
-    let catalog = catalog(jobs)?;
+    let from = reconciler.dir();
+    let to = create_destination(from, to)?;
+    let catalog = copy_catalog(jobs)?;
     // All at the start, so that the partitions are of nearly one moment.
     let mut snapshots = Vec::with_capacity(catalog.partitions.len());
     for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT) {
-        snapshots.extend(take_snapshots(client, entries, |entry| is_unused(works, jobs, entry))?);
+        snapshots
+            .extend(take_snapshots(client, entries, |entry| is_unused(reconciler, jobs, entry))?);
     }
     let is_closed = || jobs.is_closed();
     let mut copier = Copier::new(&is_closed);
     let (mut downloaded_bytes, mut omitted_messages, mut omitted_bytes) = (0, 0, 0);
     let mut shortfall = Shortfall { missing: Vec::new(), warning: expected.warning.clone() };
-    let copy = |(entry, snapshot): (&Entry, Option<Snapshot>)| -> Result<(), BackupError> {
-        let (from, to) = (from.partition(entry.id), to.partition(entry.id));
+    let copy = |(entry, snapshot): (&PartitionEntry, Option<Snapshot>)| -> Result<(), BackupError> {
+        let (from, to) = (from.partition_dir(entry.id), to.partition_dir(entry.id));
         let committed = expected.committed.get(&entry.incarnation).cloned().unwrap_or_default();
         let Some(mut snapshot) = snapshot else {
             shortfall.missing.extend((!committed.is_empty()).then_some((entry.id, committed)));
-            return Ok(create_empty(entry.incarnation, &to)?);
+            return Ok(create_empty_partition(entry.incarnation, &to)?);
         };
         snapshot.set_committed(&committed);
-        if let Evicted::Download(tier) = evicted {
+        if let EvictedSegments::Download(tier) = evicted {
             let store = tier.as_ref().map(|tier| &*tier.store);
-            let download = Download { store, entry, to: &to, is_closed: &is_closed };
+            let download = PartitionDownload { store, entry, to: &to, is_closed: &is_closed };
             downloaded_bytes += download.run(&mut snapshot, &from, &mut copier)?;
         }
         shortfall.missing.extend(snapshot.missing().into_iter().map(|it| (entry.id, it)));
-        let (messages, bytes) = remote::omitted(&snapshot);
+        let (messages, bytes) = remote::count_omitted(&snapshot);
         omitted_messages += messages;
         omitted_bytes += bytes;
-        Ok(copier.partition(&snapshot, &entry.follow.groups, &from, &to)?)
+        Ok(copier.copy_partition(&snapshot, &entry.topic_state.groups, &from, &to)?)
     };
     let copied = catalog.partitions.iter().zip(snapshots).try_for_each(copy);
-    let copied = copied.and_then(|()| Ok(other_files(&mut copier, from, &to)?));
+    let copied = copied.and_then(|()| Ok(copy_top_level_files(&mut copier, from, &to)?));
     // Once this engine is closed, another one may change the files.
     if is_closed() {
         return Err(BackupError::Closed);
     }
     copied?;
-    if matches!(evicted, Evicted::Omit) {
+    if matches!(evicted, EvictedSegments::Omit) {
         owner_file::disown(from, &to)?;
     }
-    catalog.write(&to.catalog())?;
+    catalog.write(&to.catalog_path())?;
     let marker = to.root().join(INCOMPLETE_BACKUP_FILE);
     if shortfall != Shortfall::default() {
         sync_dir(to.root())?;
@@ -216,12 +219,12 @@ pub(crate) fn back_up(
 }
 
 /// Creates the destination and marks it as incomplete.
-fn prepare(from: &DataDir, to: &Path) -> Result<DataDir, BackupError> {
-    let path = std::path::absolute(to).map_err(failed(IoOp::CreateDir, to))?;
-    let (target, root) = (resolved(&path), resolved(from.root()));
+fn create_destination(from: &DataDir, to: &Path) -> Result<DataDir, BackupError> {
+    let path = std::path::absolute(to).map_err(to_io_error(IoOp::CreateDir, to))?;
+    let (target, root) = (resolve_symlinks(&path), resolve_symlinks(from.root()));
     if ["streams", "trash", JOURNAL_DIR]
         .iter()
-        .any(|own| target.starts_with(resolved(&root.join(own))))
+        .any(|own| target.starts_with(resolve_symlinks(&root.join(own))))
     {
         return Err(BackupError::InsideData { path });
     }
@@ -230,66 +233,71 @@ fn prepare(from: &DataDir, to: &Path) -> Result<DataDir, BackupError> {
     }
     let is_new = !path.exists();
     let to = DataDir::create(&path)?;
-    write(&to.root().join(INCOMPLETE_BACKUP_FILE), MARKER_TEXT.as_bytes())?;
+    write_new_file(&to.root().join(INCOMPLETE_BACKUP_FILE), MARKER_TEXT.as_bytes())?;
     if let (true, Ok(source)) = (is_new, fs::metadata(from.root())) {
         // As private as the source, if the file system has permissions.
         let _ = fs::set_permissions(to.root(), source.permissions());
     }
     sync_dir(to.root())?;
-    durable::create_marker(&to.catalog(), MARKER_TEXT)?;
+    durable::create_marker(&to.catalog_path(), MARKER_TEXT)?;
     Ok(to)
 }
 
 /// `path` with the links of its existing part followed.
-fn resolved(path: &Path) -> PathBuf {
+fn resolve_symlinks(path: &Path) -> PathBuf {
     let resolve = |part: &Path| Some(part.canonicalize().ok()?.join(path.strip_prefix(part).ok()?));
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
 /// The catalog between two changes, when every partition in it has been opened.
-pub(super) fn catalog(jobs: &Jobs) -> Result<CatalogCopy, BackupError> {
-    read_model(jobs, CatalogCopy::of)
+pub(super) fn copy_catalog(jobs: &CatalogJobQueue) -> Result<CatalogCopy, BackupError> {
+    read_model(jobs, CatalogCopy::from_model)
 }
 
 fn read_model<T: Send + 'static>(
-    jobs: &Jobs,
-    read: impl Fn(&Model) -> T + Copy + Send + 'static,
+    jobs: &CatalogJobQueue,
+    read: impl Fn(&CatalogModel) -> T + Copy + Send + 'static,
 ) -> Result<T, BackupError> {
     loop {
         let (done, copy) = mpsc::channel();
-        match jobs.run(move |desk| drop(done.send(read(&desk.model())))) {
+        match jobs.submit(move |writer| drop(done.send(read(&writer.model())))) {
             Ok(()) => return copy.recv().map_err(|_| BackupError::Closed),
-            Err(NotTaken::Busy) => thread::sleep(BUSY_WAIT),
-            Err(NotTaken::Closed) => return Err(BackupError::Closed),
+            Err(CatalogQueueError::Busy) => thread::sleep(BUSY_RETRY_DELAY),
+            Err(CatalogQueueError::Closed) => return Err(BackupError::Closed),
         }
     }
 }
 
 /// True if neither the catalog nor any file shows that the partition's creation was completed.
-fn is_unused(works: &Works, jobs: &Jobs, &Entry { id, incarnation, .. }: &Entry) -> bool {
+fn is_unused(
+    reconciler: &Reconciler,
+    jobs: &CatalogJobQueue,
+    &PartitionEntry { id, incarnation, .. }: &PartitionEntry,
+) -> bool {
     let is_blank = |file: &fs::DirEntry| {
-        file.metadata().is_ok_and(|about| about.len() <= 2 * SLOT_LEN as u64)
-            && fs::read(file.path()).is_ok_and(|bytes| precedes_use(&bytes, incarnation))
+        file.metadata().is_ok_and(|metadata| metadata.len() <= 2 * SLOT_LEN as u64)
+            && fs::read(file.path())
+                .is_ok_and(|bytes| is_from_incomplete_creation(&bytes, incarnation))
     };
-    read_model(jobs, move |model| model.is_unmade(incarnation)).unwrap_or(false)
-        && !works.journals().replaying.contains(&id)
-        && list(&works.dir().partition(id)).is_ok_and(|files| files.iter().all(is_blank))
+    read_model(jobs, move |model| model.is_directory_pending(incarnation)).unwrap_or(false)
+        && !reconciler.journals().replaying.contains(&id)
+        && list(&reconciler.dir().partition_dir(id)).is_ok_and(|files| files.iter().all(is_blank))
 }
 
 /// True for what an interrupted creation leaves in a file: zeros, or only the first slot of an empty log's manifest.
-fn precedes_use(bytes: &[u8], incarnation: u64) -> bool {
+fn is_from_incomplete_creation(bytes: &[u8], incarnation: u64) -> bool {
     let (first, second) = bytes.split_at(SLOT_LEN.min(bytes.len()));
     let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
     let is_empty_log = matches!(Manifest::pick(first, second), Ok(Some((it, _))) if it.incarnation == incarnation && it.mark.next_offset == 0);
     is_zero(second) && (is_zero(first) || is_empty_log)
 }
 
-fn create_empty(incarnation: u64, to: &Path) -> Result<(), IoError> {
+fn create_empty_partition(incarnation: u64, to: &Path) -> Result<(), IoError> {
     create_dirs(to)?;
     let empty = RemoteManifest { incarnation, ..RemoteManifest::default() };
     for (name, bytes) in Snapshot::restored_files(empty, &[]) {
         if name == MANIFEST_FILE || name == segment_file_name(0) {
-            write(&to.join(name), &bytes)?;
+            write_new_file(&to.join(name), &bytes)?;
         }
     }
     sync_dir(to)
@@ -298,8 +306,8 @@ fn create_empty(incarnation: u64, to: &Path) -> Result<(), IoError> {
 /// `None` for an unused partition that cannot get its directory, as on a full disk.
 fn take_snapshots(
     client: &Client,
-    entries: &[Entry],
-    is_unused: impl Fn(&Entry) -> bool,
+    entries: &[PartitionEntry],
+    is_unused: impl Fn(&PartitionEntry) -> bool,
 ) -> Result<Vec<Option<Snapshot>>, BackupError> {
     let calls: Vec<_> = entries.iter().map(|entry| (entry, client.snapshot(entry.id))).collect();
     let mut snapshots = Vec::with_capacity(calls.len());
@@ -312,7 +320,7 @@ fn take_snapshots(
                 Err(
                     ControlError::Unavailable(Unavailable::Busy)
                     | ControlError::Log(LogError::Unusable(AppendError::Closed)),
-                ) => thread::sleep(BUSY_WAIT),
+                ) => thread::sleep(BUSY_RETRY_DELAY),
                 Err(ControlError::Unavailable(Unavailable::Closed)) => {
                     return Err(BackupError::Closed);
                 }
@@ -326,14 +334,18 @@ fn take_snapshots(
 }
 
 /// Copies the regular files beside the catalog, such as a broker's credentials.
-fn other_files(copier: &mut Copier<'_>, from: &DataDir, to: &DataDir) -> Result<(), IoError> {
+fn copy_top_level_files(
+    copier: &mut Copier<'_>,
+    from: &DataDir,
+    to: &DataDir,
+) -> Result<(), IoError> {
     for entry in list(from.root())? {
         let (name, path) = (entry.file_name(), entry.path());
         let begins = |prefix: &str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
-        let is_own = path == from.lock() || begins("catalog.") || begins(OWNER_FILE);
+        let is_own = path == from.lock_path() || begins("catalog.") || begins(OWNER_FILE);
         // A copy must not take the identity of a cluster's member.
         if !is_own && name != "cluster-node" && path.is_file() {
-            match copier.file(&path, &to.root().join(name), None) {
+            match copier.copy_file(&path, &to.root().join(name), None) {
                 // A temporary file that was renamed meanwhile.
                 Err(error) if error.is_not_found() && !path.exists() => {}
                 copied => copied?,
@@ -350,14 +362,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_creation_that_stopped_between_the_slots_is_unused() {
+    fn a_manifest_with_only_its_first_slot_written_counts_as_unused() {
         let slot = |next_offset| {
             let mark = Mark { segment: next_offset, next_offset, ..Mark::default() };
             Manifest { sequence: 1, incarnation: 7, first_offset: 0, adopted_end: 0, mark }.encode()
         };
         let half = [slot(0), [0; SLOT_LEN]].concat();
-        assert!(precedes_use(&half, 7) && precedes_use(&[], 7) && !precedes_use(&half, 8));
-        assert!(!precedes_use(&[slot(0), slot(0)].concat(), 7));
-        assert!(!precedes_use(&[slot(1), [0; SLOT_LEN]].concat(), 7));
+        assert!(
+            is_from_incomplete_creation(&half, 7)
+                && is_from_incomplete_creation(&[], 7)
+                && !is_from_incomplete_creation(&half, 8)
+        );
+        assert!(!is_from_incomplete_creation(&[slot(0), slot(0)].concat(), 7));
+        assert!(!is_from_incomplete_creation(&[slot(1), [0; SLOT_LEN]].concat(), 7));
     }
 }

@@ -13,7 +13,7 @@ use corelog_storage::Snapshot;
 use crate::data_dir::{create_dirs, sync_dir};
 
 /// Bytes read at once.
-const CHUNK: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// A copy is synced after this many chunks: a long sync would stall appends on the same file system.
 const CHUNKS_PER_SYNC: u64 = 16;
 /// No valid index is longer.
@@ -28,25 +28,30 @@ pub(super) struct Copier<'a> {
     pub(super) copied_bytes: u64,
 }
 
-pub(super) fn failed(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> IoError {
+pub(super) fn to_io_error(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> IoError {
     move |source| IoError::new(op, path, source)
 }
 
 /// Creates the file `path` with `bytes`, synced.
-pub(super) fn write(path: &Path, bytes: &[u8]) -> Result<(), IoError> {
-    let mut file = File::create_new(path).map_err(failed(IoOp::Open, path))?;
-    file.write_all(bytes).map_err(failed(IoOp::Write, path))?;
-    file.sync_all().map_err(failed(IoOp::Sync, path))
+pub(super) fn write_new_file(path: &Path, bytes: &[u8]) -> Result<(), IoError> {
+    let mut file = File::create_new(path).map_err(to_io_error(IoOp::Open, path))?;
+    file.write_all(bytes).map_err(to_io_error(IoOp::Write, path))?;
+    file.sync_all().map_err(to_io_error(IoOp::Sync, path))
 }
 
 impl<'a> Copier<'a> {
     pub(super) fn new(is_cancelled: &'a dyn Fn() -> bool) -> Self {
-        Copier { buffer: vec![0; CHUNK + BLOCK], is_cancelled, linked_bytes: 0, copied_bytes: 0 }
+        Copier {
+            buffer: vec![0; CHUNK_BYTES + BLOCK],
+            is_cancelled,
+            linked_bytes: 0,
+            copied_bytes: 0,
+        }
     }
 
     /// Creates the partition directory `to` with the snapshot of `from`, durably. Sealed segments that
     /// `to` already has were downloaded.
-    pub(super) fn partition(
+    pub(super) fn copy_partition(
         &mut self,
         snapshot: &Snapshot,
         groups: &[u32],
@@ -63,28 +68,29 @@ impl<'a> Copier<'a> {
             match fs::hard_link(&log, &link).and_then(|()| fs::metadata(&link)) {
                 Ok(file) => self.linked_bytes += file.len(),
                 // Another file system, or one without links.
-                Err(_) => self.file(&log, &link, None)?,
+                Err(_) => self.copy_file(&log, &link, None)?,
             }
-            self.index(*segment, u64::MAX, from, to)?;
+            self.copy_index(*segment, u64::MAX, from, to)?;
         }
         let end = snapshot.end();
         let name = segment_file_name(end.segment);
         if end.position > 0 {
-            self.file(&from.join(&name), &to.join(&name), Some(end.position))?;
-            self.index(end.segment, end.position, from, to)?;
+            self.copy_file(&from.join(&name), &to.join(&name), Some(end.position))?;
+            self.copy_index(end.segment, end.position, from, to)?;
         }
         if end.position == 0 || snapshot.journaled().next().is_some() {
             let path = to.join(segment_file_name(end.next_offset));
-            self.journaled(snapshot, &path).map_err(failed(IoOp::Write, &path))?;
+            self.write_journaled_batches(snapshot, &path)
+                .map_err(to_io_error(IoOp::Write, &path))?;
         }
         for (name, bytes) in snapshot.metadata_files(groups) {
-            write(&to.join(name), &bytes)?;
+            write_new_file(&to.join(name), &bytes)?;
         }
         sync_dir(to)
     }
 
     /// Creates the segment `path` with the snapshot's journaled batches, if any.
-    fn journaled(&mut self, snapshot: &Snapshot, path: &Path) -> io::Result<()> {
+    fn write_journaled_batches(&mut self, snapshot: &Snapshot, path: &Path) -> io::Result<()> {
         let mut file = BufWriter::new(File::create_new(path)?);
         for batch in snapshot.journaled() {
             file.write_all(batch)?;
@@ -96,7 +102,7 @@ impl<'a> Copier<'a> {
     /// XXH3-64 of a file.
     pub(super) fn checksum(&mut self, path: &Path) -> Result<u64, IoError> {
         let mut checksum = Xxh3Stream::default();
-        self.read(path, u64::MAX, |bytes| {
+        self.read_chunks(path, u64::MAX, |bytes| {
             checksum.update(bytes);
             Ok(())
         })?;
@@ -104,35 +110,48 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies the first `len` bytes of a file, or all of it, with its permissions.
-    pub(super) fn file(&mut self, from: &Path, to: &Path, len: Option<u64>) -> Result<(), IoError> {
-        let about = fs::metadata(from).map_err(failed(IoOp::Open, from))?;
+    pub(super) fn copy_file(
+        &mut self,
+        from: &Path,
+        to: &Path,
+        len: Option<u64>,
+    ) -> Result<(), IoError> {
+        let metadata = fs::metadata(from).map_err(to_io_error(IoOp::Open, from))?;
         let mut options = File::options();
         // Private until it has the source's permissions: it may hold credentials.
         let file = options.write(true).create_new(true).mode(0o600).open(to);
-        let mut file = file.map_err(failed(IoOp::Open, to))?;
+        let mut file = file.map_err(to_io_error(IoOp::Open, to))?;
         let mut chunks = 0_u64;
-        let copied = self.read(from, len.unwrap_or(u64::MAX), |bytes| {
-            file.write_all(bytes).map_err(failed(IoOp::Write, to))?;
+        let copied = self.read_chunks(from, len.unwrap_or(u64::MAX), |bytes| {
+            file.write_all(bytes).map_err(to_io_error(IoOp::Write, to))?;
             chunks += 1;
             match chunks.is_multiple_of(CHUNKS_PER_SYNC) {
-                true => file.sync_data().map_err(failed(IoOp::Sync, to)),
+                true => file.sync_data().map_err(to_io_error(IoOp::Sync, to)),
                 false => Ok(()),
             }
         })?;
         if len.is_some_and(|len| copied < len) {
-            return Err(failed(IoOp::Read, from)(io::ErrorKind::UnexpectedEof.into()).at(copied));
+            return Err(
+                to_io_error(IoOp::Read, from)(io::ErrorKind::UnexpectedEof.into()).at(copied)
+            );
         }
         self.copied_bytes += copied;
         // Some file systems have no permissions.
-        let _ = file.set_permissions(about.permissions());
-        file.sync_all().map_err(failed(IoOp::Sync, to))
+        let _ = file.set_permissions(metadata.permissions());
+        file.sync_all().map_err(to_io_error(IoOp::Sync, to))
     }
 
     /// Copies the entries of a segment's index that are below `end`. Indexes are rewritten in place,
     /// so they are not linked. One that cannot be read is left out: the backup rebuilds it.
-    fn index(&mut self, segment: u64, end: u64, from: &Path, to: &Path) -> Result<(), IoError> {
+    fn copy_index(
+        &mut self,
+        segment: u64,
+        end: u64,
+        from: &Path,
+        to: &Path,
+    ) -> Result<(), IoError> {
         let (name, mut bytes) = (index_file_name(segment), Vec::new());
-        let read = self.read(&from.join(&name), INDEX_BYTES_MAX, |chunk| {
+        let read = self.read_chunks(&from.join(&name), INDEX_BYTES_MAX, |chunk| {
             bytes.extend_from_slice(chunk);
             Ok(())
         });
@@ -141,30 +160,34 @@ impl<'a> Copier<'a> {
             **entry != [0; INDEX_ENTRY_LEN] && IndexEntry::decode(entry).position < end
         };
         match bytes.as_chunks().0.iter().take_while(is_kept).count() {
-            kept @ 1.. if read.is_ok() => write(&to.join(name), &bytes[..kept * INDEX_ENTRY_LEN]),
+            kept @ 1.. if read.is_ok() => {
+                write_new_file(&to.join(name), &bytes[..kept * INDEX_ENTRY_LEN])
+            }
             _ => Ok(()),
         }
     }
 
     /// Passes up to `len` bytes of a file to `take` and returns how many there were. Reads bypass the
     /// page cache where possible: cached pages can go stale beside the engine's direct writes.
-    pub(super) fn read(
+    pub(super) fn read_chunks(
         &mut self,
         path: &Path,
         len: u64,
-        mut take: impl FnMut(&[u8]) -> Result<(), IoError>,
+        mut consume: impl FnMut(&[u8]) -> Result<(), IoError>,
     ) -> Result<u64, IoError> {
         let open = |flags| File::options().read(true).custom_flags(flags).open(path);
         let file = open(libc::O_DIRECT).or_else(|_| open(libc::O_NONBLOCK));
-        let mut file = file.map_err(failed(IoOp::Open, path))?;
+        let mut file = file.map_err(to_io_error(IoOp::Open, path))?;
         let mut may_fall_back = true;
         let aligned = self.buffer.as_ptr().align_offset(BLOCK);
         let mut at = 0;
         while at < len {
             if (self.is_cancelled)() {
-                return Err(failed(IoOp::Read, path)(io::Error::other("the engine was closed")));
+                return Err(to_io_error(IoOp::Read, path)(io::Error::other(
+                    "the engine was closed",
+                )));
             }
-            let wanted = (len - at).min(CHUNK as u64) as usize;
+            let wanted = (len - at).min(CHUNK_BYTES as u64) as usize;
             let chunk = &mut self.buffer[aligned..][..wanted.next_multiple_of(BLOCK)];
             let got = match file.read_at(chunk, at) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -172,13 +195,15 @@ impl<'a> Copier<'a> {
                 Err(error)
                     if error.kind() == io::ErrorKind::ReadOnlyFilesystem && may_fall_back =>
                 {
-                    file = open(libc::O_NONBLOCK).map_err(failed(IoOp::Open, path))?;
+                    file = open(libc::O_NONBLOCK).map_err(to_io_error(IoOp::Open, path))?;
                     may_fall_back = false;
                     continue;
                 }
-                got => got.map_err(|error| failed(IoOp::Read, path)(error).at(at))?.min(wanted),
+                got => {
+                    got.map_err(|error| to_io_error(IoOp::Read, path)(error).at(at))?.min(wanted)
+                }
             };
-            take(&chunk[..got])?;
+            consume(&chunk[..got])?;
             at += got as u64;
             if got == 0 || !got.is_multiple_of(BLOCK) {
                 break;

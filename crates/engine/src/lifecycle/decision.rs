@@ -11,23 +11,23 @@ use corelog_io::IoError;
 
 use crate::data_dir::{create_dirs, durable, read_small};
 
-const BYTES_MAX: usize = 1 << 20;
+const MARKER_BYTES_MAX: usize = 1 << 20;
 /// Recovery removes a file of this name from a partition's directory.
-const TEMPORARY: &str = "decision.record.tmp";
+const TEMPORARY_FILE: &str = "decision.record.tmp";
 
-pub(crate) struct Marker {
+pub(crate) struct DecisionMarker {
     dir: PathBuf,
     path: PathBuf,
 }
 
-impl Marker {
-    pub(crate) fn new(dir: &Path, name: &str) -> Marker {
-        Marker { dir: dir.to_owned(), path: dir.join(name) }
+impl DecisionMarker {
+    pub(crate) fn new(dir: &Path, name: &str) -> DecisionMarker {
+        DecisionMarker { dir: dir.to_owned(), path: dir.join(name) }
     }
 
     /// The marker that accepts the loss of files in `dir`.
-    pub(crate) fn of_loss(dir: &Path) -> Marker {
-        Marker::new(dir, ACCEPT_LOSS)
+    pub(crate) fn for_loss(dir: &Path) -> DecisionMarker {
+        DecisionMarker::new(dir, ACCEPT_LOSS)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -41,7 +41,7 @@ impl Marker {
 
     /// The evidence that the marker names, if it has any and is readable.
     pub(crate) fn evidence(&self) -> Option<String> {
-        let text = String::from_utf8(read_small(&self.path, BYTES_MAX).ok()?).ok()?;
+        let text = String::from_utf8(read_small(&self.path, MARKER_BYTES_MAX).ok()?).ok()?;
         (!text.is_empty()).then(|| text.trim_end().to_owned())
     }
 
@@ -59,7 +59,7 @@ impl Marker {
         }
         durable::replace(
             &self.path,
-            TEMPORARY,
+            TEMPORARY_FILE,
             format!("{evidence}\n").as_bytes(),
             durable::FILE_MODE,
         )

@@ -26,23 +26,25 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Bell, ControlError, PartitionId, Shards};
 use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
 
-use super::decision::Marker;
+use super::decision::DecisionMarker;
 use super::error::OpenError;
-use super::opening::{LOCKED_PATIENCE, LOCKED_WAIT, call, until_accepted, wait};
-use crate::catalog::{Desk, Ended, Model, now_us};
+use super::opening::{
+    LOCK_RETRY_DELAY, LOCK_TIMEOUT, call_with_retry, retry_while_busy, wait_with_retry,
+};
+use crate::catalog::{CatalogModel, CatalogWriter, EndedIncarnation, now_us};
 use crate::data_dir::{DataDir, create_dirs, durable, list};
 use crate::observe::Events;
 
 /// How soon it looks again whether the old journals are replayed.
-const LOOK_AFTER: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon it tries again to remove or create the files.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Automatic journals take at most this part of the free space, and are not shrunk below this size.
 const FREE_SPACE_DIVISOR: u64 = 16;
 const AUTOMATIC_BYTES_MIN: u64 = 16 << 20;
 
-type Failure = Box<dyn std::error::Error>;
+type BoxedError = Box<dyn std::error::Error>;
 
 /// What the journals of this run are like.
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +55,7 @@ pub(crate) struct JournalSettings {
     pub(crate) is_automatic: bool,
 }
 
-enum Stage {
+enum JournalStage {
     /// The old files are needed until their batches are in the segments.
     Replaying {
         was_reported: bool,
@@ -61,7 +63,7 @@ enum Stage {
     /// An attempt to replace them failed at this time.
     Failed(Instant),
     /// Batches may be lost. The files stay until the operator accepts that.
-    InDoubt,
+    AwaitingLossAcceptance,
     /// There are no files, and automatic journals are not needed yet or have no space.
     Standby,
     Done,
@@ -74,7 +76,7 @@ pub(crate) struct JournalLoss {
     /// Its line in the marker.
     pub(crate) evidence: String,
     /// The partitions that may have lost batches, with their incarnations.
-    pub(crate) victims: Vec<(PartitionId, u64)>,
+    pub(crate) affected_partitions: Vec<(PartitionId, u64)>,
     /// It was accepted before this run.
     pub(crate) is_applied: bool,
     /// The lost file, and its version at startup.
@@ -85,7 +87,7 @@ pub(crate) struct JournalLoss {
 type FileVersion = (u64, u64, i64, i64);
 
 /// `None` if the file is missing or empty.
-fn version_of(path: &Path) -> Option<FileVersion> {
+fn file_version(path: &Path) -> Option<FileVersion> {
     let file = fs::metadata(path).ok().filter(|file| file.len() > 0)?;
     Some((file.len(), file.ino(), file.mtime(), file.mtime_nsec()))
 }
@@ -94,7 +96,7 @@ impl JournalLoss {
     /// True if a file was put back since startup.
     pub(crate) fn is_replaced(&self) -> bool {
         let Some((path, at_startup)) = &self.file else { return false };
-        version_of(path).is_some_and(|now| Some(now) != *at_startup)
+        file_version(path).is_some_and(|now| Some(now) != *at_startup)
     }
 }
 
@@ -113,12 +115,12 @@ pub(crate) struct Journals {
     pub(super) replaying: BTreeSet<PartitionId>,
     pub(crate) losses: Vec<JournalLoss>,
     is_needed: Arc<AtomicBool>,
-    stage: Mutex<Stage>,
+    stage: Mutex<JournalStage>,
 }
 
 /// Marks journals that predate a rebuild of the catalog. A partition that the new catalog lacks may not have
 /// been deleted, so its batches are kept.
-pub(super) const REBUILT: &str = "catalog-rebuilt";
+pub(super) const CATALOG_REBUILT_MARKER: &str = "catalog-rebuilt";
 
 impl Journals {
     /// Reads the journals of the last run, and gives each shard the batches of its partitions.
@@ -128,12 +130,16 @@ impl Journals {
         events: Events,
         settings: Option<JournalSettings>,
         accepts_loss: bool,
-        model: &Model,
+        model: &CatalogModel,
     ) -> Result<Journals, OpenError> {
-        let mut numbers = files(&dir).map_err(OpenError::Directory)?;
-        numbers.extend(0..model.journals());
+        let mut numbers = journal_numbers(&dir).map_err(OpenError::Directory)?;
+        numbers.extend(0..model.journal_count());
         let is_used = settings.is_some() || !numbers.is_empty();
-        let stage = if is_used { Stage::Replaying { was_reported: false } } else { Stage::Done };
+        let stage = if is_used {
+            JournalStage::Replaying { was_reported: false }
+        } else {
+            JournalStage::Done
+        };
         let (damaged, replaying, stage) = (BTreeSet::new(), BTreeSet::new(), Mutex::new(stage));
         let mut journals = Journals {
             dir,
@@ -149,13 +155,18 @@ impl Journals {
             stage,
         };
         if is_used {
-            journals.restore(&numbers, model)?;
+            journals.distribute_replays(&numbers, model)?;
         }
         Ok(journals)
     }
 
-    fn restore(&mut self, numbers: &BTreeSet<u32>, model: &Model) -> Result<(), OpenError> {
-        let (live, is_rebuilt) = (model.incarnations(), self.dir.journals().join(REBUILT).exists());
+    fn distribute_replays(
+        &mut self,
+        numbers: &BTreeSet<u32>,
+        model: &CatalogModel,
+    ) -> Result<(), OpenError> {
+        let (live, is_rebuilt) =
+            (model.incarnations(), self.dir.journal_dir().join(CATALOG_REBUILT_MARKER).exists());
         let mut replays = vec![Vec::new(); self.shards.count()];
         let read = |number: u32| {
             let shard = number as usize % self.shards.count();
@@ -164,16 +175,16 @@ impl Journals {
         let calls: Vec<_> = numbers.iter().map(|number| (*number, read(*number))).collect();
         let (mut all, mut unlisted) = (Vec::new(), 0);
         for (number, first) in calls {
-            let (mut result, patience) = (wait(first, || read(number)), Instant::now());
-            while is_locked(&result) && patience.elapsed() < LOCKED_PATIENCE {
-                thread::sleep(LOCKED_WAIT);
-                result = call(|| read(number));
+            let (mut result, started) = (wait_with_retry(first, || read(number)), Instant::now());
+            while is_locked(&result) && started.elapsed() < LOCK_TIMEOUT {
+                thread::sleep(LOCK_RETRY_DELAY);
+                result = call_with_retry(|| read(number));
             }
             all.push((number, result.map_err(OpenError::Journal)?));
         }
         let newest = newest_timestamps(&all);
         for (number, recovered) in all {
-            for (incarnation, replay) in self.judge(number, recovered, model, &live) {
+            for (incarnation, replay) in self.check_for_loss(number, recovered, model, &live) {
                 if let Some(id) = live.get(&incarnation) {
                     if replay.last_timestamp().is_some_and(|last| last < newest[&incarnation]) {
                         // A run has one journal per partition, so this file was put back from an earlier run.
@@ -183,7 +194,7 @@ impl Journals {
                     self.replaying.extend((replay.batches() > 0).then_some(*id));
                     replays[self.shards.owner(*id)].push((incarnation, replay));
                 } else if !model.has_issued(incarnation) || is_rebuilt {
-                    if model.is_newer(incarnation) {
+                    if model.was_issued_later(incarnation) {
                         return Err(OpenError::CatalogOlderThanJournal { path: self.path(number) });
                     }
                     // Of a catalog that was lost or replaced, and not adopted by this one.
@@ -204,7 +215,7 @@ impl Journals {
             }
         }
         for (shard, replays) in replays.into_iter().enumerate() {
-            call(|| self.shards.restore_journal(shard, replays.clone()))
+            call_with_retry(|| self.shards.restore_journal(shard, replays.clone()))
                 .map_err(OpenError::Journal)?;
         }
         Ok(())
@@ -212,28 +223,28 @@ impl Journals {
 
     /// Returns whether the loss is accepted. If not, the files stay.
     fn add_loss(&mut self, loss: JournalLoss) -> bool {
-        let is_applied = self.accepts_loss || self.marker().covers(&loss.evidence);
+        let is_applied = self.accepts_loss || self.loss_marker().covers(&loss.evidence);
         if !is_applied {
-            self.stage = Mutex::new(Stage::InDoubt);
+            self.stage = Mutex::new(JournalStage::AwaitingLossAcceptance);
         }
         self.losses.push(JournalLoss { is_applied, ..loss });
         is_applied
     }
 
-    fn marker(&self) -> Marker {
-        Marker::of_loss(&self.dir.journals())
+    fn loss_marker(&self) -> DecisionMarker {
+        DecisionMarker::for_loss(&self.dir.journal_dir())
     }
 
     /// Reports a journal's damage, and returns its replays with those of possible victims marked.
-    fn judge(
+    fn check_for_loss(
         &mut self,
         number: u32,
         mut recovered: Recovered,
-        model: &Model,
+        model: &CatalogModel,
         live: &HashMap<u64, PartitionId>,
     ) -> BTreeMap<u64, Replay> {
         let path = self.path(number);
-        if recovered.is_absent && number < model.journals() {
+        if recovered.is_absent && number < model.journal_count() {
             let why = io::Error::other("the journal is missing or empty");
             recovered.loss = Some(Arc::new(IoError::new(IoOp::Read, &path, why)));
         }
@@ -244,25 +255,26 @@ impl Journals {
             self.events.journal_damaged(&path, recovered.damaged_batches);
         }
         let Some(loss) = recovered.loss.clone() else { return recovered.replays };
-        let shards = recovered.shards.unwrap_or(model.journals()) as usize;
-        let is_victim = |(incarnation, id): &(&u64, &PartitionId)| {
+        let shards = recovered.shards.unwrap_or(model.journal_count()) as usize;
+        let is_affected = |(incarnation, id): &(&u64, &PartitionId)| {
             (shards == 0 || id.owner(shards) == number as usize)
                 && recovered.may_have_lost(**incarnation)
-                && (!model.is_unmade(**incarnation) || self.dir.partition(**id).exists())
+                && (!model.is_directory_pending(**incarnation)
+                    || self.dir.partition_dir(**id).exists())
         };
-        let victims: Vec<u64> = live.iter().filter(is_victim).map(|(life, _)| *life).collect();
+        let victims: Vec<u64> = live.iter().filter(is_affected).map(|(life, _)| *life).collect();
         if victims.is_empty() {
             self.events.journal_incomplete(&loss);
             return recovered.replays;
         }
         let mut ids: Vec<_> = victims.iter().map(|victim| (live[victim], *victim)).collect();
         ids.sort_unstable();
-        let version = version_of(&path);
+        let version = file_version(&path);
         let bytes = version.map_or(0, |(len, ..)| len);
         if self.add_loss(JournalLoss {
             cause: loss.to_string(),
             evidence: format!("{} has {bytes} bytes: {}", journal_file_name(number), loss.source),
-            victims: ids,
+            affected_partitions: ids,
             file: Some((path.clone(), version)),
             is_applied: false,
         }) {
@@ -274,8 +286,8 @@ impl Journals {
             return recovered.replays;
         }
         // So that the marker can be created.
-        let _ = create_dirs(&self.dir.journals());
-        self.events.journal_lost(&loss, victims.len(), self.marker().path());
+        let _ = create_dirs(&self.dir.journal_dir());
+        self.events.journal_lost(&loss, victims.len(), self.loss_marker().path());
         let why = format!(
             "{}, so this partition's last batches may be lost; restore the file and restart, or \
              accept the loss with `corelog-broker losses`",
@@ -290,7 +302,7 @@ impl Journals {
     }
 
     fn path(&self, number: u32) -> PathBuf {
-        self.dir.journals().join(journal_file_name(number))
+        self.dir.journal_dir().join(journal_file_name(number))
     }
 
     /// True if this run has journals.
@@ -304,28 +316,29 @@ impl Journals {
     }
 
     /// Makes automatic journals ring `bell` when they are needed.
-    pub(super) fn ring_on_need(&self, bell: Bell) {
+    pub(super) fn notify_when_needed(&self, wakeup: Bell) {
         let is_needed = Arc::clone(&self.is_needed);
-        let bell: Bell = Arc::new(move || {
+        let wakeup: Bell = Arc::new(move || {
             is_needed.store(true, Ordering::SeqCst);
-            bell();
+            wakeup();
         });
         if self.settings.is_some_and(|settings| settings.is_automatic) {
             for shard in 0..self.shards.count() {
                 // Only a shard that is gone refuses.
-                let _ = call(|| self.shards.automate_journal(shard, Arc::clone(&bell)));
+                let _ =
+                    call_with_retry(|| self.shards.automate_journal(shard, Arc::clone(&wakeup)));
             }
         }
     }
 
     /// The journals to create now. Automatic ones shrink to a small part of the free space.
-    fn due(&self) -> Option<JournalSettings> {
+    fn settings_to_create(&self) -> Option<JournalSettings> {
         let settings = self.settings?;
         if !settings.is_automatic {
             return Some(settings);
         }
         self.is_needed.load(Ordering::SeqCst).then_some(())?;
-        let disk = rustix::fs::statvfs(self.dir.journals())
+        let disk = rustix::fs::statvfs(self.dir.journal_dir())
             .or_else(|_| rustix::fs::statvfs(self.dir.root()))
             .ok()?;
         let share = disk.f_bavail.saturating_mul(disk.f_frsize)
@@ -338,73 +351,80 @@ impl Journals {
 
     /// True once the old files are gone and the new ones, if any, take batches.
     pub(crate) fn is_done(&self) -> bool {
-        matches!(*self.stage.lock().unwrap_or_else(PoisonError::into_inner), Stage::Done)
+        matches!(*self.stage.lock().unwrap_or_else(PoisonError::into_inner), JournalStage::Done)
     }
 
     /// Gives up the batches of a partition that is closed and deleted.
-    pub(super) fn forget(&self, ended: Ended) {
+    pub(super) fn discard_batches(&self, ended: EndedIncarnation) {
         if self.is_used {
-            until_accepted(|| self.shards.forget_journaled(ended.id, ended.incarnation));
+            retry_while_busy(|| self.shards.forget_journaled(ended.id, ended.incarnation));
         }
     }
 
     /// Replaces the old files if their batches are replayed; call it after trying to open the partitions
     /// that have some. Returns when to call again. A closing engine creates no new files.
-    pub(super) fn tend(&self, desk: &Desk, is_closing: bool) -> Option<Duration> {
+    pub(super) fn replace_if_replayed(
+        &self,
+        writer: &CatalogWriter,
+        is_closing: bool,
+    ) -> Option<Duration> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        let settings = self.due().filter(|_| !is_closing);
-        let standby = self.is_needed.load(Ordering::SeqCst).then_some(RETRY_AFTER);
+        let settings = self.settings_to_create().filter(|_| !is_closing);
+        let standby = self.is_needed.load(Ordering::SeqCst).then_some(RETRY_DELAY);
         match &mut *stage {
-            Stage::Standby if settings.is_none() => return standby,
-            Stage::InDoubt | Stage::Done => return None,
-            Stage::Failed(at) if at.elapsed() < RETRY_AFTER => return Some(LOOK_AFTER),
-            Stage::Failed(_) | Stage::Standby => {}
-            Stage::Replaying { was_reported } => {
+            JournalStage::Standby if settings.is_none() => return standby,
+            JournalStage::AwaitingLossAcceptance | JournalStage::Done => return None,
+            JournalStage::Failed(at) if at.elapsed() < RETRY_DELAY => return Some(CHECK_INTERVAL),
+            JournalStage::Failed(_) | JournalStage::Standby => {}
+            JournalStage::Replaying { was_reported } => {
                 let replays = |shard| {
                     Some(
-                        call(|| self.shards.totals(shard)).ok()?.journal.map_or(0, |it| it.replays),
+                        call_with_retry(|| self.shards.totals(shard))
+                            .ok()?
+                            .journal
+                            .map_or(0, |it| it.replays),
                     )
                 };
                 let left: usize = (0..self.shards.count()).map(replays).sum::<Option<_>>()?;
                 if left > 0 {
                     if !std::mem::replace(was_reported, true) {
-                        self.events.journal_kept(&self.dir.journals(), left);
+                        self.events.journal_kept(&self.dir.journal_dir(), left);
                     }
-                    return Some(LOOK_AFTER);
+                    return Some(CHECK_INTERVAL);
                 }
             }
         }
-        let replaced = self.retire(desk).and_then(|()| match settings {
-            Some(settings) => self.create(desk, settings),
+        let replaced = self.remove_old_files(writer).and_then(|()| match settings {
+            Some(settings) => self.create_files(writer, settings),
             None => Ok(()),
         });
         if let Err(error) = replaced {
             self.events.journal_not_started(&*error);
-            *stage = Stage::Failed(Instant::now());
-            return Some(LOOK_AFTER);
+            *stage = JournalStage::Failed(Instant::now());
+            return Some(CHECK_INTERVAL);
         }
         if settings.is_none() && self.is_enabled() && !is_closing {
-            *stage = Stage::Standby;
+            *stage = JournalStage::Standby;
             return standby;
         }
-        *stage = Stage::Done;
+        *stage = JournalStage::Done;
         None
     }
 
-    fn retire(&self, desk: &Desk) -> Result<(), Failure> {
-        desk.set_journals(0)?;
-        let dir = self.dir.journals();
-        for number in files(&self.dir)? {
+    fn remove_old_files(&self, writer: &CatalogWriter) -> Result<(), BoxedError> {
+        writer.set_journal_count(0)?;
+        let dir = self.dir.journal_dir();
+        for number in journal_numbers(&self.dir)? {
             let path = self.path(number);
-            if self.damaged.contains(&number) && version_of(&path).is_some() {
+            if self.damaged.contains(&number) && file_version(&path).is_some() {
                 self.quarantine(&path, number)?;
             }
         }
         if dir.is_dir() {
             durable::remove_matching(&dir, |name| parse_journal_file_name(name).is_some())?;
             // So that they do not apply to later journals.
-            self.marker().remove()?;
-            durable::remove(&dir.join(REBUILT))?;
+            self.loss_marker().remove()?;
+            durable::remove(&dir.join(CATALOG_REBUILT_MARKER))?;
         }
         if !self.defers_directories() {
             // It stays if it is a mount point or holds a quarantine.
@@ -414,7 +434,7 @@ impl Journals {
     }
 
     fn quarantine(&self, path: &Path, number: u32) -> Result<(), IoError> {
-        let dir = self.dir.journals().join("quarantine");
+        let dir = self.dir.journal_dir().join("quarantine");
         create_dirs(&dir)?;
         let to = dir.join(format!("{}.{}", journal_file_name(number), now_us()));
         durable::rename(path, &to)?;
@@ -422,8 +442,12 @@ impl Journals {
         Ok(())
     }
 
-    fn create(&self, desk: &Desk, settings: JournalSettings) -> Result<(), Failure> {
-        durable::create_dir(&self.dir.journals(), 0o755)?;
+    fn create_files(
+        &self,
+        writer: &CatalogWriter,
+        settings: JournalSettings,
+    ) -> Result<(), BoxedError> {
+        durable::create_dir(&self.dir.journal_dir(), 0o755)?;
         let count = self.shards.count();
         let create = |shard: usize| {
             let salt = RandomState::new().hash_one(shard);
@@ -438,10 +462,10 @@ impl Journals {
         let created: Vec<_> = calls
             .into_iter()
             .enumerate()
-            .map(|(shard, call)| wait(call, || create(shard)))
+            .map(|(shard, call)| wait_with_retry(call, || create(shard)))
             .collect();
-        let created = created.into_iter().collect::<Result<(), _>>().map_err(Failure::from);
-        if let Err(error) = created.and_then(|()| Ok(desk.set_journals(count as u32)?)) {
+        let created = created.into_iter().collect::<Result<(), _>>().map_err(BoxedError::from);
+        if let Err(error) = created.and_then(|()| Ok(writer.set_journal_count(count as u32)?)) {
             // On a full disk they would take the last space. An open file keeps it unless it is emptied.
             for number in 0..count as u32 {
                 let _ = fs::File::create(self.path(number));
@@ -450,17 +474,17 @@ impl Journals {
         }
         for shard in 0..count {
             // Only a shard that is gone refuses. A retry would remove the journals that run.
-            let _ = call(|| self.shards.start_journal(shard));
+            let _ = call_with_retry(|| self.shards.start_journal(shard));
         }
-        self.events.journal_started(&self.dir.journals(), settings.bytes);
+        self.events.journal_started(&self.dir.journal_dir(), settings.bytes);
         Ok(())
     }
 }
 
 /// The shards that have a journal file.
-pub(super) fn files(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
+pub(super) fn journal_numbers(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
     let number = |entry: &fs::DirEntry| parse_journal_file_name(entry.file_name().to_str()?);
-    Ok(list(&dir.journals())?.iter().filter_map(number).collect())
+    Ok(list(&dir.journal_dir())?.iter().filter_map(number).collect())
 }
 
 /// The timestamp of each incarnation's last batch in any of the `journals`.

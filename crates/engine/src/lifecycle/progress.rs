@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// How often it is told: at least once a second, whatever one partition takes.
-const TELL_EVERY: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The progress of startup; see [`EngineBuilder::on_progress`](crate::EngineBuilder::on_progress).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,24 +26,24 @@ pub struct OpenProgress {
 
 /// Whom to tell.
 #[derive(Clone)]
-pub(crate) struct Listener(Arc<dyn Fn(OpenProgress) -> ControlFlow<()> + Send + Sync>);
+pub(crate) struct ProgressListener(Arc<dyn Fn(OpenProgress) -> ControlFlow<()> + Send + Sync>);
 
-impl Listener {
+impl ProgressListener {
     pub(crate) fn new(
         listener: impl Fn(OpenProgress) -> ControlFlow<()> + Send + Sync + 'static,
-    ) -> Listener {
-        Listener(Arc::new(listener))
+    ) -> ProgressListener {
+        ProgressListener(Arc::new(listener))
     }
 
     /// Tells; true where the opening is to end. A panic ends it too, as it must not end the engine
     /// half way: its message went to the panic hook.
-    fn tell(&self, progress: OpenProgress) -> bool {
-        let told = catch_unwind(AssertUnwindSafe(|| (self.0)(progress)));
-        told.map_or(true, |told| told.is_break())
+    fn report(&self, progress: OpenProgress) -> bool {
+        let outcome = catch_unwind(AssertUnwindSafe(|| (self.0)(progress)));
+        outcome.map_or(true, |outcome| outcome.is_break())
     }
 }
 
-impl fmt::Debug for Listener {
+impl fmt::Debug for ProgressListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Listener")
     }
@@ -51,50 +51,54 @@ impl fmt::Debug for Listener {
 
 /// Counts partitions as they are opened, and says when to stop.
 #[derive(Debug, Default)]
-pub(crate) struct Meter {
+pub(crate) struct ProgressTracker {
     partitions: AtomicUsize,
     done: AtomicUsize,
-    stopped: AtomicBool,
+    cancelled: AtomicBool,
 }
 
-impl Meter {
+impl ProgressTracker {
     /// So many partitions are to be opened.
-    pub(crate) fn expect(&self, partitions: usize) {
+    pub(crate) fn set_total(&self, partitions: usize) {
         self.partitions.store(partitions, Ordering::Relaxed);
     }
 
     /// One more was looked at.
-    pub(crate) fn count(&self) {
+    pub(crate) fn count_done(&self) {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
     /// True where nothing more is to be begun.
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.stopped.load(Ordering::Relaxed)
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.cancelled.load(Ordering::Relaxed)
     }
 
     /// Does `work`, and tells `listener` meanwhile, on a thread of its own. Where there is none to be
     /// had nobody is told: that is no reason not to open.
-    pub(crate) fn watch<T>(&self, listener: Option<&Listener>, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn run_with_reports<T>(
+        &self,
+        listener: Option<&ProgressListener>,
+        work: impl FnOnce() -> T,
+    ) -> T {
         let Some(listener) = listener else { return work() };
         let (end, ended) = channel::<()>();
-        let begun = Instant::now();
+        let started = Instant::now();
         thread::scope(|scope| {
-            let tell = move || {
-                while ended.recv_timeout(TELL_EVERY) == Err(RecvTimeoutError::Timeout) {
+            let report_loop = move || {
+                while ended.recv_timeout(REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     let progress = OpenProgress {
                         done: self.done.load(Ordering::Relaxed),
                         partitions: self.partitions.load(Ordering::Relaxed),
-                        elapsed: begun.elapsed(),
+                        elapsed: started.elapsed(),
                     };
-                    if listener.tell(progress) {
-                        self.stopped.store(true, Ordering::Relaxed);
+                    if listener.report(progress) {
+                        self.cancelled.store(true, Ordering::Relaxed);
                         return;
                     }
                 }
             };
             let name = "corelog-progress".to_owned();
-            let _ = thread::Builder::new().name(name).spawn_scoped(scope, tell);
+            let _ = thread::Builder::new().name(name).spawn_scoped(scope, report_loop);
             let done = work();
             drop(end);
             done
@@ -111,43 +115,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_told_while_the_work_lasts_and_may_end_it() {
-        let (meter, heard) = (Meter::default(), Arc::new(Mutex::new(Vec::new())));
-        meter.expect(3);
-        let notes = Arc::clone(&heard);
-        let listener = Listener::new(move |progress| {
+    fn the_listener_is_called_during_the_work_and_can_cancel_it() {
+        let (tracker, reports) = (ProgressTracker::default(), Arc::new(Mutex::new(Vec::new())));
+        tracker.set_total(3);
+        let notes = Arc::clone(&reports);
+        let listener = ProgressListener::new(move |progress| {
             let mut notes = notes.lock().unwrap();
             notes.extend((progress.done > 0).then_some((progress.done, progress.partitions)));
             if notes.len() == 2 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         let work = || {
-            meter.count();
-            until("the listener stops it", || &meter, |meter| meter.is_stopped());
+            tracker.count_done();
+            until("the listener stops it", || &tracker, |tracker| tracker.is_cancelled());
             7
         };
-        assert_eq!(meter.watch(Some(&listener), work), 7);
-        assert_eq!(*heard.lock().unwrap(), [(1, 3), (1, 3)]);
+        assert_eq!(tracker.run_with_reports(Some(&listener), work), 7);
+        assert_eq!(*reports.lock().unwrap(), [(1, 3), (1, 3)]);
     }
 
     #[test]
-    fn a_listener_that_panics_ends_the_opening_and_nothing_else() {
-        let meter = Meter::default();
-        let listener = Listener::new(|_| panic!("in a listener"));
+    fn a_panic_in_the_listener_is_caught_and_cancels_startup() {
+        let tracker = ProgressTracker::default();
+        let listener = ProgressListener::new(|_| panic!("in a listener"));
         let work = || {
-            until("the listener stops it", || &meter, |meter| meter.is_stopped());
+            until("the listener stops it", || &tracker, |tracker| tracker.is_cancelled());
         };
-        meter.watch(Some(&listener), work);
+        tracker.run_with_reports(Some(&listener), work);
     }
 
     #[test]
     fn progress_is_reported_at_least_once_a_second() {
-        assert!(TELL_EVERY < Duration::from_secs(1));
+        assert!(REPORT_INTERVAL < Duration::from_secs(1));
     }
 
     #[test]
-    fn without_a_listener_it_is_only_work() {
-        let meter = Meter::default();
-        assert_eq!(meter.watch(None, || 1), 1);
-        assert!(!meter.is_stopped());
+    fn without_a_listener_the_work_runs_and_is_not_cancelled() {
+        let tracker = ProgressTracker::default();
+        assert_eq!(tracker.run_with_reports(None, || 1), 1);
+        assert!(!tracker.is_cancelled());
     }
 }

@@ -13,14 +13,14 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 
 use crate::catalog::{
-    CatalogError, CatalogKeeper, ChangeError, Desk, Model, Plan, StreamInfo, TierView, TopicInfo,
-    create_from_saved,
+    CatalogError, CatalogHandle, CatalogModel, CatalogWriter, ChangeError, ChangePlan, StreamInfo,
+    TierCatalogView, TopicInfo, create_from_saved,
 };
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::{Contents, DataDir, durable, list, read_small};
+use crate::data_dir::{DataDir, DirContents, durable, list, read_small};
 use crate::groups::{GroupId, GroupLimits};
 use crate::lifecycle::error::OpenError;
-use crate::lifecycle::tier::keeper::saved;
+use crate::lifecycle::tier::worker::saved;
 use crate::observe::Events;
 use crate::topic::TopicOptions;
 
@@ -73,33 +73,33 @@ pub fn rebuild_catalog(
     let streams = path.join("streams");
     let owner = fs::metadata(&streams)
         .or_else(|error| fs::metadata(path.join(SAVED_CATALOG_FILE)).map_err(|_| error))
-        .map_err(failed(IoOp::Open, &streams))?;
+        .map_err(to_open_error(IoOp::Open, &streams))?;
     // Run as root, this must not lock the broker's user out.
-    let give = |file: &Path| match rustix::process::geteuid().is_root() {
-        true => {
-            lchown(file, Some(owner.uid()), Some(owner.gid())).map_err(failed(IoOp::Write, file))
-        }
+    let chown_to_owner = |file: &Path| match rustix::process::geteuid().is_root() {
+        true => lchown(file, Some(owner.uid()), Some(owner.gid()))
+            .map_err(to_open_error(IoOp::Write, file)),
         false => Ok(()),
     };
     let dir = DataDir::create(path).map_err(OpenError::Directory)?;
     super::backup::refuse_incomplete(&dir)?;
-    let _lock = DirLock::take(&dir)?;
-    give(&dir.lock())?;
-    let (found, groups) = scan(&dir).map_err(OpenError::Directory)?;
-    let (catalog, draft) = (dir.catalog(), dir.catalog().with_extension("rebuild"));
-    let journals = super::journals::files(&dir).map_err(OpenError::Directory)?;
+    let _lock = DirLock::acquire(&dir)?;
+    chown_to_owner(&dir.lock_path())?;
+    let (found, groups) = scan_partitions(&dir).map_err(OpenError::Directory)?;
+    let (catalog, draft) = (dir.catalog_path(), dir.catalog_path().with_extension("rebuild"));
+    let journals = super::journals::journal_numbers(&dir).map_err(OpenError::Directory)?;
     let journals = journals.last().map(|last| last.saturating_add(1).min(u16::MAX.into()));
-    let adopted = open_draft(&dir, &draft).and_then(|(keeper, source)| {
-        let streams = keeper.model().stream_infos();
-        let topics =
-            keeper.run_first(move |desk| adopt(desk, &found, &groups, &options, journals))?;
-        let rebuilt = report(&keeper.model(), &dir, streams, topics);
+    let adopted = open_draft(&dir, &draft).and_then(|(handle, source)| {
+        let streams = handle.model().stream_infos();
+        let topics = handle.run_at_startup(move |writer| {
+            adopt_directories(writer, &found, &groups, &options, journals)
+        })?;
+        let rebuilt = build_report(&handle.model(), &dir, streams, topics);
         Ok((
-            Rebuilt { is_from_bucket: source == Source::Bucket, ..rebuilt },
-            source == Source::Catalog,
+            Rebuilt { is_from_bucket: source == DraftSource::SavedBucketCatalog, ..rebuilt },
+            source == DraftSource::LocalCatalog,
         ))
     });
-    let _ = give(&catalog.with_extension("reserve"));
+    let _ = chown_to_owner(&catalog.with_extension("reserve"));
     let rebuilt = match adopted {
         // Journals may have batches of partitions that an old copy knows nothing of, not even as deleted.
         Ok((rebuilt, is_copy)) if !is_copy || !rebuilt.topics.is_empty() || journals.is_some() => {
@@ -110,24 +110,24 @@ pub fn rebuild_catalog(
             return unchanged.map(|(rebuilt, _)| rebuilt);
         }
     };
-    give(&draft)?;
+    chown_to_owner(&draft)?;
     if journals.is_some() {
-        let marker = dir.journals().join(super::journals::REBUILT);
+        let marker = dir.journal_dir().join(super::journals::CATALOG_REBUILT_MARKER);
         durable::create_marker(&marker, "").map_err(OpenError::Directory)?;
     }
     let mut names = (1_u64..).map(|copy| catalog.with_extension(format!("redb.old-{copy}")));
     let previous = names.find(|name| !name.exists()).filter(|_| catalog.is_file());
     if let Some(previous) = &previous {
         let kept = fs::hard_link(&catalog, previous).or_else(|_| fs::rename(&catalog, previous));
-        kept.map_err(failed(IoOp::Rename, previous))?;
+        kept.map_err(to_open_error(IoOp::Rename, previous))?;
     }
     durable::install(&draft, &catalog).map_err(OpenError::Directory)?;
     Ok(Rebuilt { previous, ..rebuilt })
 }
 
 /// Compares the rebuilt `model` with the streams from `before` and with the directories.
-fn report(
-    model: &Model,
+fn build_report(
+    model: &CatalogModel,
     dir: &DataDir,
     before: Vec<StreamInfo>,
     topics: Vec<AdoptedTopic>,
@@ -137,61 +137,67 @@ fn report(
         (new.name != old.name).then(|| (old.name.to_string(), new))
     });
     let missing = model.entries().into_iter().filter_map(|entry| {
-        let path = dir.partition(entry.id);
-        let is_emptied = model.was_created(entry.incarnation)
-            && matches!(dir.contents(entry.id), Ok(Contents::Nothing));
-        (is_emptied || !(path.is_dir() || model.is_unmade(entry.incarnation))).then_some(path)
+        let path = dir.partition_dir(entry.id);
+        let is_emptied = model.was_directory_created(entry.incarnation)
+            && matches!(dir.contents(entry.id), Ok(DirContents::Empty));
+        (is_emptied || !(path.is_dir() || model.is_directory_pending(entry.incarnation)))
+            .then_some(path)
     });
     Rebuilt { topics, renamed: renamed.collect(), missing: missing.collect(), ..Rebuilt::default() }
 }
 
-fn failed(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+fn to_open_error(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |source| OpenError::Directory(IoError::new(op, path, source))
 }
 
 /// What a draft starts from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
-    Catalog,
-    Bucket,
-    Nothing,
+enum DraftSource {
+    LocalCatalog,
+    SavedBucketCatalog,
+    Empty,
 }
 
 /// Opens a copy of the best catalog that the directory has.
-fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogKeeper, Source), OpenError> {
+fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogHandle, DraftSource), OpenError> {
     let events = Events::new(dir.root(), Duration::MAX);
-    let open = || CatalogKeeper::open(draft, GroupLimits::default(), &events);
+    let open = || CatalogHandle::open(draft, GroupLimits::default(), &events);
     let _ = fs::remove_file(draft);
     let saved = saved::load(dir);
-    let is_superseded = |model: &Model| {
-        saved.as_ref().is_some_and(|saved| TierView::of(model).is_superseded_by(&saved.catalog))
+    let is_superseded = |model: &CatalogModel| {
+        saved.as_ref().is_some_and(|saved| {
+            TierCatalogView::from_model(model).is_superseded_by(&saved.catalog)
+        })
     };
-    if dir.catalog().is_file() {
-        fs::copy(dir.catalog(), draft).map_err(failed(IoOp::Read, &dir.catalog()))?;
+    if dir.catalog_path().is_file() {
+        fs::copy(dir.catalog_path(), draft)
+            .map_err(to_open_error(IoOp::Read, &dir.catalog_path()))?;
         match open() {
             Err(CatalogError::Damaged { .. } | CatalogError::Store(_)) => {}
-            Ok(keeper) if is_superseded(&keeper.model()) => {}
-            opened => return Ok((opened?, Source::Catalog)),
+            Ok(handle) if is_superseded(&handle.model()) => {}
+            opened => return Ok((opened?, DraftSource::LocalCatalog)),
         }
-        fs::remove_file(draft).map_err(failed(IoOp::Remove, draft))?;
+        fs::remove_file(draft).map_err(to_open_error(IoOp::Remove, draft))?;
     }
-    let Some(saved) = saved else { return Ok((open()?, Source::Nothing)) };
+    let Some(saved) = saved else { return Ok((open()?, DraftSource::Empty)) };
     create_from_saved(draft, &saved)?;
-    Ok((open()?, Source::Bucket))
+    Ok((open()?, DraftSource::SavedBucketCatalog))
 }
 
-type Scanned = (Vec<(PartitionId, Contents)>, BTreeSet<GroupId>);
+type DirectoryScan = (Vec<(PartitionId, DirContents)>, BTreeSet<GroupId>);
 
 /// Every partition directory, and the groups that have offsets in them.
-fn scan(dir: &DataDir) -> Result<Scanned, IoError> {
-    let (ids, mut errors) = dir.partitions();
+fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
+    let (ids, mut errors) = dir.list_partitions();
     errors.pop().map_or(Ok(()), Err)?;
     let (mut found, mut groups) = (Vec::new(), BTreeSet::new());
     for id in ids {
-        let path = dir.partition(id);
+        let path = dir.partition_dir(id);
         found.push(match dir.contents(id)? {
             // An Iggy partition without messages still counts for routing by key.
-            Contents::Nothing if !list(&path)?.is_empty() => (id, Contents::Foreign),
+            DirContents::Empty if !list(&path)?.is_empty() => {
+                (id, DirContents::SegmentsWithoutManifest)
+            }
             contents => (id, contents),
         });
         let table = read_small(
@@ -217,29 +223,29 @@ fn scan(dir: &DataDir) -> Result<Scanned, IoError> {
     Ok((found, groups))
 }
 
-fn adopt(
-    desk: &Desk,
-    found: &[(PartitionId, Contents)],
+fn adopt_directories(
+    writer: &CatalogWriter,
+    found: &[(PartitionId, DirContents)],
     groups: &BTreeSet<GroupId>,
     options: &TopicOptions,
     journals: Option<u32>,
 ) -> Result<Vec<AdoptedTopic>, CatalogError> {
-    let apply = |plan: Plan| match desk.change(|_| Ok(((), plan))) {
+    let apply = |plan: ChangePlan| match writer.change(|_| Ok(((), plan))) {
         Ok(_) => Ok(()),
         Err(ChangeError::Catalog(error)) => Err(error),
         Err(other) => Err(CatalogError::Store(other.into())),
     };
-    desk.reserve(found);
-    let (mut topics, plan) = desk.model().adopt(found, options, journals.is_some())?;
-    apply(plan.with_journals(journals))?;
-    let is_listed = |group: &&GroupId| desk.model().roster(**group).is_some();
+    writer.reserve_unlisted(found);
+    let (mut topics, plan) = writer.model().adopt(found, options, journals.is_some())?;
+    apply(plan.with_journal_count(journals))?;
+    let is_listed = |group: &&GroupId| writer.model().roster(**group).is_some();
     let unlisted: Vec<_> = groups.iter().filter(|group| !is_listed(group)).collect();
-    let plan = desk.model().after_openings(Some(0), groups);
+    let plan = writer.model().plan_after_open(Some(0), groups);
     apply(plan)?;
     for group in unlisted.into_iter().filter(is_listed) {
         topics.entry((group.stream, group.topic)).or_default();
     }
-    let model = desk.model();
+    let model = writer.model();
     let describe = |((stream, topic), missing): ((u32, u32), u32)| {
         let (stream, topic) = (Identifier::Numeric(stream), Identifier::Numeric(topic));
         let topic = model.topic_info(stream, topic)?;

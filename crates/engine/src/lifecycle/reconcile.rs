@@ -12,36 +12,40 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Call, ControlError, PartitionId, Shards, Unavailable};
 use corelog_storage::OpenReport;
 
-use crate::catalog::{ChangeError, Desk, Ended, Entry, Jobs, Model, Plan, Step, after, opening};
-use crate::data_dir::{Contents, DataDir, list};
-use crate::lifecycle::deferred::{Deferrals, Sweep};
+use crate::catalog::{
+    CatalogJobQueue, CatalogModel, CatalogWriter, ChangeError, ChangePlan, DirectoryStep,
+    EndedIncarnation, PartitionEntry, startup_steps, steps_after_change,
+};
+use crate::data_dir::{DataDir, DirContents, list};
+use crate::lifecycle::deferred::{DeferredPartitions, SweepPriority};
 use crate::lifecycle::journals::Journals;
 use crate::lifecycle::opening::{
-    Opened, Opener, Rules, is_io_error, lacks_space, other_incarnation, unopened, until_accepted,
+    OpenRules, PartitionOpenResult, PartitionOpener, is_io_error, is_out_of_space, open_failure,
+    other_incarnation, retry_while_busy,
 };
-use crate::lifecycle::progress::Meter;
+use crate::lifecycle::progress::ProgressTracker;
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::trash::Trash;
-use crate::limits::BUSY_WAIT;
+use crate::limits::BUSY_RETRY_DELAY;
 use crate::observe::Events;
 
 /// Closings on their way at a time.
-const IN_FLIGHT_MAX: usize = 512;
+const CLOSES_IN_FLIGHT_MAX: usize = 512;
 /// A partition that is being opened or reopened is closed behind that; so long it is waited for.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(60);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What becomes of a directory whose manifest says nothing.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Unreadable {
+enum IfUnidentified {
     /// It was this partition's until now. Left there it would be taken for the log of the next life.
-    Goes,
+    Discard,
     /// It may be anybody's.
-    Stays,
+    Keep,
 }
 
 /// What startup found.
-pub(crate) struct Startup {
-    pub(crate) opened: Vec<Opened>,
+pub(crate) struct StartupResult {
+    pub(crate) opened: Vec<PartitionOpenResult>,
     /// Partitions that are opened later.
     pub(crate) deferred: usize,
     /// Directories that the catalog does not list: they stay as they are, and their ids are reserved.
@@ -49,33 +53,33 @@ pub(crate) struct Startup {
 }
 
 /// Makes partitions follow the catalog.
-pub(crate) struct Works {
+pub(crate) struct Reconciler {
     dir: DataDir,
     shards: Shards,
-    opener: Opener,
+    opener: PartitionOpener,
     trash: Trash,
     journals: Journals,
-    deferrals: Deferrals,
-    rules: Rules,
+    deferred: DeferredPartitions,
+    rules: OpenRules,
     events: Events,
     /// See [`Catalog::progress`](crate::streams::Catalog::progress).
     progress: AtomicU64,
 }
 
-impl Works {
+impl Reconciler {
     pub(crate) fn new(
         dir: DataDir,
         shards: Shards,
-        rules: Rules,
+        rules: OpenRules,
         tier: Option<&Tier>,
-        jobs: Jobs,
+        jobs: CatalogJobQueue,
         journals: Journals,
         events: Events,
-    ) -> Works {
-        let opener = Opener::new(dir.clone(), shards.clone(), rules, tier, events.clone());
-        Works {
+    ) -> Reconciler {
+        let opener = PartitionOpener::new(dir.clone(), shards.clone(), rules, tier, events.clone());
+        Reconciler {
             trash: Trash::new(dir.clone(), jobs, events.clone()),
-            deferrals: Deferrals::new(shards.clone()),
+            deferred: DeferredPartitions::new(shards.clone()),
             journals,
             dir,
             shards,
@@ -90,118 +94,144 @@ impl Works {
         self.progress.load(Ordering::Relaxed)
     }
 
-    fn advance(&self) {
+    fn count_progress(&self) {
         self.progress.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Completes recorded deletions, and opens or defers every partition of the catalog.
-    pub(crate) fn open_catalog(&self, desk: &Desk, meter: &Meter) -> Startup {
-        let model = desk.model();
+    pub(crate) fn open_at_startup(
+        &self,
+        writer: &CatalogWriter,
+        tracker: &ProgressTracker,
+    ) -> StartupResult {
+        let model = writer.model();
         let (mut entries, mut discarded) = (Vec::new(), Vec::new());
-        for step in opening(&model) {
+        for step in startup_steps(&model) {
             match step {
                 // Already moved: what is in its place now was put there afterwards.
-                Step::MoveAway(ended) if self.trash.path(ended).exists() => {
+                DirectoryStep::MoveToTrash(ended) if self.trash.path(ended).exists() => {
                     self.events.deletion_resumed(&self.trash.path(ended));
                     discarded.push(ended);
                 }
-                Step::MoveAway(ended) => {
+                DirectoryStep::MoveToTrash(ended) => {
                     // The next startup retries a failure.
-                    let Ok(moved) = self.move_away(&model, ended, Unreadable::Stays) else {
+                    let Ok(moved) = self.move_to_trash(&model, ended, IfUnidentified::Keep) else {
                         continue;
                     };
                     if moved {
-                        self.events.deletion_resumed(&self.dir.partition(ended.id));
+                        self.events.deletion_resumed(&self.dir.partition_dir(ended.id));
                     }
                     discarded.push(ended);
                 }
-                Step::Open(entry) => entries.push(entry),
-                Step::Close(_) => {}
+                DirectoryStep::Open(entry) => entries.push(entry),
+                DirectoryStep::Close(_) => {}
             }
         }
-        let mut strangers = self.unlisted(&model);
-        let mut paths: Vec<_> = strangers.iter().map(|(id, _)| self.dir.partition(*id)).collect();
-        let deferred = self.defer(&model, &mut entries, self.rules.lazy);
-        let opened = self.opener.open_all(&model, &self.trash, entries, meter, |_| {});
-        let deleted: BTreeSet<_> = model.deleted().map(|ended| self.trash.path(ended)).collect();
-        let in_trash = list(&self.dir.trash()).unwrap_or_default().into_iter();
+        let mut unlisted = self.unlisted_directories(&model);
+        let mut paths: Vec<_> =
+            unlisted.iter().map(|(id, _)| self.dir.partition_dir(*id)).collect();
+        let deferred = self.defer(&model, &mut entries, self.rules.open_lazily);
+        let opened = self.opener.open_all(&model, &self.trash, entries, tracker, |_| {});
+        let deleted: BTreeSet<_> =
+            model.directory_tombstones().map(|ended| self.trash.path(ended)).collect();
+        let in_trash = list(&self.dir.trash_dir()).unwrap_or_default().into_iter();
         paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
-        paths.iter().for_each(|path| self.events.directory_unlisted(path, model.applied.is_some()));
+        paths
+            .iter()
+            .for_each(|path| self.events.directory_unlisted(path, model.applied_index.is_some()));
         drop(model);
         self.trash.remove(discarded);
-        strangers.retain(|(_, contents)| self.rules.strict || *contents != Contents::Foreign);
-        strangers.extend(other_incarnations(&opened));
-        desk.reserve(&strangers);
-        self.record_openings(desk);
-        if !meter.is_stopped() && !self.deferrals.has_replays() {
-            self.journals.tend(desk, false);
+        unlisted.retain(|(_, contents)| {
+            self.rules.strict_directories || *contents != DirContents::SegmentsWithoutManifest
+        });
+        unlisted.extend(other_incarnations(&opened));
+        writer.reserve_unlisted(&unlisted);
+        self.record_open_results(writer);
+        if !tracker.is_cancelled() && !self.deferred.has_pending_replays() {
+            self.journals.replace_if_replayed(writer, false);
         }
-        Startup { opened, deferred, unlisted: paths }
+        StartupResult { opened, deferred, unlisted: paths }
     }
 
     /// Takes out of `entries` the partitions that are opened later, which is all of them if `is_lazy`.
     /// Returns their number.
-    fn defer(&self, model: &Model, entries: &mut Vec<Entry>, is_lazy: bool) -> usize {
-        self.opener.expect(model, entries);
+    fn defer(
+        &self,
+        model: &CatalogModel,
+        entries: &mut Vec<PartitionEntry>,
+        is_lazy: bool,
+    ) -> usize {
+        self.opener.register_partitions(model, entries);
         let mut deferred = Vec::new();
-        entries.retain(|&Entry { id, incarnation, .. }| {
+        entries.retain(|&PartitionEntry { id, incarnation, .. }| {
             let has_replay = self.journals.replaying.contains(&id);
             let is_unused = self.journals.defers_directories()
-                && model.is_unmade(incarnation)
+                && model.is_directory_pending(incarnation)
                 && !has_replay
-                && matches!(self.dir.partition(id).try_exists(), Ok(false));
+                && matches!(self.dir.partition_dir(id).try_exists(), Ok(false));
             let sweep = match (is_unused, is_lazy) {
-                (true, _) => Sweep::Never,
-                (false, true) if has_replay => Sweep::First,
-                (false, true) => Sweep::Later,
+                (true, _) => SweepPriority::Never,
+                (false, true) if has_replay => SweepPriority::First,
+                (false, true) => SweepPriority::Later,
                 (false, false) => return true,
             };
             deferred.push((id, sweep));
             false
         });
-        self.deferrals.defer(&deferred);
+        self.deferred.defer(&deferred);
         deferred.len()
     }
 
     /// Starts the thread that opens deferred partitions and replaces the journals, if there is such work.
-    pub(crate) fn tend_in_background(self: &Arc<Self>, jobs: Jobs) -> std::io::Result<()> {
-        if !self.rules.lazy && !self.journals.is_enabled() && self.journals.is_done() {
+    pub(crate) fn start_background_work(
+        self: &Arc<Self>,
+        jobs: CatalogJobQueue,
+    ) -> std::io::Result<()> {
+        if !self.rules.open_lazily && !self.journals.is_enabled() && self.journals.is_done() {
             return Ok(());
         }
-        self.journals.ring_on_need(self.deferrals.bell());
-        let works = Arc::clone(self);
-        self.deferrals.start(jobs, move |desk| works.tend(desk, false))
+        self.journals.notify_when_needed(self.deferred.wakeup());
+        let reconciler = Arc::clone(self);
+        self.deferred.start(jobs, move |writer| reconciler.run_deferred_work(writer, false))
     }
 
     /// Opens the deferred partitions that are due. Returns when to call again, if nothing rings before.
-    pub(crate) fn tend(&self, desk: &Desk, is_closing: bool) -> Option<Duration> {
-        let (due, model) = (self.deferrals.due(is_closing), desk.model());
+    pub(crate) fn run_deferred_work(
+        &self,
+        writer: &CatalogWriter,
+        is_closing: bool,
+    ) -> Option<Duration> {
+        let (due, model) = (self.deferred.take_due(is_closing), writer.model());
         let entries = due.iter().filter_map(|(id, _)| model.entry(*id)).collect();
-        let admit = |(id, _): &Opened| self.deferrals.admit(*id);
-        let opened = self.opener.open_all(&model, &self.trash, entries, &Meter::default(), admit);
+        let admit = |(id, _): &PartitionOpenResult| self.deferred.release_waiting_requests(*id);
+        let opened =
+            self.opener.open_all(&model, &self.trash, entries, &ProgressTracker::default(), admit);
         drop(model);
         // Without space or descriptors for its directory, the next request tries again.
-        let unmade: BTreeSet<_> =
+        let not_created: BTreeSet<_> =
             opened.iter().filter(|o| is_io_error(&o.1)).map(|o| o.0).collect();
-        let again = due.into_iter().filter(|(id, at)| *at == Sweep::Never && unmade.contains(id));
-        self.deferrals.defer(&again.collect::<Vec<_>>());
-        desk.reserve(&other_incarnations(&opened).collect::<Vec<_>>());
-        let record_after = self.deferrals.record_after(!opened.is_empty());
+        let again = due
+            .into_iter()
+            .filter(|(id, at)| *at == SweepPriority::Never && not_created.contains(id));
+        self.deferred.defer(&again.collect::<Vec<_>>());
+        writer.reserve_unlisted(&other_incarnations(&opened).collect::<Vec<_>>());
+        let record_after = self.deferred.time_until_record(!opened.is_empty());
         if is_closing || record_after == Some(Duration::ZERO) {
-            self.record_openings(desk);
+            self.record_open_results(writer);
         }
-        let can_replace = !self.deferrals.has_replays();
-        let pause = can_replace.then(|| self.journals.tend(desk, is_closing)).flatten();
-        let sweep = self.deferrals.is_sweeping().then_some(Duration::ZERO);
+        let can_replace = !self.deferred.has_pending_replays();
+        let pause =
+            can_replace.then(|| self.journals.replace_if_replayed(writer, is_closing)).flatten();
+        let sweep = self.deferred.is_sweeping().then_some(Duration::ZERO);
         [sweep, pause, record_after].into_iter().flatten().min()
     }
 
     /// Ends that thread, after the catalog was closed.
-    pub(crate) fn stop_tending(&self) {
-        self.deferrals.stop();
+    pub(crate) fn stop_background_work(&self) {
+        self.deferred.stop();
     }
 
-    pub(crate) fn opener(&self) -> &Opener {
+    pub(crate) fn opener(&self) -> &PartitionOpener {
         &self.opener
     }
 
@@ -210,20 +240,23 @@ impl Works {
     }
 
     /// Directories that hold data and have no row. One that cannot be read counts as damaged.
-    fn unlisted(&self, model: &Model) -> Vec<(PartitionId, Contents)> {
-        let (found, errors) = self.dir.partitions();
+    fn unlisted_directories(&self, model: &CatalogModel) -> Vec<(PartitionId, DirContents)> {
+        let (found, errors) = self.dir.list_partitions();
         errors.iter().for_each(|error| self.events.directory_unreadable(error));
-        let orphans = found.into_iter().filter(|id| !model.has(*id));
-        let orphans = orphans.map(|id| (id, self.dir.contents(id).unwrap_or(Contents::Damaged)));
-        orphans.filter(|(id, contents)| model.is_data(*id, *contents)).collect()
+        let orphans = found.into_iter().filter(|id| !model.has_partition(*id));
+        let orphans = orphans.map(|id| (id, self.dir.contents(id).unwrap_or(DirContents::Damaged)));
+        orphans.filter(|(id, contents)| model.holds_live_data(*id, *contents)).collect()
     }
 
     /// Stores in the catalog what opening partitions has shown. A failure is logged by the catalog,
     /// and the next startup finds the same again.
-    pub(crate) fn record_openings(&self, desk: &Desk) {
-        let (uncreated, groups) = self.opener.findings();
-        let plan = desk.model().after_openings(uncreated, &groups).with_made(self.opener.made());
-        if !plan.is_empty() && desk.change(|_| Ok(((), plan))).is_ok() {
+    pub(crate) fn record_open_results(&self, writer: &CatalogWriter) {
+        let (uncreated, groups) = self.opener.take_catalog_updates();
+        let plan = writer
+            .model()
+            .plan_after_open(uncreated, &groups)
+            .with_pending_directories_cleared(self.opener.take_newly_created());
+        if !plan.is_empty() && writer.change(|_| Ok(((), plan))).is_ok() {
             groups.iter().for_each(|group| self.events.group_recovered(*group));
         }
     }
@@ -233,47 +266,51 @@ impl Works {
     }
 
     /// The deletions that were completed since the last call.
-    pub(crate) fn removed(&self) -> Vec<Ended> {
-        self.trash.removed()
+    pub(crate) fn take_completed_deletions(&self) -> Vec<EndedIncarnation> {
+        self.trash.completed_deletions()
     }
 
     /// Carries out every step of the committed `plan`, even if some fail. Returns the first failure.
-    pub(crate) fn carry_out(&self, model: &Model, plan: &Plan) -> Result<(), ChangeError> {
-        let (mut closes, mut begun, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
+    pub(crate) fn apply_plan(
+        &self,
+        model: &CatalogModel,
+        plan: &ChangePlan,
+    ) -> Result<(), ChangeError> {
+        let (mut closes, mut to_open, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
         let mut failed = None;
         self.opener.forget(plan.ended.iter().map(|ended| ended.incarnation));
-        for step in after(plan) {
+        for step in steps_after_change(plan) {
             match step {
-                Step::Close(id) => closes.push(id),
-                Step::MoveAway(ended) => {
+                DirectoryStep::Close(id) => closes.push(id),
+                DirectoryStep::MoveToTrash(ended) => {
                     self.close_all(std::mem::take(&mut closes));
-                    self.advance();
-                    self.deferrals.forget(ended.id);
-                    self.journals.forget(ended);
-                    if !model.has(ended.id) {
-                        until_accepted(|| self.shards.retire(ended.id));
+                    self.count_progress();
+                    self.deferred.forget(ended.id);
+                    self.journals.discard_batches(ended);
+                    if !model.has_partition(ended.id) {
+                        retry_while_busy(|| self.shards.retire(ended.id));
                     }
-                    match self.move_away(model, ended, Unreadable::Goes) {
-                        Ok(_) if model.has(ended.id) => discarded.push(ended),
+                    match self.move_to_trash(model, ended, IfUnidentified::Discard) {
+                        Ok(_) if model.has_partition(ended.id) => discarded.push(ended),
                         Ok(_) => {
                             self.trash.unlink_emptied(ended.id);
                             discarded.push(ended);
                         }
                         Err(error) => {
-                            let (partition, why) = (ended.id, unopened(ended.id, error));
+                            let (partition, why) = (ended.id, open_failure(ended.id, error));
                             failed.get_or_insert(ChangeError::Partition { partition, why });
                         }
                     }
                 }
-                Step::Open(entry) => begun.push(entry),
+                DirectoryStep::Open(entry) => to_open.push(entry),
             }
         }
-        self.defer(model, &mut begun, false);
-        let mut results = self.open_all(model, begun);
-        if !discarded.is_empty() && results.iter().any(|(_, opened)| lacks_space(opened)) {
+        self.defer(model, &mut to_open, false);
+        let mut results = self.open_all(model, to_open);
+        if !discarded.is_empty() && results.iter().any(|(_, opened)| is_out_of_space(opened)) {
             // A purge on a full disk needs the space of the old logs for the new ones.
-            self.trash.free_now(&discarded);
-            let refused = results.extract_if(.., |(_, opened)| lacks_space(opened));
+            self.trash.free_space_now(&discarded);
+            let refused = results.extract_if(.., |(_, opened)| is_out_of_space(opened));
             let again = refused.filter_map(|(id, _)| model.entry(id)).collect();
             results.extend(self.open_all(model, again));
         }
@@ -283,26 +320,36 @@ impl Works {
                 failed.get_or_insert(ChangeError::Partition { partition, why });
             }
         }
-        for (partition, follow) in &plan.follows {
-            self.opener.tell(model, *partition, follow);
+        for (partition, follow) in &plan.topic_updates {
+            self.opener.send_topic_state(model, *partition, follow);
         }
         failed.map_or(Ok(()), Err)
     }
 
     /// Opens `entries`, and returns the result of each.
-    pub(crate) fn open_all(&self, model: &Model, entries: Vec<Entry>) -> Vec<Opened> {
-        self.opener.open_all(model, &self.trash, entries, &Meter::default(), |(_, result)| {
-            // A failed partition is retried without end, which is no progress.
-            if result.is_ok() {
-                self.advance();
-            }
-        })
+    pub(crate) fn open_all(
+        &self,
+        model: &CatalogModel,
+        entries: Vec<PartitionEntry>,
+    ) -> Vec<PartitionOpenResult> {
+        self.opener.open_all(
+            model,
+            &self.trash,
+            entries,
+            &ProgressTracker::default(),
+            |(_, result)| {
+                // A failed partition is retried without end, which is no progress.
+                if result.is_ok() {
+                    self.count_progress();
+                }
+            },
+        )
     }
 
     /// The error for an `unsynced` report. Without an error code, the cause is a full disk.
-    pub(crate) fn not_durable(&self, id: PartitionId, report: &OpenReport) -> ControlError {
+    pub(crate) fn not_durable_error(&self, id: PartitionId, report: &OpenReport) -> ControlError {
         let source = std::io::Error::from_raw_os_error(report.replay_errno.unwrap_or(libc::ENOSPC));
-        unopened(id, IoError::new(IoOp::Write, self.dir.partition(id), source))
+        open_failure(id, IoError::new(IoOp::Write, self.dir.partition_dir(id), source))
     }
 
     /// Ends the emptying of the trash.
@@ -312,51 +359,54 @@ impl Works {
 
     /// Takes partitions out of service. How a closing went does not matter: their data goes.
     fn close_all(&self, ids: Vec<PartitionId>) {
-        for run in ids.chunks(IN_FLIGHT_MAX) {
+        for run in ids.chunks(CLOSES_IN_FLIGHT_MAX) {
             let calls: Vec<_> = run.iter().map(|id| (*id, self.shards.close(*id))).collect();
             for (id, call) in calls {
                 self.close_one(id, call);
-                self.advance();
+                self.count_progress();
             }
         }
     }
 
     fn close_one(&self, id: PartitionId, mut call: Call<(), ControlError>) {
-        let patience = Instant::now() + CLOSE_PATIENCE;
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
         while let Err(error) = call.wait() {
             let again = match error {
                 ControlError::Unavailable(Unavailable::Busy) => true,
-                ControlError::InUse(_) => Instant::now() < patience,
+                ControlError::InUse(_) => Instant::now() < deadline,
                 _ => false,
             };
             if !again {
                 break;
             }
-            thread::sleep(BUSY_WAIT);
+            thread::sleep(BUSY_RETRY_DELAY);
             call = self.shards.close(id);
         }
     }
 
     /// False if the directory is not that of `ended`, and stays.
-    fn move_away(
+    fn move_to_trash(
         &self,
-        model: &Model,
-        ended: Ended,
-        unreadable: Unreadable,
+        model: &CatalogModel,
+        ended: EndedIncarnation,
+        if_unidentified: IfUnidentified,
     ) -> Result<bool, IoError> {
         // The id may have a younger life already, or files that somebody else put there.
-        let goes = match self.dir.contents(ended.id) {
-            Ok(Contents::Incarnation(found)) => found == ended.incarnation,
-            Err(error) if unreadable == Unreadable::Stays => return Err(error),
-            _ => unreadable == Unreadable::Goes,
+        let should_discard = match self.dir.contents(ended.id) {
+            Ok(DirContents::Incarnation(found)) => found == ended.incarnation,
+            Err(error) if if_unidentified == IfUnidentified::Keep => return Err(error),
+            _ => if_unidentified == IfUnidentified::Discard,
         };
-        if goes { self.trash.discard(model, ended).map(|()| true) } else { Ok(false) }
+        if should_discard { self.trash.discard(model, ended).map(|()| true) } else { Ok(false) }
     }
 }
 
 /// The directories that did not open because they belong to another incarnation.
-fn other_incarnations(opened: &[Opened]) -> impl Iterator<Item = (PartitionId, Contents)> {
-    let found =
-        |(id, result): &Opened| Some((*id, Contents::Incarnation(other_incarnation(result)?)));
+fn other_incarnations(
+    opened: &[PartitionOpenResult],
+) -> impl Iterator<Item = (PartitionId, DirContents)> {
+    let found = |(id, result): &PartitionOpenResult| {
+        Some((*id, DirContents::Incarnation(other_incarnation(result)?)))
+    };
     opened.iter().filter_map(found)
 }

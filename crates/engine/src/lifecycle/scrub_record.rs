@@ -8,8 +8,8 @@ use corelog_storage::Scrubbed;
 
 use crate::data_dir::{DataDir, read_small};
 
-const FILE: &str = "scrub";
-const PREFIX: &str = "corelog-scrub 1 ";
+const PROGRESS_FILE: &str = "scrub";
+const FORMAT_PREFIX: &str = "corelog-scrub 1 ";
 
 /// What a scrub has found.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -48,54 +48,54 @@ pub struct ScrubStatus {
 
 /// The stored progress.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Record {
+pub(crate) struct ScrubProgress {
     /// When the last pass began, or scrubbing was first enabled.
     pub(crate) began_us: u64,
     pub(crate) completed_us: u64,
     /// The partition and offset at which the pass continues; `None` between passes.
-    pub(crate) next: Option<(PartitionId, u64)>,
+    pub(crate) resume_at: Option<(PartitionId, u64)>,
     pub(crate) report: ScrubReport,
 }
 
-impl Record {
+impl ScrubProgress {
     /// `None` without a file. A damaged one makes a pass due.
-    pub(crate) fn load(dir: &DataDir) -> Option<Record> {
-        let path = dir.root().join(FILE);
+    pub(crate) fn load(dir: &DataDir) -> Option<ScrubProgress> {
+        let path = dir.root().join(PROGRESS_FILE);
         let bytes = read_small(&path, 4096).unwrap_or_default();
-        path.exists().then(|| Record::parse(&bytes).unwrap_or_default())
+        path.exists().then(|| ScrubProgress::parse(&bytes).unwrap_or_default())
     }
 
-    fn parse(bytes: &[u8]) -> Option<Record> {
-        let line = str::from_utf8(bytes).ok()?.strip_prefix(PREFIX)?.strip_suffix('\n')?;
+    fn parse(bytes: &[u8]) -> Option<ScrubProgress> {
+        let line = str::from_utf8(bytes).ok()?.strip_prefix(FORMAT_PREFIX)?.strip_suffix('\n')?;
         let numbers: Vec<u64> = line.split(' ').map(|n| n.parse().ok()).collect::<Option<_>>()?;
-        let (&[began_us, completed_us, bytes, damaged, repaired, unchecked], next) =
+        let (&[began_us, completed_us, bytes, damaged, repaired, unchecked], resume_at) =
             numbers.split_first_chunk()?;
-        let next = match *next {
+        let resume_at = match *resume_at {
             [] => None,
             [stream, topic, partition, offset] => {
                 Some((PartitionId::new(stream as u32, topic as u32, partition as u32), offset))
             }
             _ => return None,
         };
-        Some(Record {
+        Some(ScrubProgress {
             began_us,
             completed_us,
-            next,
+            resume_at,
             report: ScrubReport { bytes, damaged, repaired, unchecked },
         })
     }
 
     /// Replaces the file without a sync: after its loss, work is only repeated.
     pub(crate) fn store(&self, dir: &DataDir) -> io::Result<()> {
-        let Record { began_us, completed_us, next, report } = self;
+        let ScrubProgress { began_us, completed_us, resume_at, report } = self;
         let ScrubReport { bytes, damaged, repaired, unchecked } = report;
-        let next = next
+        let resume_at = resume_at
             .map(|(id, at)| format!(" {} {} {} {at}", id.stream, id.topic, id.partition))
             .unwrap_or_default();
         let line = format!(
-            "{PREFIX}{began_us} {completed_us} {bytes} {damaged} {repaired} {unchecked}{next}\n"
+            "{FORMAT_PREFIX}{began_us} {completed_us} {bytes} {damaged} {repaired} {unchecked}{resume_at}\n"
         );
-        let path = dir.root().join(FILE);
+        let path = dir.root().join(PROGRESS_FILE);
         fs::write(path.with_extension("tmp"), line)?;
         fs::rename(path.with_extension("tmp"), path)
     }

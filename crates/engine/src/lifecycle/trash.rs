@@ -20,12 +20,12 @@ use corelog_storage::MANIFEST_FILE;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use crate::catalog::{Ended, Jobs, Model, NotTaken};
-use crate::data_dir::{Contents, DataDir, create_dirs, durable, list, sync_dir};
+use crate::catalog::{CatalogJobQueue, CatalogModel, CatalogQueueError, EndedIncarnation};
+use crate::data_dir::{DataDir, DirContents, create_dirs, durable, list, sync_dir};
 use crate::observe::Events;
 
 /// What a partition's directory holds besides segments, gap records and the manifest.
-const OWN_NAMES: [&str; 7] = [
+const PARTITION_ENTRY_NAMES: [&str; 7] = [
     "consumer_offsets",
     "consumer_offsets.partial",
     "consumer_offsets.tmp",
@@ -38,39 +38,43 @@ const OWN_NAMES: [&str; 7] = [
 /// The trash of one data directory.
 pub(crate) struct Trash {
     dir: DataDir,
-    jobs: Jobs,
+    jobs: CatalogJobQueue,
     events: Events,
     stop: Arc<AtomicBool>,
     /// Deletions that are complete and durable, which the catalog may forget.
-    removed: Arc<Mutex<Vec<Ended>>>,
+    completed_deletions: Arc<Mutex<Vec<EndedIncarnation>>>,
     remover: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Trash {
-    pub(crate) fn new(dir: DataDir, jobs: Jobs, events: Events) -> Trash {
-        let (stop, removed, remover) = Default::default();
-        Trash { dir, jobs, events, stop, removed, remover }
+    pub(crate) fn new(dir: DataDir, jobs: CatalogJobQueue, events: Events) -> Trash {
+        let (stop, completed_deletions, remover) = Default::default();
+        Trash { dir, jobs, events, stop, completed_deletions, remover }
     }
 
     /// Where the directory of `ended` waits for its removal.
-    pub(crate) fn path(&self, ended: Ended) -> PathBuf {
-        let Ended { id: PartitionId { stream, topic, partition }, incarnation } = ended;
-        self.dir.trash().join(format!("{stream}-{topic}-{partition}-{incarnation}"))
+    pub(crate) fn path(&self, ended: EndedIncarnation) -> PathBuf {
+        let EndedIncarnation { id: PartitionId { stream, topic, partition }, incarnation } = ended;
+        self.dir.trash_dir().join(format!("{stream}-{topic}-{partition}-{incarnation}"))
     }
 
     /// Clears the place of a deleted partition, durably. A directory that cannot be moved (a link, a
     /// mount point, another file system, a full disk) is emptied where it is.
-    pub(crate) fn discard(&self, model: &Model, ended: Ended) -> Result<(), IoError> {
+    pub(crate) fn discard(
+        &self,
+        model: &CatalogModel,
+        ended: EndedIncarnation,
+    ) -> Result<(), IoError> {
         use io::ErrorKind::{AlreadyExists, CrossesDevices, DirectoryNotEmpty, ResourceBusy};
-        let from = self.dir.partition(ended.id);
+        let from = self.dir.partition_dir(ended.id);
         let is_immovable = |error: &IoError| {
             let kind = error.source.kind();
             error.is_full()
                 || matches!(kind, AlreadyExists | CrossesDevices | DirectoryNotEmpty | ResourceBusy)
         };
-        if let Some(real) = self.outside(&from) {
+        if let Some(real) = self.external_path(&from) {
             check_unshared(&from)?;
-            let left = self.detach(model, ended, real)?;
+            let left = self.detach_external(model, ended, real)?;
             self.events.directory_left(ended.id, &left);
             return Ok(());
         }
@@ -81,21 +85,26 @@ impl Trash {
             Err(error) if is_immovable(&error) => empty_in_place(&from)?,
             moved => moved?,
         }
-        self.dir.remove_empty_above(ended.id);
+        self.dir.remove_empty_parents(ended.id);
         Ok(())
     }
 
     /// The real path of `dir`, if a link takes it out of the data directory.
-    fn outside(&self, dir: &Path) -> Option<PathBuf> {
+    fn external_path(&self, dir: &Path) -> Option<PathBuf> {
         let root = self.dir.root().canonicalize().ok()?;
         dir.canonicalize().ok().filter(|real| !real.starts_with(root))
     }
 
     /// Clears the place of a partition whose files are at `real`, outside the data directory, and
     /// returns where they are now. They are kept because a copy of the data directory may share them.
-    fn detach(&self, model: &Model, ended: Ended, real: PathBuf) -> Result<PathBuf, IoError> {
-        let Ended { id, incarnation } = ended;
-        let from = self.dir.partition(id);
+    fn detach_external(
+        &self,
+        model: &CatalogModel,
+        ended: EndedIncarnation,
+        real: PathBuf,
+    ) -> Result<PathBuf, IoError> {
+        let EndedIncarnation { id, incarnation } = ended;
+        let from = self.dir.partition_dir(id);
         // The partition, `partitions` and the topic, then `topics` and the stream.
         let unused = match model.options(id.stream, id.topic) {
             Some(_) => 1,
@@ -106,10 +115,12 @@ impl Trash {
         // The highest link that serves nothing else, unless it lies in shared space itself.
         let link = levels.into_iter().rfind(|level| level.is_symlink());
         let link = link.and_then(|link| Some((link, link.parent()?)));
-        if let Some((link, parent)) = link.filter(|(_, parent)| self.outside(parent).is_none()) {
+        if let Some((link, parent)) =
+            link.filter(|(_, parent)| self.external_path(parent).is_none())
+        {
             let target = link.canonicalize().unwrap_or(real);
             fs::remove_file(link).map_err(|source| IoError::new(IoOp::Remove, link, source))?;
-            if model.has(id) {
+            if model.has_partition(id) {
                 relink(link, &target, incarnation);
             }
             sync_dir(parent)?;
@@ -122,29 +133,29 @@ impl Trash {
 
     /// Removes the link of a deleted partition, so that it does not pass to the next owner of the id.
     pub(crate) fn unlink_emptied(&self, id: PartitionId) {
-        let link = self.dir.partition(id);
-        if link.is_symlink() && matches!(self.dir.contents(id), Ok(Contents::Nothing)) {
+        let link = self.dir.partition_dir(id);
+        if link.is_symlink() && matches!(self.dir.contents(id), Ok(DirContents::Empty)) {
             let _ = fs::remove_file(link);
         }
     }
 
     /// Moves a directory that the catalog does not record as deleted to a name that is never
     /// removed, and returns that path.
-    pub(crate) fn keep(&self, found: Ended) -> Result<PathBuf, IoError> {
+    pub(crate) fn set_aside(&self, found: EndedIncarnation) -> Result<PathBuf, IoError> {
         let mut names =
             (1_u64..).map(|copy| self.path(found).with_extension(format!("kept-{copy}")));
         let to = names.find(|path| !path.exists()).expect("there are unused names");
-        let from = self.dir.partition(found.id);
+        let from = self.dir.partition_dir(found.id);
         match self.rename(&from, &to) {
             Err(error) if error.source.kind() == io::ErrorKind::CrossesDevices => {
-                keep_beside(&from)
+                set_aside_as_sibling(&from)
             }
             moved => moved.map(|()| to),
         }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
-        create_dirs(&self.dir.trash())?;
+        create_dirs(&self.dir.trash_dir())?;
         match durable::rename(from, to) {
             Err(error) if error.is_not_found() && !from.exists() => Ok(()),
             renamed => renamed,
@@ -152,7 +163,7 @@ impl Trash {
     }
 
     /// Frees the space of directories that this run has just discarded. [`Trash::remove`] completes their deletion.
-    pub(crate) fn free_now(&self, discarded: &[Ended]) {
+    pub(crate) fn free_space_now(&self, discarded: &[EndedIncarnation]) {
         for ended in discarded {
             remove_tree(&self.path(*ended), &self.stop);
         }
@@ -161,17 +172,18 @@ impl Trash {
     }
 
     /// Starts to remove `discarded` from the trash. The next startup retries what fails.
-    pub(crate) fn remove(&self, discarded: Vec<Ended>) {
+    pub(crate) fn remove(&self, discarded: Vec<EndedIncarnation>) {
         let mut remover = self.remover.lock().unwrap_or_else(PoisonError::into_inner);
         if discarded.is_empty() || self.stop.load(Ordering::Relaxed) {
             return;
         }
-        let source = |ended: &Ended| Some(self.dir.partition(ended.id).parent()?.to_owned());
+        let source =
+            |ended: &EndedIncarnation| Some(self.dir.partition_dir(ended.id).parent()?.to_owned());
         let sources: BTreeSet<PathBuf> = discarded.iter().filter_map(source).collect();
         let mut work: Vec<_> =
             discarded.into_iter().map(|ended| (ended, self.path(ended))).collect();
-        let (before, trash, jobs) = (remover.take(), self.dir.trash(), self.jobs.clone());
-        let (stop, removed) = (Arc::clone(&self.stop), Arc::clone(&self.removed));
+        let (before, trash, jobs) = (remover.take(), self.dir.trash_dir(), self.jobs.clone());
+        let (stop, removed) = (Arc::clone(&self.stop), Arc::clone(&self.completed_deletions));
         let spawned = thread::Builder::new().name("corelog-trash".to_owned()).spawn(move || {
             if let Some(before) = before {
                 let _ = before.join();
@@ -196,8 +208,8 @@ impl Trash {
     }
 
     /// The deletions that were completed since the last call.
-    pub(crate) fn removed(&self) -> Vec<Ended> {
-        take(&self.removed)
+    pub(crate) fn completed_deletions(&self) -> Vec<EndedIncarnation> {
+        take_all(&self.completed_deletions)
     }
 
     /// Stops the removal between two files.
@@ -217,17 +229,23 @@ impl Drop for Trash {
 }
 
 /// Has the catalog drop the tombstones of `removed` without waiting for its next change.
-fn drop_tombstones(jobs: &Jobs, removed: &Arc<Mutex<Vec<Ended>>>, stop: &AtomicBool) {
+fn drop_tombstones(
+    jobs: &CatalogJobQueue,
+    removed: &Arc<Mutex<Vec<EndedIncarnation>>>,
+    stop: &AtomicBool,
+) {
     while !stop.load(Ordering::Relaxed) {
         let removed = Arc::clone(removed);
-        if jobs.run(move |desk| desk.forget(take(&removed))) != Err(NotTaken::Busy) {
+        if jobs.submit(move |writer| writer.drop_directory_tombstones(take_all(&removed)))
+            != Err(CatalogQueueError::Busy)
+        {
             break;
         }
         thread::sleep(Duration::from_millis(5));
     }
 }
 
-fn take(removed: &Mutex<Vec<Ended>>) -> Vec<Ended> {
+fn take_all(removed: &Mutex<Vec<EndedIncarnation>>) -> Vec<EndedIncarnation> {
     std::mem::take(&mut removed.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
@@ -259,7 +277,7 @@ fn relink(link: &Path, old: &Path, incarnation: u64) {
 }
 
 /// Renames a partition's directory to `ID.kept-N`, which stays on its volume, and returns that path.
-pub(super) fn keep_beside(dir: &Path) -> Result<PathBuf, IoError> {
+pub(super) fn set_aside_as_sibling(dir: &Path) -> Result<PathBuf, IoError> {
     let to = unused_sibling(dir, "kept", 1);
     durable::rename(dir, &to).map(|()| to)
 }
@@ -291,7 +309,7 @@ fn empty_in_place(dir: &Path) -> Result<(), IoError> {
             || corelog_format::SegmentNote::parse(name).is_some()
             || corelog_format::parse_generation_file_name(name).is_some()
             || name.ends_with(".fork")
-            || OWN_NAMES.contains(&name)
+            || PARTITION_ENTRY_NAMES.contains(&name)
     };
     durable::remove_matching(dir, is_own)?;
     durable::remove_matching(dir, |name| name == MANIFEST_FILE)?;

@@ -75,8 +75,8 @@ impl Cgroup {
                 rest.split_once(':')
             })
             .collect();
-        let v2 = V2::find(root, &lines);
-        let v1 = V1 { root, lines: &lines };
+        let v2 = V2Hierarchy::find(root, &lines);
+        let v1 = V1Hierarchies { root, lines: &lines };
         let mut cgroup = Cgroup {
             version: None,
             memory_bytes: strictest(v2.memory("memory.max"), v1.memory()),
@@ -103,7 +103,7 @@ fn strictest<T: Copy + PartialOrd>(a: Option<Quota<T>>, b: Option<Quota<T>>) -> 
 }
 
 /// A group's directory and those above it, up to the root of its file system.
-fn upwards(mount: &Path, group: &str) -> Vec<PathBuf> {
+fn group_and_ancestors(mount: &Path, group: &str) -> Vec<PathBuf> {
     let own = mount.join(group.trim_start_matches('/'));
     // A path from outside of a container does not exist inside: its root stands for it then.
     let own = if own.is_dir() { own } else { mount.to_owned() };
@@ -111,7 +111,7 @@ fn upwards(mount: &Path, group: &str) -> Vec<PathBuf> {
 }
 
 /// The strictest of what `parse` makes of a file in these directories.
-fn limit<T: Copy + PartialOrd>(
+fn strictest_in_dirs<T: Copy + PartialOrd>(
     dirs: &[PathBuf],
     parse: impl Fn(&Path) -> Option<Quota<T>>,
 ) -> Option<Quota<T>> {
@@ -119,7 +119,7 @@ fn limit<T: Copy + PartialOrd>(
 }
 
 /// Lines of I/O limits in these directories; None where no directory has the file.
-fn io_lines(dirs: &[PathBuf], names: &[&str]) -> Option<Vec<String>> {
+fn io_limit_lines(dirs: &[PathBuf], names: &[&str]) -> Option<Vec<String>> {
     let files = dirs.iter().flat_map(|dir| names.iter().map(move |name| (dir.join(name), *name)));
     let found: Vec<_> = files.filter(|(path, _)| path.exists()).collect();
     (!found.is_empty()).then(|| {
@@ -133,18 +133,18 @@ fn io_lines(dirs: &[PathBuf], names: &[&str]) -> Option<Vec<String>> {
 }
 
 /// One tree for all controllers.
-struct V2 {
+struct V2Hierarchy {
     dirs: Vec<PathBuf>,
 }
 
-impl V2 {
-    fn find(root: &Path, lines: &[(&str, &str)]) -> V2 {
+impl V2Hierarchy {
+    fn find(root: &Path, lines: &[(&str, &str)]) -> V2Hierarchy {
         let group = lines.iter().find(|(controllers, _)| controllers.is_empty());
         let mount = [root.to_owned(), root.join("unified")]
             .into_iter()
             .find(|mount| mount.join("cgroup.controllers").exists());
-        let dirs = mount.zip(group).map(|(mount, (_, path))| upwards(&mount, path));
-        V2 { dirs: dirs.unwrap_or_default() }
+        let dirs = mount.zip(group).map(|(mount, (_, path))| group_and_ancestors(&mount, path));
+        V2Hierarchy { dirs: dirs.unwrap_or_default() }
     }
 
     fn has_controllers(&self) -> bool {
@@ -152,7 +152,7 @@ impl V2 {
     }
 
     fn memory(&self, name: &str) -> Option<Quota<u64>> {
-        limit(&self.dirs, |dir| match read(dir.join(name))?.as_str() {
+        strictest_in_dirs(&self.dirs, |dir| match read(dir.join(name))?.as_str() {
             "max" => Some(Quota::Max),
             bytes => bytes.parse().ok().map(Quota::At),
         })
@@ -160,11 +160,11 @@ impl V2 {
 
     /// `cpu.max`: quota and period in microseconds.
     fn cpus(&self) -> Option<Quota<f64>> {
-        limit(&self.dirs, |dir| {
+        strictest_in_dirs(&self.dirs, |dir| {
             let text = read(dir.join("cpu.max"))?;
             match text.split_once(' ')? {
                 ("max", _) => Some(Quota::Max),
-                (quota, period) => share(quota, period),
+                (quota, period) => parse_cpu_quota(quota, period),
             }
         })
     }
@@ -174,17 +174,17 @@ impl V2 {
     }
 
     fn io(&self) -> Option<Vec<String>> {
-        io_lines(&self.dirs, &["io.max"])
+        io_limit_lines(&self.dirs, &["io.max"])
     }
 }
 
 /// One tree for each controller, or for several together.
-struct V1<'a> {
+struct V1Hierarchies<'a> {
     root: &'a Path,
     lines: &'a [(&'a str, &'a str)],
 }
 
-impl V1<'_> {
+impl V1Hierarchies<'_> {
     fn dirs(&self, controller: &str) -> Vec<PathBuf> {
         let line = self.lines.iter().find(|(all, _)| all.split(',').any(|one| one == controller));
         let Some((all, group)) = line else { return Vec::new() };
@@ -192,7 +192,7 @@ impl V1<'_> {
             .into_iter()
             .map(|name| self.root.join(name))
             .find(|mount| mount.is_dir());
-        mount.map(|mount| upwards(&mount, group)).unwrap_or_default()
+        mount.map(|mount| group_and_ancestors(&mount, group)).unwrap_or_default()
     }
 
     fn has_controllers(&self) -> bool {
@@ -200,7 +200,7 @@ impl V1<'_> {
     }
 
     fn memory(&self) -> Option<Quota<u64>> {
-        limit(&self.dirs("memory"), |dir| {
+        strictest_in_dirs(&self.dirs("memory"), |dir| {
             let own: u64 = read(dir.join("memory.limit_in_bytes"))?.parse().ok()?;
             // A container cannot see its parents' directories, but their limit shows here.
             let stat = read(dir.join("memory.stat")).unwrap_or_default();
@@ -213,12 +213,12 @@ impl V1<'_> {
     }
 
     fn cpus(&self) -> Option<Quota<f64>> {
-        limit(&self.dirs("cpu"), |dir| {
+        strictest_in_dirs(&self.dirs("cpu"), |dir| {
             let quota = read(dir.join("cpu.cfs_quota_us"))?;
             if quota.starts_with('-') {
                 return Some(Quota::Max);
             }
-            share(&quota, &read(dir.join("cpu.cfs_period_us"))?)
+            parse_cpu_quota(&quota, &read(dir.join("cpu.cfs_period_us"))?)
         })
     }
 
@@ -230,7 +230,7 @@ impl V1<'_> {
     }
 
     fn io(&self) -> Option<Vec<String>> {
-        io_lines(
+        io_limit_lines(
             &self.dirs("blkio"),
             &[
                 "blkio.throttle.read_bps_device",
@@ -242,7 +242,7 @@ impl V1<'_> {
     }
 }
 
-fn share(quota: &str, period: &str) -> Option<Quota<f64>> {
+fn parse_cpu_quota(quota: &str, period: &str) -> Option<Quota<f64>> {
     let (quota, period): (f64, f64) = (quota.parse().ok()?, period.parse().ok()?);
     (period > 0.0).then(|| Quota::At(quota / period))
 }
@@ -253,19 +253,19 @@ mod tests {
 
     use super::*;
 
-    fn tree(name: &str, files: &[(&str, &str)]) -> tempfile::TempDir {
-        let place = tempfile::TempDir::with_prefix(name).unwrap();
+    fn create_cgroup_tree(name: &str, files: &[(&str, &str)]) -> tempfile::TempDir {
+        let temp_dir = tempfile::TempDir::with_prefix(name).unwrap();
         for (file, text) in files {
-            let path = place.path().join("cgroup").join(file);
+            let path = temp_dir.path().join("cgroup").join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        place
+        temp_dir
     }
 
     #[test]
-    fn version_2_has_the_strictest_on_the_way_up() {
-        let place = tree(
+    fn v2_reports_the_strictest_limit_among_the_ancestors() {
+        let temp_dir = create_cgroup_tree(
             "cgroup-v2",
             &[
                 ("cgroup.controllers", "cpu io memory\n"),
@@ -279,7 +279,7 @@ mod tests {
                 ("a/b/cpuset.cpus.effective", "0-1\n"),
             ],
         );
-        let seen = Cgroup::read(&place.path().join("cgroup"), "0::/a/b\n");
+        let cgroup = Cgroup::read(&temp_dir.path().join("cgroup"), "0::/a/b\n");
         let expected = Cgroup {
             version: Some("v2"),
             memory_bytes: Some(Quota::At(1000)),
@@ -288,12 +288,12 @@ mod tests {
             cpuset: Some("0-1".into()),
             io: Some(vec!["io.max 254:0 rbps=max wbps=1048576 riops=max wiops=max".into()]),
         };
-        assert_eq!(seen, expected);
+        assert_eq!(cgroup, expected);
     }
 
     #[test]
-    fn version_1_has_a_tree_a_controller() {
-        let place = tree(
+    fn v1_reads_each_limit_from_its_controllers_tree() {
+        let temp_dir = create_cgroup_tree(
             "cgroup-v1",
             &[
                 ("memory/x/memory.limit_in_bytes", "9223372036854771712\n"),
@@ -314,11 +314,11 @@ mod tests {
             cpuset: Some("0-7".into()),
             io: Some(vec!["blkio.throttle.write_bps_device 254:0 1000".into()]),
         };
-        assert_eq!(Cgroup::read(&place.path().join("cgroup"), own), expected);
+        assert_eq!(Cgroup::read(&temp_dir.path().join("cgroup"), own), expected);
     }
 
     #[test]
-    fn version_1_inherits_the_memory_limit_of_a_hidden_parent() {
+    fn v1_inherits_the_memory_limit_of_a_hidden_parent() {
         const UNLIMITED: &str = "9223372036854771712";
         for (own, inherited, expected) in [
             (UNLIMITED, "268435456", Quota::At(256 << 20)),
@@ -327,21 +327,22 @@ mod tests {
         ] {
             let stat = format!("rss 1\nhierarchical_memory_limit {inherited}\ntotal_rss 1\n");
             let files = [("memory/memory.limit_in_bytes", own), ("memory/memory.stat", &stat)];
-            let place = tree("cgroup-parent", &files);
-            let seen = Cgroup::read(&place.path().join("cgroup"), "3:memory:/pod/0123\n");
-            assert_eq!(seen.memory_bytes, Some(expected));
+            let temp_dir = create_cgroup_tree("cgroup-parent", &files);
+            let cgroup = Cgroup::read(&temp_dir.path().join("cgroup"), "3:memory:/pod/0123\n");
+            assert_eq!(cgroup.memory_bytes, Some(expected));
         }
     }
 
     #[test]
-    fn what_cannot_be_seen_is_unknown_and_not_unlimited() {
-        let place = tree("cgroup-none", &[("other", "")]);
-        let root = place.path().join("cgroup");
+    fn invisible_limits_are_unknown_rather_than_unlimited() {
+        let temp_dir = create_cgroup_tree("cgroup-none", &[("other", "")]);
+        let root = temp_dir.path().join("cgroup");
         assert_eq!(Cgroup::read(&root, "0::/a\n"), Cgroup::default());
         assert_eq!(Cgroup::read(&root, ""), Cgroup::default());
         // A container's view: the path from outside is not there, its root is.
-        let place = tree("cgroup-container", &[("memory/memory.limit_in_bytes", "4096\n")]);
-        let seen = Cgroup::read(&place.path().join("cgroup"), "3:memory:/docker/0123\n");
-        assert_eq!(seen.memory_bytes, Some(Quota::At(4096)));
+        let temp_dir =
+            create_cgroup_tree("cgroup-container", &[("memory/memory.limit_in_bytes", "4096\n")]);
+        let cgroup = Cgroup::read(&temp_dir.path().join("cgroup"), "3:memory:/docker/0123\n");
+        assert_eq!(cgroup.memory_bytes, Some(Quota::At(4096)));
     }
 }

@@ -3,17 +3,17 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{Cgroup, Quota};
-use crate::limits::{Limits, largest_read};
+use crate::limits::{Limits, largest_read_bytes};
 
 const MIB: usize = 1 << 20;
 /// Memory per shard with which the default buffers are used; they take about half of it.
-const SHARD_MEMORY: usize = 256 * MIB;
+const UNSCALED_SHARD_MEMORY: usize = 256 * MIB;
 /// The default shard count leaves each shard at least this much memory.
 const SHARD_MEMORY_MIN: usize = 128 * MIB;
 /// A grown buffer pool is at most this large per shard.
 const GROWN_POOL_MAX: usize = 128 * MIB;
 /// Descriptors per shard with which the default file limits are used.
-const SHARD_FILES: usize = 2048;
+const UNSCALED_SHARD_FILES: usize = 2048;
 /// The default shard count leaves each shard at least this many descriptors.
 const SHARD_FILES_MIN: usize = 64;
 /// Descriptors of a shard's rings and timers.
@@ -32,9 +32,9 @@ pub struct Resources {
     /// The soft limit on open files.
     pub open_files: usize,
     /// The quota is not a whole number.
-    is_rounded: bool,
+    is_cpu_quota_fractional: bool,
     /// Which of [`Resources::SCALED`] were chosen explicitly.
-    kept: [bool; Resources::SCALED.len()],
+    explicit_limits: [bool; Resources::SCALED.len()],
 }
 
 impl Resources {
@@ -55,26 +55,26 @@ impl Resources {
     pub fn detect() -> Resources {
         let system = rustix::system::sysinfo();
         let memory = system.totalram.saturating_mul(system.mem_unit.into());
-        Resources::within(&Cgroup::look(), memory, getrlimit(Resource::Nofile).current)
+        Resources::from_limits(&Cgroup::look(), memory, getrlimit(Resource::Nofile).current)
     }
 
-    fn within(cgroup: &Cgroup, mut memory: u64, files: Option<u64>) -> Resources {
+    fn from_limits(cgroup: &Cgroup, mut memory: u64, files: Option<u64>) -> Resources {
         for quota in [cgroup.memory_bytes, cgroup.memory_high_bytes] {
             if let Some(Quota::At(bytes)) = quota {
                 memory = memory.min(bytes);
             }
         }
-        let (cpus, is_rounded) = match cgroup.cpus {
+        let (cpus, is_cpu_quota_fractional) = match cgroup.cpus {
             Some(Quota::At(cpus)) => (cpus.ceil() as usize, cpus.fract() > 0.0),
             _ => (usize::MAX, false),
         };
         let open_files = files.map_or(usize::MAX, |files| files as usize);
         Resources {
             cpus,
-            is_rounded,
+            is_cpu_quota_fractional,
             memory_bytes: memory as usize,
             open_files,
-            kept: Default::default(),
+            explicit_limits: Default::default(),
         }
     }
 
@@ -82,14 +82,17 @@ impl Resources {
     /// if it equals its default. Names that are not in [`Resources::SCALED`] have no effect.
     #[must_use]
     pub fn keeping(mut self, limit: &str) -> Resources {
-        for (name, kept) in Resources::SCALED.iter().zip(&mut self.kept) {
+        for (name, kept) in Resources::SCALED.iter().zip(&mut self.explicit_limits) {
             *kept |= *name == limit;
         }
         self
     }
 
-    fn keeps(&self, limit: &str) -> bool {
-        Resources::SCALED.iter().zip(self.kept).any(|(name, kept)| kept && *name == limit)
+    fn is_explicit(&self, limit: &str) -> bool {
+        Resources::SCALED
+            .iter()
+            .zip(self.explicit_limits)
+            .any(|(name, kept)| kept && *name == limit)
     }
 
     /// The default shard count with `cpus` usable CPUs.
@@ -102,7 +105,7 @@ impl Resources {
     /// to complete I/O on. A caller may poll beside each shard, and exceeding the quota would suspend them all.
     pub(crate) fn allows_polling(&self, shards: usize, cpus: usize) -> bool {
         shards.max(2) <= cpus
-            && cpus.min(2 * shards) <= self.cpus.saturating_sub(self.is_rounded.into())
+            && cpus.min(2 * shards) <= self.cpus.saturating_sub(self.is_cpu_quota_fractional.into())
     }
 
     /// `limits` for `shards` shards, with the values that are at their defaults scaled down to fit.
@@ -111,22 +114,22 @@ impl Resources {
         let memory = (self.memory_bytes / shards).max(1);
         // Opening a partition reads its last batch. If the shards cannot all fill their `read_bytes` with
         // long ones, each opens one partition at a time.
-        let is_crowded = shards > 1 && memory < largest_read();
-        if is_crowded && limits.openings == default.openings && !self.keeps("openings") {
+        let is_crowded = shards > 1 && memory < largest_read_bytes();
+        if is_crowded && limits.openings == default.openings && !self.is_explicit("openings") {
             limits.openings = 1;
         }
         let files = self.open_files.saturating_sub(OTHER_FILES) / shards;
-        let files = files.saturating_sub(RUNTIME_FILES).min(SHARD_FILES);
+        let files = files.saturating_sub(RUNTIME_FILES).min(UNSCALED_SHARD_FILES);
         for (name, value, default) in [
             ("active_files", &mut limits.active_files, default.active_files),
             ("open_files", &mut limits.open_files, default.open_files),
             ("openings", &mut limits.openings, default.openings),
         ] {
-            if *value == default && !self.keeps(name) {
-                *value = (default * files / SHARD_FILES).max(1);
+            if *value == default && !self.is_explicit(name) {
+                *value = (default * files / UNSCALED_SHARD_FILES).max(1);
             }
         }
-        let divisor = SHARD_MEMORY.div_ceil(memory).next_power_of_two().min(16);
+        let divisor = UNSCALED_SHARD_MEMORY.div_ceil(memory).next_power_of_two().min(16);
         for (name, value, default) in [
             ("registered_bytes", &mut limits.registered_bytes, default.registered_bytes),
             ("cache_bytes", &mut limits.cache_bytes, default.cache_bytes),
@@ -137,18 +140,20 @@ impl Resources {
                 default.append_bytes_in_flight,
             ),
         ] {
-            if *value == default && !self.keeps(name) {
+            if *value == default && !self.is_explicit(name) {
                 *value /= divisor;
             }
         }
-        if limits.write_bytes == default.write_bytes && !self.keeps("write_bytes") {
+        if limits.write_bytes == default.write_bytes && !self.is_explicit("write_bytes") {
             let least = limits.write_bytes_min().min(default.write_bytes);
             limits.write_bytes = (default.write_bytes / divisor).max(least);
         }
-        if divisor > 1 && limits.read_bytes == default.read_bytes && !self.keeps("read_bytes") {
+        if divisor > 1 && limits.read_bytes == default.read_bytes && !self.is_explicit("read_bytes")
+        {
             // The part for the largest batch cannot shrink. The rest is too small for another long one.
-            let rest = 2 * default.lease_bytes + default.cache_bytes + default.shared().held_bytes;
-            let scaled = largest_read() + rest / divisor;
+            let rest =
+                2 * default.lease_bytes + default.cache_bytes + default.shared_limits().held_bytes;
+            let scaled = largest_read_bytes() + rest / divisor;
             limits.read_bytes = scaled.max(limits.read_bytes_min().min(default.read_bytes));
         }
         limits
@@ -160,7 +165,8 @@ impl Resources {
         let buffers =
             |of: &Limits| (of.cache_bytes, of.write_bytes, of.read_bytes, of.registered_bytes);
         let names = ["cache_bytes", "write_bytes", "read_bytes", "registered_bytes"];
-        if buffers(&limits) != buffers(&Limits::default()) || names.iter().any(|it| self.keeps(it))
+        if buffers(&limits) != buffers(&Limits::default())
+            || names.iter().any(|it| self.is_explicit(it))
         {
             return limits;
         }
@@ -195,23 +201,23 @@ pub fn raise_soft_limits() -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn in_cgroup(cpu: &str, memory: &str, files: u64) -> Resources {
+    fn resources_in_cgroup(cpu: &str, memory: &str, files: u64) -> Resources {
         let root = tempfile::tempdir().unwrap();
         for (name, text) in
             [("cgroup.controllers", "cpu"), ("cpu.max", cpu), ("memory.max", memory)]
         {
             std::fs::write(root.path().join(name), text).unwrap();
         }
-        Resources::within(&Cgroup::read(root.path(), "0::/\n"), 64 << 30, Some(files))
+        Resources::from_limits(&Cgroup::read(root.path(), "0::/\n"), 64 << 30, Some(files))
     }
 
     #[test]
-    fn shards_follow_the_scarcest_resource() {
-        assert_eq!(in_cgroup("max 100000", "max", 1 << 20).shards(32), 32);
-        assert_eq!(in_cgroup("150000 100000", "max", 1 << 20).shards(32), 2);
-        assert_eq!(in_cgroup("max 100000", "536870912", 1 << 20).shards(32), 4);
-        assert_eq!(in_cgroup("max 100000", "max", 512).shards(32), 8);
-        assert_eq!(in_cgroup("1000 100000", "0", 0).shards(32), 1);
+    fn the_scarcest_resource_limits_the_shard_count() {
+        assert_eq!(resources_in_cgroup("max 100000", "max", 1 << 20).shards(32), 32);
+        assert_eq!(resources_in_cgroup("150000 100000", "max", 1 << 20).shards(32), 2);
+        assert_eq!(resources_in_cgroup("max 100000", "536870912", 1 << 20).shards(32), 4);
+        assert_eq!(resources_in_cgroup("max 100000", "max", 512).shards(32), 8);
+        assert_eq!(resources_in_cgroup("1000 100000", "0", 0).shards(32), 1);
     }
 
     #[test]
@@ -225,19 +231,20 @@ mod tests {
             ("200000", 2, 32, false),
             ("200000", 2, 2, true),
         ] {
-            let resources = in_cgroup(&format!("{quota} 100000"), "max", 1 << 20);
+            let resources = resources_in_cgroup(&format!("{quota} 100000"), "max", 1 << 20);
             assert_eq!(resources.allows_polling(shards, cpus), allowed, "{quota} {shards} {cpus}");
         }
     }
 
     #[test]
-    fn scaled_limits_fit_and_are_valid() {
+    fn scaled_limits_fit_the_resources_and_are_valid() {
         for shards in [1, 4, 32] {
-            let limits = in_cgroup("max 100000", "536870912", 1024).fit(Limits::default(), shards);
+            let limits =
+                resources_in_cgroup("max 100000", "536870912", 1024).fit(Limits::default(), shards);
             limits.validate().unwrap();
             assert!(shards * limits.registered_bytes <= 128 * MIB, "{limits:?}");
             assert!(shards * limits.write_bytes <= 256 * MIB, "{limits:?}");
-            assert!(shards * limits.shared().held_bytes <= 128 * MIB, "{limits:?}");
+            assert!(shards * limits.shared_limits().held_bytes <= 128 * MIB, "{limits:?}");
             let files = limits.active_files + limits.open_files + 3 * limits.openings;
             assert!(shards * (files + RUNTIME_FILES) < 1024, "{limits:?}");
         }
@@ -246,7 +253,8 @@ mod tests {
     #[test]
     fn the_cache_grows_with_memory_unless_a_buffer_limit_is_set() {
         let cache = |memory, limits, shards| {
-            let limits = in_cgroup("max 100000", memory, 1 << 20).grow_cache(limits, shards);
+            let limits =
+                resources_in_cgroup("max 100000", memory, 1 << 20).grow_cache(limits, shards);
             limits.validate().unwrap();
             limits.cache_bytes / MIB
         };
@@ -258,13 +266,13 @@ mod tests {
 
     #[test]
     fn explicit_values_and_large_machines_are_not_scaled() {
-        let large = in_cgroup("max 100000", "max", 1 << 20);
+        let large = resources_in_cgroup("max 100000", "max", 1 << 20);
         assert_eq!(large.fit(Limits::default(), 32), Limits::default());
         let chosen = Limits { active_files: 900, cache_bytes: 30 * MIB, ..Limits::default() };
-        let limits = in_cgroup("max 100000", "1", 64).fit(chosen, 4);
+        let limits = resources_in_cgroup("max 100000", "1", 64).fit(chosen, 4);
         limits.validate().unwrap();
         assert_eq!((limits.active_files, limits.cache_bytes), (900, 30 * MIB));
-        let small = in_cgroup("max 100000", "1", 64);
+        let small = resources_in_cgroup("max 100000", "1", 64);
         let explicit = Resources::SCALED.iter().copied().fold(small, Resources::keeping);
         assert_eq!(explicit.fit(Limits::default(), 4), Limits::default());
         for name in Resources::SCALED {

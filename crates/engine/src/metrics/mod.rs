@@ -30,8 +30,8 @@ use corelog_shard::PartitionId;
 use crate::api::stats::EngineStats;
 use crate::observe::Latencies;
 use table::{
-    BUCKET, COUNTS, DEFERRED, ENGINE, FILES, IO_QUEUE, JOURNAL, Kind, LATENCIES, MEMORY, Metric,
-    OF_PARTITION, SCRUB, SHARD, TIER,
+    BUCKET, COUNTS, DEFERRED, ENGINE, FILE_IO, IO_QUEUE, JOURNAL, LATENCIES, MEMORY, Metric,
+    MetricKind, PARTITION, SCRUB, SHARD, TIER,
 };
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
@@ -49,13 +49,13 @@ pub struct Publisher {
     engine: Vec<u64>,
     bucket: Vec<u64>,
     scrub: Vec<u64>,
-    shards: Vec<Given>,
+    shards: Vec<PublishedShard>,
     partitions: HashMap<PartitionId, Vec<u64>>,
 }
 
 /// What was given of one shard.
 #[derive(Debug, Default)]
-struct Given {
+struct PublishedShard {
     counts: Vec<u64>,
     shard: Vec<u64>,
     deferred: Vec<u64>,
@@ -96,37 +96,56 @@ impl Publisher {
             if !std::mem::replace(&mut self.described, true) {
                 table::describe(recorder);
             }
-            give(recorder, ENGINE, stats, &self.labels, &mut self.engine);
+            publish_metrics(recorder, ENGINE, stats, &self.labels, &mut self.engine);
             if let Some(bucket) = &stats.tier {
-                give(recorder, BUCKET, bucket, &self.labels, &mut self.bucket);
+                publish_metrics(recorder, BUCKET, bucket, &self.labels, &mut self.bucket);
             }
             if let Some(scrub) = &stats.scrub {
-                give(recorder, SCRUB, scrub, &self.labels, &mut self.scrub);
+                publish_metrics(recorder, SCRUB, scrub, &self.labels, &mut self.scrub);
             }
-            self.shards.resize_with(stats.shards.len(), Given::default);
-            for (number, given) in self.shards.iter_mut().enumerate() {
-                let labels = and(&self.labels, [("shard", number.to_string())]);
+            self.shards.resize_with(stats.shards.len(), PublishedShard::default);
+            for (number, published) in self.shards.iter_mut().enumerate() {
+                let labels = with_labels(&self.labels, [("shard", number.to_string())]);
                 let shard = &stats.shards[number];
-                give(recorder, COUNTS, &shard.counts, &labels, &mut given.counts);
-                give(recorder, SHARD, shard, &labels, &mut given.shard);
-                given.io_queues.resize_with(shard.io_queues.len(), Vec::new);
-                for ((class, queue), given) in shard.io_queues.iter().zip(&mut given.io_queues) {
-                    let labels = and(&labels, [("class", class.name().to_owned())]);
-                    give(recorder, IO_QUEUE, queue, &labels, given);
+                publish_metrics(recorder, COUNTS, &shard.counts, &labels, &mut published.counts);
+                publish_metrics(recorder, SHARD, shard, &labels, &mut published.shard);
+                published.io_queues.resize_with(shard.io_queues.len(), Vec::new);
+                for ((class, queue), published) in
+                    shard.io_queues.iter().zip(&mut published.io_queues)
+                {
+                    let labels = with_labels(&labels, [("class", class.name().to_owned())]);
+                    publish_metrics(recorder, IO_QUEUE, queue, &labels, published);
                 }
                 // Once published, the gauge must follow the count back to 0.
-                if shard.journal.is_some() || shard.deferred > 0 || !given.deferred.is_empty() {
-                    give(recorder, DEFERRED, shard, &labels, &mut given.deferred);
+                if shard.journal.is_some() || shard.deferred > 0 || !published.deferred.is_empty() {
+                    publish_metrics(recorder, DEFERRED, shard, &labels, &mut published.deferred);
                 }
                 if let Some(journal) = &shard.journal {
-                    give(recorder, JOURNAL, journal, &labels, &mut given.journal);
+                    publish_metrics(recorder, JOURNAL, journal, &labels, &mut published.journal);
                 }
                 if let Some(tier) = &shard.tier {
-                    give(recorder, TIER, tier, &labels, &mut given.tier);
+                    publish_metrics(recorder, TIER, tier, &labels, &mut published.tier);
                 }
-                give(recorder, MEMORY, &stats.memory[number], &labels, &mut given.memory);
-                give(recorder, FILES, &stats.io[number], &labels, &mut given.files);
-                give_latencies(recorder, &stats.latencies[number], &labels, &mut given.latencies);
+                publish_metrics(
+                    recorder,
+                    MEMORY,
+                    &stats.memory[number],
+                    &labels,
+                    &mut published.memory,
+                );
+                publish_metrics(
+                    recorder,
+                    FILE_IO,
+                    &stats.io[number],
+                    &labels,
+                    &mut published.files,
+                );
+                publish_latencies(
+                    recorder,
+                    &stats.latencies[number],
+                    &labels,
+                    &mut published.latencies,
+                );
             }
             if self.with_partitions {
                 self.publish_partitions(recorder, stats);
@@ -139,38 +158,38 @@ impl Publisher {
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let PartitionId { stream, topic, partition: number } = id;
             let ids = [("stream", stream), ("topic", topic), ("partition", number)];
-            let labels = and(&self.labels, ids.map(|(key, id)| (key, id.to_string())));
-            let mut given = before.remove(id).unwrap_or_default();
-            give(recorder, OF_PARTITION, partition, &labels, &mut given);
-            self.partitions.insert(*id, given);
+            let labels = with_labels(&self.labels, ids.map(|(key, id)| (key, id.to_string())));
+            let mut published = before.remove(id).unwrap_or_default();
+            publish_metrics(recorder, PARTITION, partition, &labels, &mut published);
+            self.partitions.insert(*id, published);
         }
     }
 }
 
-fn and<const N: usize>(labels: &[Label], more: [(&'static str, String); N]) -> Vec<Label> {
+fn with_labels<const N: usize>(labels: &[Label], more: [(&'static str, String); N]) -> Vec<Label> {
     let more = more.into_iter().map(|(key, value)| Label::new(key, value));
     labels.iter().cloned().chain(more).collect()
 }
 
 /// Gives all of `metrics`. What was `given` of each counter is remembered there, by place.
-fn give<S>(
+fn publish_metrics<S>(
     recorder: &dyn Recorder,
     metrics: &[Metric<S>],
-    of: &S,
+    source: &S,
     labels: &[Label],
-    given: &mut Vec<u64>,
+    published: &mut Vec<u64>,
 ) {
-    given.resize(metrics.len(), 0);
-    for (metric, given) in metrics.iter().zip(given) {
-        let (key, value) = (Key::from_parts(metric.name, labels.to_vec()), (metric.value)(of));
+    published.resize(metrics.len(), 0);
+    for (metric, published) in metrics.iter().zip(published) {
+        let (key, value) = (Key::from_parts(metric.name, labels.to_vec()), (metric.value)(source));
         match metric.kind {
-            Kind::Counter => {
+            MetricKind::Counter => {
                 // A partition that was opened again counts from 0.
-                let new = value.checked_sub(*given).unwrap_or(value);
+                let new = value.checked_sub(*published).unwrap_or(value);
                 recorder.register_counter(&key, &METADATA).increment(new);
-                *given = value;
+                *published = value;
             }
-            Kind::Gauge => {
+            MetricKind::Gauge => {
                 let per_unit = if metric.unit == Unit::Seconds { 1e6 } else { 1.0 };
                 recorder.register_gauge(&key, &METADATA).set(value as f64 / per_unit);
             }
@@ -179,22 +198,22 @@ fn give<S>(
 }
 
 /// Gives the times that are new since `given`.
-fn give_latencies(
+fn publish_latencies(
     recorder: &dyn Recorder,
     latencies: &Latencies,
     labels: &[Label],
-    given: &mut Option<Latencies>,
+    published: &mut Option<Latencies>,
 ) {
     for row in LATENCIES {
         let mut labels = labels.to_vec();
         labels.extend(row.label.map(|(key, value)| Label::from_static_parts(key, value)));
         let key = Key::from_parts(row.name, labels);
         let histogram = recorder.register_histogram(&key, &METADATA);
-        let before = given.as_ref().map(|given| &given[row.of]);
-        for (time, count) in latencies[row.of].since(before) {
+        let before = published.as_ref().map(|published| &published[row.operation]);
+        for (time, count) in latencies[row.operation].since(before) {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             histogram.record_many(time.as_secs_f64(), count);
         }
     }
-    *given = Some(latencies.clone());
+    *published = Some(latencies.clone());
 }

@@ -7,12 +7,12 @@ use corelog_storage::{Counts, IoQueueStats, JournalStats, PartitionStats, TierSt
 
 use crate::api::stats::EngineStats;
 use crate::lifecycle::scrub_record::ScrubStatus;
-use crate::lifecycle::tier::keeper::TierStatus;
+use crate::lifecycle::tier::worker::TierStatus;
 use crate::observe::{IoStats, Timed};
 
 /// What a value does over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum MetricKind {
     /// It only grows.
     Counter,
     /// It is what it is now.
@@ -22,36 +22,36 @@ pub(super) enum Kind {
 /// A metric of each `S`.
 pub(super) struct Metric<S> {
     pub(super) name: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: MetricKind,
     pub(super) unit: Unit,
-    pub(super) text: &'static str,
+    pub(super) description: &'static str,
     /// In `unit`, except that a gauge of seconds returns microseconds.
     pub(super) value: fn(&S) -> u64,
 }
 
 /// A histogram of seconds.
-pub(super) struct Times {
+pub(super) struct LatencyMetric {
     pub(super) name: &'static str,
     pub(super) label: Option<(&'static str, &'static str)>,
-    pub(super) of: Timed,
+    pub(super) operation: Timed,
 }
 
 const fn counter<S>(
     name: &'static str,
     unit: Unit,
     value: fn(&S) -> u64,
-    text: &'static str,
+    description: &'static str,
 ) -> Metric<S> {
-    Metric { name, kind: Kind::Counter, unit, text, value }
+    Metric { name, kind: MetricKind::Counter, unit, description, value }
 }
 
 const fn gauge<S>(
     name: &'static str,
     unit: Unit,
     value: fn(&S) -> u64,
-    text: &'static str,
+    description: &'static str,
 ) -> Metric<S> {
-    Metric { name, kind: Kind::Gauge, unit, text, value }
+    Metric { name, kind: MetricKind::Gauge, unit, description, value }
 }
 
 use Unit::{Bytes, Count, Seconds};
@@ -312,7 +312,7 @@ pub(super) const MEMORY: &[Metric<MemoryUse>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const FILES: &[Metric<IoStats>] = &[
+pub(super) const FILE_IO: &[Metric<IoStats>] = &[
     counter("corelog_slow_io_total", Count, |i| i.slow,
         "File operations that were slow."),
     counter("corelog_io_errors_total", Count, |i| i.errors,
@@ -324,7 +324,7 @@ pub(super) const FILES: &[Metric<IoStats>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const OF_PARTITION: &[Metric<PartitionStats>] = &[
+pub(super) const PARTITION: &[Metric<PartitionStats>] = &[
     counter("corelog_partition_append_batches_total", Count, |p| p.batches,
         "Batches appended to the partition."),
     counter("corelog_partition_append_messages_total", Count, |p| p.messages,
@@ -357,34 +357,35 @@ pub(super) const OF_PARTITION: &[Metric<PartitionStats>] = &[
         "1 if the partition rejects appends after an I/O fault."),
 ];
 
-const APPEND: (&str, &str) = (
+const APPEND_LATENCY: (&str, &str) = (
     "corelog_append_seconds",
     "Append latency from admission to acknowledgement, by acknowledgement level.",
 );
-const POLL: (&str, &str) = ("corelog_poll_seconds", "Poll latency, by the source of the messages.");
-const CROSSING: (&str, &str) =
+const POLL_LATENCY: (&str, &str) =
+    ("corelog_poll_seconds", "Poll latency, by the source of the messages.");
+const MAILBOX_LATENCY: (&str, &str) =
     ("corelog_crossing_seconds", "Time that appends and polls spend in the mailbox.");
-const IO: (&str, &str) = ("corelog_io_seconds", "File operation latency, by operation.");
+const IO_LATENCY: (&str, &str) = ("corelog_io_seconds", "File operation latency, by operation.");
 
-const fn times(
+const fn latency_metric(
     name: &'static str,
     label: Option<(&'static str, &'static str)>,
-    of: Timed,
-) -> Times {
-    Times { name, label, of }
+    operation: Timed,
+) -> LatencyMetric {
+    LatencyMetric { name, label, operation }
 }
 
-pub(super) const LATENCIES: &[Times] = &[
-    times(APPEND.0, Some(("ack", "appended")), Timed::AppendAppended),
-    times(APPEND.0, Some(("ack", "written")), Timed::AppendWritten),
-    times(APPEND.0, Some(("ack", "durable")), Timed::AppendDurable),
-    times(POLL.0, Some(("source", "memory")), Timed::PollMemory),
-    times(POLL.0, Some(("source", "files")), Timed::PollFiles),
-    times(CROSSING.0, None, Timed::Crossing),
-    times(IO.0, Some(("op", "read")), Timed::DeviceRead),
-    times(IO.0, Some(("op", "write")), Timed::DeviceWrite),
-    times(IO.0, Some(("op", "sync")), Timed::DeviceSync),
-    times(IO.0, Some(("op", "other")), Timed::FileOperation),
+pub(super) const LATENCIES: &[LatencyMetric] = &[
+    latency_metric(APPEND_LATENCY.0, Some(("ack", "appended")), Timed::AppendAppended),
+    latency_metric(APPEND_LATENCY.0, Some(("ack", "written")), Timed::AppendWritten),
+    latency_metric(APPEND_LATENCY.0, Some(("ack", "durable")), Timed::AppendDurable),
+    latency_metric(POLL_LATENCY.0, Some(("source", "memory")), Timed::PollMemory),
+    latency_metric(POLL_LATENCY.0, Some(("source", "files")), Timed::PollFiles),
+    latency_metric(MAILBOX_LATENCY.0, None, Timed::Crossing),
+    latency_metric(IO_LATENCY.0, Some(("op", "read")), Timed::DeviceRead),
+    latency_metric(IO_LATENCY.0, Some(("op", "write")), Timed::DeviceWrite),
+    latency_metric(IO_LATENCY.0, Some(("op", "sync")), Timed::DeviceSync),
+    latency_metric(IO_LATENCY.0, Some(("op", "other")), Timed::FileOperation),
 ];
 
 /// Tells `recorder` the unit and the text of each.
@@ -399,19 +400,19 @@ pub(super) fn describe(recorder: &dyn Recorder) {
     describe_all(recorder, TIER);
     describe_all(recorder, SCRUB);
     describe_all(recorder, MEMORY);
-    describe_all(recorder, FILES);
-    describe_all(recorder, OF_PARTITION);
-    for (name, text) in [APPEND, POLL, CROSSING, IO] {
-        recorder.describe_histogram(KeyName::from(name), Some(Seconds), text.into());
+    describe_all(recorder, FILE_IO);
+    describe_all(recorder, PARTITION);
+    for (name, description) in [APPEND_LATENCY, POLL_LATENCY, MAILBOX_LATENCY, IO_LATENCY] {
+        recorder.describe_histogram(KeyName::from(name), Some(Seconds), description.into());
     }
 }
 
 fn describe_all<S>(recorder: &dyn Recorder, metrics: &[Metric<S>]) {
-    for Metric { name, kind, unit, text, .. } in metrics {
-        let (key, unit, text) = (KeyName::from(*name), Some(*unit), (*text).into());
+    for Metric { name, kind, unit, description, .. } in metrics {
+        let (key, unit, description) = (KeyName::from(*name), Some(*unit), (*description).into());
         match kind {
-            Kind::Counter => recorder.describe_counter(key, unit, text),
-            Kind::Gauge => recorder.describe_gauge(key, unit, text),
+            MetricKind::Counter => recorder.describe_counter(key, unit, description),
+            MetricKind::Gauge => recorder.describe_gauge(key, unit, description),
         }
     }
 }

@@ -12,7 +12,7 @@ use hdrhistogram::Histogram;
 const SHORTEST_NS: u64 = 64;
 const LONGEST_NS: u64 = 60_000_000_000;
 /// A figure is at most 1 % beside the truth.
-const DIGITS: u8 = 2;
+const SIGNIFICANT_DIGITS: u8 = 2;
 
 /// An operation whose latency is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -57,7 +57,7 @@ impl Timed {
         Timed::FileOperation,
     ];
 
-    pub(crate) fn of_io(op: IoOp) -> Timed {
+    pub(crate) fn from_io_op(op: IoOp) -> Timed {
         match op {
             IoOp::Read => Timed::DeviceRead,
             IoOp::Write => Timed::DeviceWrite,
@@ -75,7 +75,7 @@ pub struct Latency {
 
 impl Latency {
     fn new() -> Latency {
-        let histogram = Histogram::new_with_bounds(SHORTEST_NS, LONGEST_NS, DIGITS);
+        let histogram = Histogram::new_with_bounds(SHORTEST_NS, LONGEST_NS, SIGNIFICANT_DIGITS);
         Latency { histogram: histogram.expect("the bounds are in order") }
     }
 
@@ -146,26 +146,29 @@ impl fmt::Debug for Latency {
 #[derive(Clone, PartialEq)]
 pub struct Latencies {
     /// In the order of [`Timed::ALL`].
-    all: Vec<Latency>,
+    histograms: Vec<Latency>,
 }
 
 impl Latencies {
     pub(crate) fn new() -> Latencies {
-        Latencies { all: Timed::ALL.iter().map(|_| Latency::new()).collect() }
+        Latencies { histograms: Timed::ALL.iter().map(|_| Latency::new()).collect() }
     }
 
     pub(crate) fn record(&mut self, what: Timed, ns: u64) {
-        self.all[what as usize].record(ns);
+        self.histograms[what as usize].record(ns);
     }
 
     /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &Latencies) {
-        self.all.iter_mut().zip(&other.all).for_each(|(mine, theirs)| mine.merge(theirs));
+        self.histograms
+            .iter_mut()
+            .zip(&other.histograms)
+            .for_each(|(mine, theirs)| mine.merge(theirs));
     }
 
     /// Iterates over the operations and their histograms.
     pub fn iter(&self) -> impl Iterator<Item = (Timed, &Latency)> {
-        Timed::ALL.into_iter().zip(&self.all)
+        Timed::ALL.into_iter().zip(&self.histograms)
     }
 }
 
@@ -173,7 +176,7 @@ impl Index<Timed> for Latencies {
     type Output = Latency;
 
     fn index(&self, what: Timed) -> &Latency {
-        &self.all[what as usize]
+        &self.histograms[what as usize]
     }
 }
 
@@ -188,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_is_within_one_percent_and_memory_never_grows() {
+    fn quantiles_are_within_one_percent_and_memory_never_grows() {
         let mut latency = Latency::new();
         let before = latency.histogram.distinct_values();
         for us in 1..=1000 {
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn merged_ones_are_as_if_recorded_in_one() {
+    fn merging_histograms_equals_recording_into_one() {
         let [mut one, mut other, mut both] = [(); 3].map(|()| Latencies::new());
         for ns in (0..50_000).step_by(77) {
             one.record(Timed::Crossing, ns);
@@ -221,9 +224,9 @@ mod tests {
     }
 
     #[test]
-    fn each_has_its_place() {
-        for (place, what) in Timed::ALL.into_iter().enumerate() {
-            assert_eq!(what as usize, place);
+    fn all_lists_the_operations_in_discriminant_order() {
+        for (position, what) in Timed::ALL.into_iter().enumerate() {
+            assert_eq!(what as usize, position);
         }
     }
 }

@@ -13,7 +13,7 @@ use corelog_runtime::{IoObserver, RealDisk};
 use super::{Events, Latencies, Timed, ticks};
 
 /// An operation hangs when it takes so many times what is slow.
-const HANGS: u32 = 10;
+const HANG_THRESHOLD_FACTOR: u32 = 10;
 
 /// File operations of one shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -34,25 +34,25 @@ pub(crate) struct Meter {
     shard: usize,
     events: Events,
     latencies: RefCell<Latencies>,
-    under_way: RefCell<UnderWay>,
+    in_flight: RefCell<InFlightOperations>,
     slow: Cell<u64>,
     errors: Cell<u64>,
 }
 
 /// Operations by number; numbers are given again.
 #[derive(Default)]
-struct UnderWay {
-    all: Vec<Option<Begun>>,
-    free: Vec<usize>,
+struct InFlightOperations {
+    slots: Vec<Option<StartedOperation>>,
+    free_slots: Vec<usize>,
 }
 
-struct Begun {
-    at_ns: u64,
+struct StartedOperation {
+    started_ns: u64,
     op: IoOp,
     path: Rc<Path>,
     position: Option<u64>,
     /// That it hangs was told.
-    hangs: bool,
+    is_hanging: bool,
 }
 
 impl Meter {
@@ -61,7 +61,7 @@ impl Meter {
             shard,
             events,
             latencies: RefCell::new(Latencies::new()),
-            under_way: RefCell::default(),
+            in_flight: RefCell::default(),
             slow: Cell::new(0),
             errors: Cell::new(0),
         }
@@ -92,13 +92,13 @@ impl Meter {
         now: u64,
         limit: Duration,
     ) -> Option<(IoOp, Rc<Path>, Option<u64>, Duration)> {
-        let mut under_way = self.under_way.borrow_mut();
-        while let Some(begun) = under_way.all.get_mut(*place) {
+        let mut under_way = self.in_flight.borrow_mut();
+        while let Some(begun) = under_way.slots.get_mut(*place) {
             *place += 1;
             let Some(begun) = begun else { continue };
-            let since = Duration::from_nanos(now.saturating_sub(begun.at_ns));
-            if since >= limit && !begun.hangs {
-                begun.hangs = true;
+            let since = Duration::from_nanos(now.saturating_sub(begun.started_ns));
+            if since >= limit && !begun.is_hanging {
+                begun.is_hanging = true;
                 return Some((begun.op, Rc::clone(&begun.path), begun.position, since));
             }
         }
@@ -107,10 +107,10 @@ impl Meter {
 
     /// What there is to say now.
     pub(crate) fn report(&self) -> (Latencies, IoStats) {
-        let under_way = self.under_way.borrow();
+        let under_way = self.in_flight.borrow();
         let stats = IoStats {
-            under_way: under_way.all.len() - under_way.free.len(),
-            hanging: under_way.all.iter().flatten().filter(|begun| begun.hangs).count(),
+            under_way: under_way.slots.len() - under_way.free_slots.len(),
+            hanging: under_way.slots.iter().flatten().filter(|begun| begun.is_hanging).count(),
             slow: self.slow.get(),
             errors: self.errors.get(),
         };
@@ -120,16 +120,22 @@ impl Meter {
 
 impl IoObserver for Meter {
     fn begin(&self, op: IoOp, path: &Rc<Path>, position: Option<u64>) -> usize {
-        let begun = Begun { at_ns: ticks(), op, path: Rc::clone(path), position, hangs: false };
-        let under_way = &mut *self.under_way.borrow_mut();
-        match under_way.free.pop() {
+        let begun = StartedOperation {
+            started_ns: ticks(),
+            op,
+            path: Rc::clone(path),
+            position,
+            is_hanging: false,
+        };
+        let under_way = &mut *self.in_flight.borrow_mut();
+        match under_way.free_slots.pop() {
             Some(number) => {
-                under_way.all[number] = Some(begun);
+                under_way.slots[number] = Some(begun);
                 number
             }
             None => {
-                under_way.all.push(Some(begun));
-                under_way.all.len() - 1
+                under_way.slots.push(Some(begun));
+                under_way.slots.len() - 1
             }
         }
     }
@@ -137,17 +143,17 @@ impl IoObserver for Meter {
     fn end(&self, number: usize, failed: bool) {
         self.errors.set(self.errors.get() + u64::from(failed));
         let begun = {
-            let under_way = &mut *self.under_way.borrow_mut();
-            under_way.free.push(number);
-            under_way.all[number].take().expect("it ends once")
+            let under_way = &mut *self.in_flight.borrow_mut();
+            under_way.free_slots.push(number);
+            under_way.slots[number].take().expect("it ends once")
         };
-        let ns = ticks().saturating_sub(begun.at_ns);
-        self.took(Timed::of_io(begun.op), ns);
+        let ns = ticks().saturating_sub(begun.started_ns);
+        self.took(Timed::from_io_op(begun.op), ns);
         let took = Duration::from_nanos(ns);
         if took >= self.events.slow_io() {
             self.slow.set(self.slow.get() + 1);
-            let Begun { op, path, position, hangs, .. } = begun;
-            self.events.io_slow(self.shard, op, &path, position, took, hangs);
+            let StartedOperation { op, path, position, is_hanging, .. } = begun;
+            self.events.io_slow(self.shard, op, &path, position, took, is_hanging);
         }
     }
 
@@ -156,15 +162,15 @@ impl IoObserver for Meter {
     }
 
     fn report_hangs(&self) -> bool {
-        let (now, limit) = (ticks(), self.events.slow_io() * HANGS);
+        let (now, limit) = (ticks(), self.events.slow_io() * HANG_THRESHOLD_FACTOR);
         let mut place = 0;
         // Nothing is held while an event is told.
         while let Some(begun) = self.next_hanging(&mut place, now, limit) {
             let (op, path, position, since) = begun;
             self.events.io_hangs(self.shard, op, &path, position, since);
         }
-        let under_way = self.under_way.borrow();
-        under_way.all.len() > under_way.free.len()
+        let under_way = self.in_flight.borrow();
+        under_way.slots.len() > under_way.free_slots.len()
     }
 }
 
@@ -180,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_timed_by_their_kind_and_counted_while_they_last() {
+    fn operations_are_timed_by_kind_and_counted_while_in_flight() {
         let (meter, path) = meter(Duration::from_secs(3600));
         let (read, write) = (
             Operation::begin(meter.clone(), IoOp::Read, &path, Some(0)),
@@ -205,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_hangs_is_told_once_and_counted_as_slow_when_it_ends() {
+    fn a_hanging_operation_is_reported_once_and_then_counted_as_slow() {
         let (meter, path) = meter(Duration::from_micros(100));
         let hangs = Operation::begin(meter.clone(), IoOp::Sync, &path, None);
         let look = || {

@@ -14,7 +14,7 @@ mod events;
 mod latency;
 mod meter;
 mod panics;
-mod watcher;
+mod shard_observer;
 
 use corelog_storage::OpenReport;
 
@@ -23,8 +23,8 @@ pub(crate) use events::{Events, ScaledDefaults};
 pub use latency::{Latencies, Latency, Timed};
 pub use meter::IoStats;
 pub(crate) use meter::Meter;
-pub(crate) use panics::Panics;
-pub(crate) use watcher::Watcher;
+pub(crate) use panics::PanicStats;
+pub(crate) use shard_observer::ShardObserver;
 
 /// As a clean close leaves it. One that had to be created was lost: partitions are created when their
 /// topic is.

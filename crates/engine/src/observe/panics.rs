@@ -5,21 +5,21 @@ use std::sync::{Mutex, PoisonError};
 
 /// Panics of tasks on shards, for the statistics.
 #[derive(Debug, Default)]
-pub(crate) struct Panics {
+pub(crate) struct PanicStats {
     count: AtomicU64,
-    last: Mutex<Option<String>>,
+    last_message: Mutex<Option<String>>,
 }
 
-impl Panics {
-    pub(crate) fn note(&self, shard: usize, message: &str) {
+impl PanicStats {
+    pub(crate) fn record(&self, shard: usize, message: &str) {
         self.count.fetch_add(1, Ordering::Relaxed);
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_message.lock().unwrap_or_else(PoisonError::into_inner);
         *last = Some(format!("shard {shard}: {message}"));
     }
 
     /// How many there were, and the message of the last one.
-    pub(crate) fn told(&self) -> (u64, Option<String>) {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    pub(crate) fn count_and_last_message(&self) -> (u64, Option<String>) {
+        let last = self.last_message.lock().unwrap_or_else(PoisonError::into_inner).clone();
         (self.count.load(Ordering::Relaxed), last)
     }
 }

@@ -15,7 +15,7 @@ use corelog_storage::{ConfigError, LogConfig, Retention};
 pub use error::OptionError;
 pub(crate) use option::NO_LIMIT;
 pub use option::{OptionDescription, OptionKeys, OptionScope, describe_options};
-pub(crate) use options::Legacy;
+pub(crate) use options::LegacyRetention;
 pub use options::TopicOptions;
 pub use update::TopicUpdate;
 
@@ -107,7 +107,7 @@ impl TopicConfig {
         Retention { expiry: self.message_expiry, sealed_bytes: self.max_topic_size.map(part) }
     }
 
-    pub(crate) fn log(&self) -> LogConfig {
+    pub(crate) fn log_config(&self) -> LogConfig {
         LogConfig {
             segment_bytes: self.segment_bytes,
             enforce_fsync: self.enforce_fsync,
@@ -133,9 +133,9 @@ pub(crate) enum InvalidTopic {
 impl TopicConfig {
     /// Refuses what is outside of its limits, before anything is touched.
     pub(crate) fn validate(&self) -> Result<(), InvalidTopic> {
-        self.log().validate().map_err(InvalidTopic::Config)?;
+        self.log_config().validate().map_err(InvalidTopic::Config)?;
         check_expiry(self.message_expiry).map_err(InvalidTopic::Option)?;
-        self.check_together().map_err(InvalidTopic::Option)
+        self.check_cross_option_constraints().map_err(InvalidTopic::Option)
     }
 }
 

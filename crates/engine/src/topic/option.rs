@@ -73,7 +73,7 @@ impl TopicOption {
     ];
 
     /// The option of a key; keys are compared byte for byte.
-    pub(crate) fn of_key(key: &str) -> Option<TopicOption> {
+    pub(crate) fn from_key(key: &str) -> Option<TopicOption> {
         Self::ALL.into_iter().find(|option| option.key() == key)
     }
 
@@ -93,7 +93,7 @@ impl TopicOption {
     }
 
     /// True where an update may change it; the others lay out files and are fixed at creation.
-    pub(crate) const fn updatable(self) -> bool {
+    pub(crate) const fn is_updatable(self) -> bool {
         matches!(
             self,
             TopicOption::CompressionAlgorithm
@@ -120,7 +120,7 @@ impl TopicOption {
     }
 
     /// What a value must be, for people.
-    pub(crate) const fn allowed(self) -> &'static str {
+    pub(crate) const fn allowed_values(self) -> &'static str {
         match self {
             TopicOption::CompressionAlgorithm => "\"none\" or \"gzip\"",
             TopicOption::MessageExpiry => {
@@ -144,7 +144,7 @@ impl TopicOption {
         }
     }
 
-    const fn what_for(self) -> &'static str {
+    const fn description(self) -> &'static str {
         match self {
             TopicOption::CompressionAlgorithm => {
                 "Compression declared by producers: none or gzip. Stored and reported, but not \
@@ -222,7 +222,7 @@ fn describe(option: TopicOption) -> OptionDescription {
         key: option.key(),
         kind: default.kind().expect("defaults are of kinds that have a name"),
         default,
-        description: option.what_for(),
-        updatable: option.updatable(),
+        description: option.description(),
+        updatable: option.is_updatable(),
     }
 }

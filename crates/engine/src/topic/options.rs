@@ -13,21 +13,21 @@ use corelog_storage::Policy;
 
 use super::error::OptionError;
 use super::option::{NO_LIMIT, OptionKeys, PERSISTED, TopicOption};
-use super::value::Meaning;
+use super::value::OptionValue;
 use super::{PREALLOCATED_BYTES_MAX, TopicConfig};
 
 /// The options of a topic, resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicOptions {
     config: TopicConfig,
-    explicit: Explicit,
-    legacy: Legacy,
+    explicit: ExplicitValues,
+    legacy: LegacyRetention,
 }
 
 /// Retention options that keep the looser meaning of format 1 until they are next updated, so that
 /// an upgrade deletes nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Legacy {
+pub(crate) struct LegacyRetention {
     /// The active segment never expires.
     pub(crate) expiry: bool,
     /// Each partition keeps at least a segment plus 64 MiB.
@@ -35,11 +35,11 @@ pub(crate) struct Legacy {
 }
 
 /// What was asked for: kind and bytes of each value, by its key. Blocks are told in this order.
-type Explicit = BTreeMap<&'static str, (u8, Box<[u8]>)>;
+type ExplicitValues = BTreeMap<&'static str, (u8, Box<[u8]>)>;
 
 impl TopicOptions {
-    fn bare(config: TopicConfig) -> Self {
-        TopicOptions { config, explicit: Explicit::new(), legacy: Legacy::default() }
+    fn without_explicit_values(config: TopicConfig) -> Self {
+        TopicOptions { config, explicit: ExplicitValues::new(), legacy: LegacyRetention::default() }
     }
 
     /// Resolves the options block for a new topic with `partitions` partitions. Values are
@@ -49,14 +49,15 @@ impl TopicOptions {
     /// An [`OptionError`] for an unknown key, an invalid value or conflicting values.
     pub fn resolve(partitions: u32, block: &OptionsBlock<'_>) -> Result<Self, OptionError> {
         let config = TopicConfig { partitions, ..TopicConfig::default() };
-        let mut options = TopicOptions::bare(config);
+        let mut options = TopicOptions::without_explicit_values(config);
         for (key, value) in block.iter() {
-            let option = known(key)?;
-            let meaning = option.meaning(value).ok_or_else(|| refused(option, value))?;
-            if meaning == Meaning::ServerDefault {
+            let option = parse_key(key)?;
+            let parsed =
+                option.parse_value(value).ok_or_else(|| invalid_value_error(option, value))?;
+            if parsed == OptionValue::ServerDefault {
                 continue;
             }
-            if options.is_asked_by_alias(option) && options.config.get(option) != meaning {
+            if options.is_set_by_alias(option) && options.config.get(option) != parsed {
                 let allowed = "the same for both: persisted is enforce_fsync = true";
                 let found = "contradictory values".to_owned();
                 return Err(OptionError::Value {
@@ -65,10 +66,10 @@ impl TopicOptions {
                     allowed,
                 });
             }
-            options.config.set(option, meaning);
-            options.ask(option, meaning.canonical(option));
+            options.config.set(option, parsed);
+            options.set_explicit(option, parsed.to_canonical(option));
         }
-        options.config.check_together()?;
+        options.config.check_cross_option_constraints()?;
         Ok(options)
     }
 
@@ -81,25 +82,26 @@ impl TopicOptions {
     pub fn patched(&self, block: &OptionsBlock<'_>) -> Result<Self, OptionError> {
         let mut options = self.clone();
         for (key, value) in block.iter() {
-            let option = known(key)?;
-            if !option.updatable() {
+            let option = parse_key(key)?;
+            if !option.is_updatable() {
                 return Err(OptionError::Fixed { key: option.key() });
             }
-            let meaning = option.meaning(value).ok_or_else(|| refused(option, value))?;
-            if meaning != Meaning::ServerDefault {
+            let parsed =
+                option.parse_value(value).ok_or_else(|| invalid_value_error(option, value))?;
+            if parsed != OptionValue::ServerDefault {
                 options.legacy.expiry &= option != TopicOption::MessageExpiry;
                 options.legacy.size &= option != TopicOption::MaxTopicSize;
-                options.config.set(option, meaning);
+                options.config.set(option, parsed);
             }
-            options.ask(option, value);
+            options.set_explicit(option, value);
         }
-        options.config.check_together()?;
+        options.config.check_cross_option_constraints()?;
         Ok(options)
     }
 
     /// Fails with the first setting that is fixed at creation and differs in `other`.
-    pub(crate) fn check_same_fixed(&self, other: &Self) -> Result<(), OptionError> {
-        macro_rules! compared {
+    pub(crate) fn check_fixed_settings_match(&self, other: &Self) -> Result<(), OptionError> {
+        macro_rules! compare_fields {
             ($($field:ident),*) => {{
                 // Exhaustive, so that a new field cannot be forgotten.
                 let TopicConfig {
@@ -109,7 +111,7 @@ impl TopicOptions {
                 [$((stringify!($field), self.config.$field != $field)),*]
             }};
         }
-        let fields = compared!(
+        let fields = compare_fields!(
             segment_bytes,
             enforce_fsync,
             messages_required_to_save,
@@ -132,8 +134,8 @@ impl TopicOptions {
 
     /// The values that were set explicitly, as an encoded options block, sorted by key.
     pub fn explicit(&self) -> Vec<u8> {
-        let asked = self.explicit.iter();
-        encode(asked.map(|(key, (code, bytes))| (*key, HeaderValue::from_parts(*code, bytes))))
+        let values = self.explicit.iter();
+        encode(values.map(|(key, (code, bytes))| (*key, HeaderValue::from_parts(*code, bytes))))
     }
 
     /// The defaults of all other keys, as an encoded options block, sorted by key.
@@ -148,8 +150,8 @@ impl TopicOptions {
             let key = option.key();
             match self.explicit.get(key) {
                 Some((code, bytes)) => explicit.insert(key, HeaderValue::from_parts(*code, bytes)),
-                None if self.is_asked_by_alias(option) => {
-                    explicit.insert(key, self.config.get(option).canonical(option))
+                None if self.is_set_by_alias(option) => {
+                    explicit.insert(key, self.config.get(option).to_canonical(option))
                 }
                 None => derived.insert(key, option.default_value()),
             };
@@ -164,7 +166,7 @@ impl TopicOptions {
     }
 
     /// `durability` and `enforce_fsync` are two keys for one setting.
-    fn is_asked_by_alias(&self, option: TopicOption) -> bool {
+    fn is_set_by_alias(&self, option: TopicOption) -> bool {
         let alias = match option {
             TopicOption::Durability => TopicOption::EnforceFsync,
             TopicOption::EnforceFsync => TopicOption::Durability,
@@ -188,20 +190,20 @@ impl TopicOptions {
         options
     }
 
-    pub(crate) fn legacy(&self) -> Legacy {
+    pub(crate) fn legacy(&self) -> LegacyRetention {
         self.legacy
     }
 
-    pub(crate) fn with_legacy(self, legacy: Legacy) -> Self {
+    pub(crate) fn with_legacy(self, legacy: LegacyRetention) -> Self {
         TopicOptions { legacy, ..self }
     }
 
     /// What is stored, read back. `explicit` is a block of [`TopicOptions::explicit`]; nothing
     /// where it names keys that topics do not have.
-    pub(crate) fn stored(config: TopicConfig, explicit: &OptionsBlock<'_>) -> Option<Self> {
-        let mut options = TopicOptions::bare(config);
+    pub(crate) fn from_stored(config: TopicConfig, explicit: &OptionsBlock<'_>) -> Option<Self> {
+        let mut options = TopicOptions::without_explicit_values(config);
         for (key, value) in explicit.iter() {
-            options.ask(TopicOption::of_key(key)?, value);
+            options.set_explicit(TopicOption::from_key(key)?, value);
         }
         Some(options)
     }
@@ -210,7 +212,7 @@ impl TopicOptions {
         self.config.partitions = partitions;
     }
 
-    fn ask(&mut self, option: TopicOption, value: HeaderValue<'_>) {
+    fn set_explicit(&mut self, option: TopicOption, value: HeaderValue<'_>) {
         let mut field = Vec::new();
         value.encode(&mut field).expect("what was decoded, and what is canonical, encodes");
         // `[kind: 1][length: 4][data]`
@@ -223,11 +225,11 @@ impl TopicOptions {
 impl From<TopicConfig> for TopicOptions {
     fn from(config: TopicConfig) -> Self {
         let defaults = TopicConfig::default();
-        let mut options = TopicOptions::bare(config);
+        let mut options = TopicOptions::without_explicit_values(config);
         for option in OptionKeys::EnforceFsync.options() {
             let value = options.config.get(option);
             if value != defaults.get(option) {
-                options.ask(option, value.canonical(option));
+                options.set_explicit(option, value.to_canonical(option));
             }
         }
         options
@@ -235,63 +237,67 @@ impl From<TopicConfig> for TopicOptions {
 }
 
 impl TopicConfig {
-    fn get(&self, option: TopicOption) -> Meaning {
+    fn get(&self, option: TopicOption) -> OptionValue {
         match option {
-            TopicOption::CompressionAlgorithm => Meaning::Compression(self.compression_algorithm),
+            TopicOption::CompressionAlgorithm => {
+                OptionValue::Compression(self.compression_algorithm)
+            }
             TopicOption::MessageExpiry => {
                 let us = self.message_expiry.map_or(NO_LIMIT, |expiry| expiry.as_micros() as u64);
-                Meaning::Number(us)
+                OptionValue::Number(us)
             }
-            TopicOption::MaxTopicSize => Meaning::Number(self.max_topic_size.unwrap_or(NO_LIMIT)),
-            TopicOption::SegmentSize => Meaning::Number(self.segment_bytes),
+            TopicOption::MaxTopicSize => {
+                OptionValue::Number(self.max_topic_size.unwrap_or(NO_LIMIT))
+            }
+            TopicOption::SegmentSize => OptionValue::Number(self.segment_bytes),
             TopicOption::EnforceFsync | TopicOption::Durability => {
-                Meaning::Flag(self.enforce_fsync)
+                OptionValue::Flag(self.enforce_fsync)
             }
-            TopicOption::ConsumerOffsetDurability => Meaning::ServerDefault,
+            TopicOption::ConsumerOffsetDurability => OptionValue::ServerDefault,
             TopicOption::MessagesRequiredToSave => {
-                Meaning::Number(self.messages_required_to_save.into())
+                OptionValue::Number(self.messages_required_to_save.into())
             }
             TopicOption::SizeOfMessagesRequiredToSave => {
-                Meaning::Number(self.size_of_messages_required_to_save)
+                OptionValue::Number(self.size_of_messages_required_to_save)
             }
-            TopicOption::PreallocateSegments => Meaning::Flag(self.preallocate_segments),
+            TopicOption::PreallocateSegments => OptionValue::Flag(self.preallocate_segments),
         }
     }
 
-    fn set(&mut self, option: TopicOption, meaning: Meaning) {
+    fn set(&mut self, option: TopicOption, parsed: OptionValue) {
         let limit = |number| (number != NO_LIMIT).then_some(number);
-        match (option, meaning) {
-            (TopicOption::CompressionAlgorithm, Meaning::Compression(algorithm)) => {
+        match (option, parsed) {
+            (TopicOption::CompressionAlgorithm, OptionValue::Compression(algorithm)) => {
                 self.compression_algorithm = algorithm;
             }
-            (TopicOption::MessageExpiry, Meaning::Number(us)) => {
+            (TopicOption::MessageExpiry, OptionValue::Number(us)) => {
                 self.message_expiry = limit(us).map(Duration::from_micros);
             }
-            (TopicOption::MaxTopicSize, Meaning::Number(bytes)) => {
+            (TopicOption::MaxTopicSize, OptionValue::Number(bytes)) => {
                 self.max_topic_size = limit(bytes);
             }
-            (TopicOption::SegmentSize, Meaning::Number(bytes)) => self.segment_bytes = bytes,
-            (TopicOption::EnforceFsync | TopicOption::Durability, Meaning::Flag(flag)) => {
+            (TopicOption::SegmentSize, OptionValue::Number(bytes)) => self.segment_bytes = bytes,
+            (TopicOption::EnforceFsync | TopicOption::Durability, OptionValue::Flag(flag)) => {
                 self.enforce_fsync = flag
             }
             // Kept among the explicit options only: `TopicConfig` cannot gain a field.
             (TopicOption::ConsumerOffsetDurability, _) => {}
-            (TopicOption::MessagesRequiredToSave, Meaning::Number(messages)) => {
+            (TopicOption::MessagesRequiredToSave, OptionValue::Number(messages)) => {
                 self.messages_required_to_save =
                     u32::try_from(messages).expect("checked against its maximum");
             }
-            (TopicOption::SizeOfMessagesRequiredToSave, Meaning::Number(bytes)) => {
+            (TopicOption::SizeOfMessagesRequiredToSave, OptionValue::Number(bytes)) => {
                 self.size_of_messages_required_to_save = bytes;
             }
-            (TopicOption::PreallocateSegments, Meaning::Flag(flag)) => {
+            (TopicOption::PreallocateSegments, OptionValue::Flag(flag)) => {
                 self.preallocate_segments = flag;
             }
-            (option, meaning) => unreachable!("{} does not mean {meaning:?}", option.key()),
+            (option, parsed) => unreachable!("{} does not mean {parsed:?}", option.key()),
         }
     }
 
     /// What one option demands of another.
-    pub(crate) fn check_together(&self) -> Result<(), OptionError> {
+    pub(crate) fn check_cross_option_constraints(&self) -> Result<(), OptionError> {
         let segment_size = self.segment_bytes;
         if let Some(max_topic_size) = self.max_topic_size
             && max_topic_size < segment_size
@@ -307,12 +313,12 @@ impl TopicConfig {
     }
 }
 
-fn known(key: &str) -> Result<TopicOption, OptionError> {
-    TopicOption::of_key(key).ok_or_else(|| OptionError::Unknown { key: key.to_owned() })
+fn parse_key(key: &str) -> Result<TopicOption, OptionError> {
+    TopicOption::from_key(key).ok_or_else(|| OptionError::Unknown { key: key.to_owned() })
 }
 
-fn refused(option: TopicOption, value: HeaderValue<'_>) -> OptionError {
-    let (key, allowed) = (option.key(), option.allowed());
+fn invalid_value_error(option: TopicOption, value: HeaderValue<'_>) -> OptionError {
+    let (key, allowed) = (option.key(), option.allowed_values());
     OptionError::Value { key, found: format!("{value:?}"), allowed }
 }
 

@@ -22,7 +22,7 @@ fn hex(text: &str) -> Vec<u8> {
 /// The explicit and the derived block of the reference server's answers to `CreateTopic`
 /// (vectors, iggy-0.11, connections 0 and 2), and to the `UpdateTopic` of connection 12.
 #[test]
-fn blocks_are_those_of_the_reference_server() {
+fn encoded_blocks_match_the_reference_servers_responses() {
     const COMPRESSION: &str =
         "0215000000636f6d7072657373696f6e5f616c676f726974686d02040000006e6f6e65";
     const FSYNC: &str = "020d000000656e666f7263655f6673796e63030100000000";
@@ -43,11 +43,11 @@ fn blocks_are_those_of_the_reference_server() {
     let nothing = TopicOptions::resolve(2, &nothing.block()).unwrap();
     assert_eq!(nothing, plain, "0 is as if its key was not there");
 
-    let asked = block(&[
+    let requested = block(&[
         ("message_expiry", HeaderValue::Uint64(86_400_000_000)),
         ("segment_size", HeaderValue::String("1MiB")),
     ]);
-    let created = TopicOptions::resolve(3, &asked.block()).unwrap();
+    let created = TopicOptions::resolve(3, &requested.block()).unwrap();
     let expiry = "020e0000006d6573736167655f6578706972790c080000000060d71d14000000";
     let segment = "020c0000007365676d656e745f73697a650c080000000000100000000000";
     assert_eq!(created.explicit(), hex(&[expiry, segment].concat()));
@@ -70,13 +70,13 @@ fn blocks_are_those_of_the_reference_server() {
 }
 
 #[test]
-fn a_patch_keeps_values_as_they_came_and_a_creation_makes_them_canonical() {
-    let asked = block(&[("max_topic_size", HeaderValue::String("2 GiB"))]);
-    let created = TopicOptions::resolve(1, &asked.block()).unwrap();
+fn creation_canonicalises_values_and_an_update_keeps_them_as_sent() {
+    let requested = block(&[("max_topic_size", HeaderValue::String("2 GiB"))]);
+    let created = TopicOptions::resolve(1, &requested.block()).unwrap();
     let stored = created.explicit();
     let stored = OptionsBlock::decode(&stored).unwrap();
     assert_eq!(stored.get("max_topic_size"), Some(HeaderValue::Uint64(2 << 30)));
-    let updated = created.patched(&asked.block()).unwrap();
+    let updated = created.patched(&requested.block()).unwrap();
     let stored = updated.explicit();
     let stored = OptionsBlock::decode(&stored).unwrap();
     assert_eq!(stored.get("max_topic_size"), Some(HeaderValue::String("2 GiB")));
@@ -84,21 +84,21 @@ fn a_patch_keeps_values_as_they_came_and_a_creation_makes_them_canonical() {
 }
 
 #[test]
-fn what_is_stored_is_what_was() {
-    let asked = block(&[
+fn options_round_trip_through_their_stored_form() {
+    let requested = block(&[
         ("preallocate_segments", HeaderValue::Bool(true)),
         ("message_expiry", HeaderValue::String("1h")),
     ]);
-    let created = TopicOptions::resolve(5, &asked.block()).unwrap();
+    let created = TopicOptions::resolve(5, &requested.block()).unwrap();
     let explicit = created.explicit();
     let explicit = OptionsBlock::decode(&explicit).unwrap();
-    assert_eq!(TopicOptions::stored(created.config().clone(), &explicit), Some(created));
+    assert_eq!(TopicOptions::from_stored(created.config().clone(), &explicit), Some(created));
     let strange = block(&[("colour", HeaderValue::Bool(true))]);
-    assert_eq!(TopicOptions::stored(TopicConfig::default(), &strange.block()), None);
+    assert_eq!(TopicOptions::from_stored(TopicConfig::default(), &strange.block()), None);
 }
 
 #[test]
-fn what_is_not_allowed_is_named() {
+fn errors_identify_the_invalid_option() {
     let resolve = |partitions, pairs: &[(&str, HeaderValue<'_>)]| {
         TopicOptions::resolve(partitions, &block(pairs).block()).unwrap_err()
     };
@@ -122,7 +122,7 @@ fn what_is_not_allowed_is_named() {
 }
 
 #[test]
-fn a_config_asks_for_what_differs_from_the_default() {
+fn config_values_that_differ_from_the_defaults_become_explicit() {
     let config = TopicConfig {
         partitions: 7,
         enforce_fsync: true,
@@ -135,11 +135,11 @@ fn a_config_asks_for_what_differs_from_the_default() {
         OptionsBlock::decode(&explicit).unwrap().iter().map(|(key, _)| key).collect();
     assert_eq!(keys, ["enforce_fsync", "message_expiry"]);
     assert_eq!(options.config(), &config);
-    assert_eq!(TopicConfig::new(7, &config.log()).log(), config.log());
+    assert_eq!(TopicConfig::new(7, &config.log_config()).log_config(), config.log_config());
 }
 
 #[test]
-fn a_config_is_checked_like_a_block() {
+fn validating_a_config_names_the_out_of_range_option() {
     let check = |config: TopicConfig| config.validate().unwrap_err().to_string();
     let default = TopicConfig::default;
     for (config, key) in [
@@ -190,12 +190,12 @@ fn all_options_are_described_and_only_topics_have_any() {
 /// Each option at its bounds and beyond, as a number: what is refused is named with the value and what
 /// is allowed (CFG-1).
 #[test]
-fn numbers_at_and_beyond_the_bounds() {
+fn numeric_options_are_accepted_only_within_their_bounds() {
     let values = [0, 1, 511, 4_095, 4_097, 1 << 20, (1 << 20) + 512, 1 << 30, (1 << 30) + 512];
     let beyond = [u64::from(u32::MAX) + 1, u64::MAX - 1, u64::MAX, (1 << 20) - 1, (1 << 20) + 1];
     let all = values.into_iter().chain(beyond);
-    type Fits = fn(u64) -> bool;
-    let options: [(&str, Fits); 4] = [
+    type IsAllowed = fn(u64) -> bool;
+    let options: [(&str, IsAllowed); 4] = [
         ("message_expiry", |_| true),
         // Never below the size of a segment, 1 GiB here.
         ("max_topic_size", |v| v == 0 || v >= 1 << 30),
@@ -204,12 +204,12 @@ fn numbers_at_and_beyond_the_bounds() {
     ];
     for value in all {
         for (key, fits) in options {
-            let asked = block(&[(key, HeaderValue::Uint64(value))]);
-            match TopicOptions::resolve(1, &asked.block()) {
+            let requested = block(&[(key, HeaderValue::Uint64(value))]);
+            match TopicOptions::resolve(1, &requested.block()) {
                 Ok(options) => {
                     assert!(fits(value), "{key} = {value}");
                     options.config().validate().unwrap_or_else(|e| panic!("{key} = {value}: {e}"));
-                    options.config().log().validate().unwrap();
+                    options.config().log_config().validate().unwrap();
                 }
                 Err(error) => {
                     assert!(!fits(value), "{key} = {value}: {error}");
@@ -219,8 +219,8 @@ fn numbers_at_and_beyond_the_bounds() {
             }
         }
         let Ok(messages) = u32::try_from(value) else { continue };
-        let asked = block(&[("messages_required_to_save", HeaderValue::Uint32(messages))]);
-        let resolved = TopicOptions::resolve(1, &asked.block());
+        let requested = block(&[("messages_required_to_save", HeaderValue::Uint32(messages))]);
+        let resolved = TopicOptions::resolve(1, &requested.block());
         assert_eq!(resolved.is_ok(), (1..=16_777_216).contains(&messages), "{messages}");
         // Another width is another kind.
         let wide = block(&[("messages_required_to_save", HeaderValue::Uint64(value))]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use corelog_format::{Compression, OptionsBuilder};
 
 use super::option::{NO_LIMIT, TopicOption};
-use super::value::Meaning;
+use super::value::OptionValue;
 use super::{OptionError, TopicConfig, check_expiry};
 
 /// Changes for [`Catalog::alter_topic`](crate::streams::Catalog::alter_topic). Whatever is not set
@@ -49,20 +49,20 @@ impl TopicUpdate {
     /// as at creation, because in a block 0 would silently mean "unchanged".
     pub(crate) fn patch(&self, current: &TopicConfig) -> Result<OptionsBuilder, OptionError> {
         let mut patch = OptionsBuilder::new();
-        let mut set = |option: TopicOption, meaning: Meaning| {
-            patch.push(option.key(), meaning.canonical(option)).expect("three short options fit");
+        let mut set = |option: TopicOption, parsed: OptionValue| {
+            patch.push(option.key(), parsed.to_canonical(option)).expect("three short options fit");
         };
         if let Some(expiry) = self.message_expiry {
             check_expiry(expiry)?;
             let us = expiry.map_or(NO_LIMIT, |expiry| expiry.as_micros() as u64);
-            set(TopicOption::MessageExpiry, Meaning::Number(us));
+            set(TopicOption::MessageExpiry, OptionValue::Number(us));
         }
         if let Some(max_topic_size) = self.max_topic_size {
-            TopicConfig { max_topic_size, ..current.clone() }.check_together()?;
-            set(TopicOption::MaxTopicSize, Meaning::Number(max_topic_size.unwrap_or(NO_LIMIT)));
+            TopicConfig { max_topic_size, ..current.clone() }.check_cross_option_constraints()?;
+            set(TopicOption::MaxTopicSize, OptionValue::Number(max_topic_size.unwrap_or(NO_LIMIT)));
         }
         if let Some(algorithm) = self.compression_algorithm {
-            set(TopicOption::CompressionAlgorithm, Meaning::Compression(algorithm));
+            set(TopicOption::CompressionAlgorithm, OptionValue::Compression(algorithm));
         }
         Ok(patch)
     }

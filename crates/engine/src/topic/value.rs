@@ -9,15 +9,16 @@ use corelog_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 use super::option::{NO_LIMIT, PERSISTED, REPLICATED, TopicOption};
 
-const MESSAGES_MAX: u32 = 16_777_216;
+const SAVE_MESSAGES_MAX: u32 = 16_777_216;
 const SAVE_BYTES_MAX: u64 = 1 << 30;
-const NEVER: [&str; 5] = ["unlimited", "none", "None", "Unlimited", "never_expire"];
-const SERVER_DEFAULT: [&str; 4] = ["default", "server_default", "Default", "Server_default"];
-const ZERO_BYTES: [&str; 5] = ["0", "unlimited", "Unlimited", "none", "None"];
+const NEVER_SPELLINGS: [&str; 5] = ["unlimited", "none", "None", "Unlimited", "never_expire"];
+const SERVER_DEFAULT_SPELLINGS: [&str; 4] =
+    ["default", "server_default", "Default", "Server_default"];
+const ZERO_BYTES_SPELLINGS: [&str; 5] = ["0", "unlimited", "Unlimited", "none", "None"];
 
 /// What a value means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Meaning {
+pub(super) enum OptionValue {
     Compression(Compression),
     /// Microseconds, bytes or messages.
     Number(u64),
@@ -28,62 +29,66 @@ pub(super) enum Meaning {
 
 impl TopicOption {
     /// The meaning of `value` for this option; nothing where it is not allowed.
-    pub(super) fn meaning(self, value: HeaderValue<'_>) -> Option<Meaning> {
+    pub(super) fn parse_value(self, value: HeaderValue<'_>) -> Option<OptionValue> {
         match self {
-            TopicOption::CompressionAlgorithm => compression(value).map(Meaning::Compression),
+            TopicOption::CompressionAlgorithm => {
+                parse_compression(value).map(OptionValue::Compression)
+            }
             TopicOption::EnforceFsync | TopicOption::PreallocateSegments => {
-                flag(value).map(Meaning::Flag)
+                parse_flag(value).map(OptionValue::Flag)
             }
             TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
-                is_persisted(value).map(Meaning::Flag)
+                is_persisted(value).map(OptionValue::Flag)
             }
-            TopicOption::MessageExpiry => expiry(value).map(or_default),
-            TopicOption::MaxTopicSize => topic_size(value).map(or_default),
+            TopicOption::MessageExpiry => parse_expiry(value).map(number_or_default),
+            TopicOption::MaxTopicSize => parse_topic_size(value).map(number_or_default),
             TopicOption::SegmentSize => {
-                let bytes = size(value)?;
+                let bytes = parse_size(value)?;
                 let fits = (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes)
                     && bytes.is_multiple_of(512);
-                (bytes == 0 || fits).then(|| or_default(bytes))
+                (bytes == 0 || fits).then(|| number_or_default(bytes))
             }
             TopicOption::SizeOfMessagesRequiredToSave => {
-                let bytes = size(value)?;
-                (bytes <= SAVE_BYTES_MAX).then(|| or_default(bytes))
+                let bytes = parse_size(value)?;
+                (bytes <= SAVE_BYTES_MAX).then(|| number_or_default(bytes))
             }
             TopicOption::MessagesRequiredToSave => {
                 let messages = match value {
                     HeaderValue::Uint32(messages) => messages,
-                    HeaderValue::String(text) => decimal(text)?,
+                    HeaderValue::String(text) => parse_decimal(text)?,
                     _ => return None,
                 };
-                (1..=MESSAGES_MAX).contains(&messages).then(|| Meaning::Number(messages.into()))
+                (1..=SAVE_MESSAGES_MAX)
+                    .contains(&messages)
+                    .then(|| OptionValue::Number(messages.into()))
             }
         }
     }
 }
 
-impl Meaning {
+impl OptionValue {
     /// The value of this meaning in the option's canonical kind.
-    pub(super) fn canonical(self, option: TopicOption) -> HeaderValue<'static> {
+    pub(super) fn to_canonical(self, option: TopicOption) -> HeaderValue<'static> {
         match (self, option.default_value()) {
-            (Meaning::Compression(algorithm), _) => HeaderValue::String(algorithm.name()),
-            (Meaning::Flag(flag), HeaderValue::String(_)) => {
+            (OptionValue::Compression(algorithm), _) => HeaderValue::String(algorithm.name()),
+            (OptionValue::Flag(flag), HeaderValue::String(_)) => {
                 HeaderValue::String(if flag { PERSISTED } else { REPLICATED })
             }
-            (Meaning::Flag(flag), _) => HeaderValue::Bool(flag),
-            (Meaning::Number(number), HeaderValue::Uint32(_)) => {
+            (OptionValue::Flag(flag), _) => HeaderValue::Bool(flag),
+            (OptionValue::Number(number), HeaderValue::Uint32(_)) => {
                 HeaderValue::Uint32(u32::try_from(number).expect("checked against its maximum"))
             }
-            (Meaning::Number(number), _) => HeaderValue::Uint64(number),
-            (Meaning::ServerDefault, default) => default,
+            (OptionValue::Number(number), _) => HeaderValue::Uint64(number),
+            (OptionValue::ServerDefault, default) => default,
         }
     }
 }
 
-fn or_default(number: u64) -> Meaning {
-    if number == 0 { Meaning::ServerDefault } else { Meaning::Number(number) }
+fn number_or_default(number: u64) -> OptionValue {
+    if number == 0 { OptionValue::ServerDefault } else { OptionValue::Number(number) }
 }
 
-fn compression(value: HeaderValue<'_>) -> Option<Compression> {
+fn parse_compression(value: HeaderValue<'_>) -> Option<Compression> {
     match value {
         HeaderValue::String(name) => Compression::from_name(name),
         HeaderValue::Uint8(code) => Compression::from_code(code),
@@ -91,7 +96,7 @@ fn compression(value: HeaderValue<'_>) -> Option<Compression> {
     }
 }
 
-fn flag(value: HeaderValue<'_>) -> Option<bool> {
+fn parse_flag(value: HeaderValue<'_>) -> Option<bool> {
     match value {
         HeaderValue::Bool(flag) => Some(flag),
         HeaderValue::String("true") => Some(true),
@@ -108,22 +113,22 @@ fn is_persisted(value: HeaderValue<'_>) -> Option<bool> {
     }
 }
 
-fn decimal(text: &str) -> Option<u32> {
+fn parse_decimal(text: &str) -> Option<u32> {
     // `parse` would take a plus sign.
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
 }
 
 /// Microseconds; 0 is the server's default.
-fn expiry(value: HeaderValue<'_>) -> Option<u64> {
+fn parse_expiry(value: HeaderValue<'_>) -> Option<u64> {
     let text = match value {
         HeaderValue::Uint64(us) => return Some(us),
         HeaderValue::String(text) => text,
         _ => return None,
     };
-    if NEVER.contains(&text) {
+    if NEVER_SPELLINGS.contains(&text) {
         return Some(NO_LIMIT);
     }
-    if SERVER_DEFAULT.contains(&text) {
+    if SERVER_DEFAULT_SPELLINGS.contains(&text) {
         return Some(0);
     }
     let duration = humantime::parse_duration(text).ok()?;
@@ -136,21 +141,21 @@ fn expiry(value: HeaderValue<'_>) -> Option<u64> {
 }
 
 /// Bytes; 0 is the server's default.
-fn topic_size(value: HeaderValue<'_>) -> Option<u64> {
+fn parse_topic_size(value: HeaderValue<'_>) -> Option<u64> {
     match value {
         HeaderValue::String("unlimited") => Some(NO_LIMIT),
         HeaderValue::String("server_default") => Some(0),
-        other => size(other),
+        other => parse_size(other),
     }
 }
 
-fn size(value: HeaderValue<'_>) -> Option<u64> {
+fn parse_size(value: HeaderValue<'_>) -> Option<u64> {
     let text = match value {
         HeaderValue::Uint64(bytes) => return Some(bytes),
         HeaderValue::String(text) => text,
         _ => return None,
     };
-    if ZERO_BYTES.contains(&text) {
+    if ZERO_BYTES_SPELLINGS.contains(&text) {
         return Some(0);
     }
     let bytes = text.parse::<ByteSize>().ok()?.as_u64();
@@ -163,13 +168,13 @@ fn size(value: HeaderValue<'_>) -> Option<u64> {
 mod tests {
     use super::*;
     use HeaderValue::{Bool, Int64, Raw, String as Text, Uint8, Uint32, Uint64};
-    use Meaning::{Flag, Number, ServerDefault};
+    use OptionValue::{Flag, Number, ServerDefault};
 
     /// Each row: the option, a value, its meaning (`None`: refused).
     #[rustfmt::skip]
-    fn rows() -> Vec<(TopicOption, HeaderValue<'static>, Option<Meaning>)> {
+    fn test_cases() -> Vec<(TopicOption, HeaderValue<'static>, Option<OptionValue>)> {
         use TopicOption as O;
-        let compression = |algorithm| Some(Meaning::Compression(algorithm));
+        let compression = |algorithm| Some(OptionValue::Compression(algorithm));
         vec![
             (O::CompressionAlgorithm, Text("none"), compression(Compression::None)),
             (O::CompressionAlgorithm, Text("GZip"), compression(Compression::Gzip)),
@@ -202,8 +207,8 @@ mod tests {
             (O::EnforceFsync, HeaderValue::from_parts(3, &[1, 0]), None),
             (O::MessagesRequiredToSave, Uint32(0), None),
             (O::MessagesRequiredToSave, Uint32(1), Some(Number(1))),
-            (O::MessagesRequiredToSave, Uint32(MESSAGES_MAX), Some(Number(MESSAGES_MAX.into()))),
-            (O::MessagesRequiredToSave, Uint32(MESSAGES_MAX + 1), None),
+            (O::MessagesRequiredToSave, Uint32(SAVE_MESSAGES_MAX), Some(Number(SAVE_MESSAGES_MAX.into()))),
+            (O::MessagesRequiredToSave, Uint32(SAVE_MESSAGES_MAX + 1), None),
             (O::MessagesRequiredToSave, Text("4097"), Some(Number(4097))),
             (O::MessagesRequiredToSave, Text("+1"), None),
             (O::MessagesRequiredToSave, Text("4294967296"), None),
@@ -221,7 +226,7 @@ mod tests {
 
     /// Sizes of topics and segments.
     #[rustfmt::skip]
-    fn sizes() -> Vec<(TopicOption, HeaderValue<'static>, Option<Meaning>)> {
+    fn size_test_cases() -> Vec<(TopicOption, HeaderValue<'static>, Option<OptionValue>)> {
         use TopicOption as O;
         vec![
             (O::MaxTopicSize, Uint64(1), Some(Number(1))),
@@ -254,32 +259,32 @@ mod tests {
     }
 
     #[test]
-    fn every_form_of_every_value() {
-        for (option, value, wanted) in rows().into_iter().chain(sizes()) {
-            assert_eq!(option.meaning(value), wanted, "{} = {value:?}", option.key());
+    fn each_input_form_parses_to_the_expected_value() {
+        for (option, value, wanted) in test_cases().into_iter().chain(size_test_cases()) {
+            assert_eq!(option.parse_value(value), wanted, "{} = {value:?}", option.key());
         }
     }
 
     #[test]
-    fn a_canonical_value_means_the_same() {
-        for (option, _, meaning) in rows().into_iter().chain(sizes()) {
-            let Some(meaning) = meaning else { continue };
-            let canonical = meaning.canonical(option);
+    fn a_canonical_value_parses_back_to_the_same_value() {
+        for (option, _, parsed) in test_cases().into_iter().chain(size_test_cases()) {
+            let Some(parsed) = parsed else { continue };
+            let canonical = parsed.to_canonical(option);
             assert_eq!(canonical.code(), option.default_value().code(), "{}", option.key());
-            let again = option.meaning(canonical);
-            if meaning == ServerDefault {
+            let again = option.parse_value(canonical);
+            if parsed == ServerDefault {
                 assert_eq!(canonical, option.default_value());
             } else {
-                assert_eq!(again, Some(meaning), "{}", option.key());
+                assert_eq!(again, Some(parsed), "{}", option.key());
             }
         }
     }
 
     #[test]
-    fn no_text_panics() {
+    fn parsing_malformed_text_never_panics() {
         for text in ["", " ", "é", "9é", "1.2.3 GB", ".", "∞", "18446744073709551615", "1e9"] {
             for option in TopicOption::ALL {
-                let _ = option.meaning(Text(text));
+                let _ = option.parse_value(Text(text));
             }
         }
     }

@@ -5,7 +5,8 @@ use corelog::{Ack, BatchBuilder, HeaderValue, Message};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, Sent, assert_same, fresh_dir, poll_all, reopened, small_segments, with_topic,
+    P, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_all, reopen_clean,
+    small_segments,
 };
 
 fn messages(count: usize) -> impl Iterator<Item = Message<'static>> {
@@ -18,7 +19,7 @@ fn messages(count: usize) -> impl Iterator<Item = Message<'static>> {
 #[test]
 fn every_entry_point_stores_what_the_builder_encodes() {
     let dir = fresh_dir("append_messages");
-    let (engine, client) = with_topic(&dir, 2, small_segments());
+    let (engine, client) = open_with_topic(&dir, 2, small_segments());
     let (mut sent, mut producer) = (Vec::new(), client.producer(P));
     for count in [1, 2, 100] {
         let on_shard = |index| {
@@ -33,17 +34,17 @@ fn every_entry_point_stores_what_the_builder_encodes() {
             on_shard(1).unwrap(),
         ] {
             let bytes = BatchBuilder::build(messages(count)).unwrap().into();
-            sent.push(Sent { bytes, appended: result.unwrap() });
+            sent.push(SentBatch { bytes, appended: result.unwrap() });
         }
     }
     engine.close_blocking().unwrap();
-    let (_engine, client) = reopened(&dir, 1);
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    let (_engine, client) = reopen_clean(&dir, 1);
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
 }
 
 #[test]
 fn messages_that_do_not_form_one_batch_store_nothing() {
-    let (_engine, client) = with_topic(&fresh_dir("append_no_batch"), 1, small_segments());
+    let (_engine, client) = open_with_topic(&fresh_dir("append_no_batch"), 1, small_segments());
     let refusal = |messages: &[Message<'_>]| {
         let sent = client.producer(P).send_messages_blocking(messages.to_vec(), Ack::Written);
         match (client.append_messages(P, messages.to_vec(), Ack::Written).wait(), sent) {
@@ -64,7 +65,7 @@ fn messages_that_do_not_form_one_batch_store_nothing() {
 
 #[test]
 fn a_task_that_sends_borrowed_messages_can_move_to_another_thread() {
-    let (_engine, client) = with_topic(&fresh_dir("append_in_task"), 1, small_segments());
+    let (_engine, client) = open_with_topic(&fresh_dir("append_in_task"), 1, small_segments());
     let (mut producer, lines) = (client.producer(P), ["one", "two"].map(String::from));
     let task = async move {
         let messages = lines.iter().map(|line| Message::new(line.as_bytes()));

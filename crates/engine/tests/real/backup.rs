@@ -13,14 +13,15 @@ use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_format::segment_file_name;
 use corelog_testkit::wait::until;
 
-use crate::replication::{replica, segments, stamped};
+use crate::replication::{open_replica, segment_files, stamped_batch};
 use crate::support::*;
 
 #[test]
-fn backups_during_appends_open_clean_and_hold_what_was_durable() {
+fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
     let dir = fresh_dir("backup_live");
     let data = dir.join("data");
-    let (_engine, client) = with_topic(&data, 2, TopicConfig { partitions: 3, ..small_segments() });
+    let (_engine, client) =
+        open_with_topic(&data, 2, TopicConfig { partitions: 3, ..small_segments() });
     fs::write(data.join("root-password"), "secret").unwrap();
     fs::set_permissions(data.join("root-password"), fs::Permissions::from_mode(0o600)).unwrap();
     client.catalog().create_group(0, 0, "billing").wait().unwrap();
@@ -64,28 +65,28 @@ fn backups_during_appends_open_clean_and_hold_what_was_durable() {
 }
 
 #[test]
-fn truncation_changes_neither_side_of_a_link() {
+fn truncating_a_hard_linked_segment_does_not_change_the_other_copy() {
     let dir = fresh_dir("backup_truncation");
     let (data, first, second) = (dir.join("data"), dir.join("first"), dir.join("second"));
-    let (_engine, client) = replica(&data, 10);
+    let (_engine, client) = open_replica(&data, 10);
     for backup in [&first, &second] {
         assert!(client.backup(backup).wait().unwrap().linked_bytes > 2 << 20);
     }
-    let saved = segments(&first);
+    let saved = segment_files(&first);
     let restored = builder(&second, 1).replica(true).open().unwrap();
     for (client, end) in [(client, 6), (restored.client(), 1)] {
         client.log(P).truncate_to(end).wait().unwrap();
-        client.log(P).append_stamped(stamped(1, end), Ack::Durable).wait().unwrap();
+        client.log(P).append_stamped(stamped_batch(1, end), Ack::Durable).wait().unwrap();
     }
-    assert!(segments(&first) == saved);
-    assert!(segments(&data)[0] == saved[0]);
+    assert!(segment_files(&first) == saved);
+    assert!(segment_files(&data)[0] == saved[0]);
 }
 
 #[test]
 fn recovery_that_continues_a_sealed_segment_leaves_the_backup_alone() {
     let dir = fresh_dir("backup_recovery");
     let (data, backup) = (dir.join("data"), dir.join("backup"));
-    let (engine, client) = replica(&data, 6);
+    let (engine, client) = open_replica(&data, 6);
     client.backup(&backup).wait().unwrap();
     engine.close_blocking().unwrap();
     for lost in ["manifest", "00000000000000000004.log"] {
@@ -100,7 +101,7 @@ fn recovery_that_continues_a_sealed_segment_leaves_the_backup_alone() {
 #[test]
 fn a_backup_excludes_deletions_and_other_backups_until_it_ends() {
     let dir = fresh_dir("backup_exclusion");
-    let (engine, client) = with_topic(&dir.join("data"), 1, small_segments());
+    let (engine, client) = open_with_topic(&dir.join("data"), 1, small_segments());
     // While the shard is held, the backup cannot get its snapshot.
     let (release, held) = std::sync::mpsc::channel::<()>();
     let (entered, has_entered) = std::sync::mpsc::channel();
@@ -123,7 +124,7 @@ fn a_backup_excludes_deletions_and_other_backups_until_it_ends() {
 fn a_failed_backup_is_recognised_and_unsuitable_destinations_are_refused() {
     let dir = fresh_dir("backup_incomplete");
     let (data, backup) = (dir.join("data"), dir.join("backup"));
-    let (_engine, client) = replica(&data, 6);
+    let (_engine, client) = open_replica(&data, 6);
     assert!(matches!(client.backup(&data).wait(), Err(BackupError::NotEmpty { .. })));
     let inside = client.backup(data.join("streams/7")).wait();
     assert!(
@@ -141,10 +142,10 @@ fn a_failed_backup_is_recognised_and_unsuitable_destinations_are_refused() {
 }
 
 #[test]
-fn a_backup_with_holes_fails_and_saves_the_rest_until_the_loss_is_accepted() {
+fn a_backup_with_missing_data_is_incomplete_until_the_loss_is_accepted() {
     let dir = fresh_dir("backup_holes");
     let data = dir.join("data");
-    let (engine, client) = with_topic(&data, 1, small_segments());
+    let (engine, client) = open_with_topic(&data, 1, small_segments());
     for tag in 0..18 {
         client.append_blocking(P, batch(tag, 1, 300_000), Ack::Written).unwrap();
     }
@@ -152,12 +153,12 @@ fn a_backup_with_holes_fails_and_saves_the_rest_until_the_loss_is_accepted() {
     let file = |segment| partition_dir(&data, P).join(segment_file_name(segment));
     fs::remove_file(file(0)).unwrap();
     fs::File::options().write(true).open(file(8)).unwrap().set_len(700_000).unwrap();
-    let (_engine, client) = reopened(&data, 1);
+    let (_engine, client) = reopen_clean(&data, 1);
     let error = client.backup(dir.join("partial")).wait().unwrap_err();
     let BackupError::Incomplete { shortfall, marker } = error else { panic!("{error}") };
     assert_eq!(shortfall.missing, [(P, 0..4), (P, 10..12)]);
     fs::remove_file(marker).unwrap();
-    let (_copy, copy) = reopened(&dir.join("partial"), 1);
+    let (_copy, copy) = reopen_clean(&dir.join("partial"), 1);
     assert_eq!(poll_all(&copy, P, 12, 1 << 20).len(), 6);
     for (id, offsets) in shortfall.missing {
         accept_loss(&client, &LossId::Messages(id, offsets)).unwrap();
@@ -172,9 +173,9 @@ fn a_backup_of_a_refilling_replica_fails_before_and_after_a_restart() {
         let error = client.backup(dir.join(name)).wait().unwrap_err().to_string();
         assert!(error.contains(&format!("offsets 2 to 1999 of {P}")), "{error}");
     };
-    let (engine, client) = replica(&dir.join("data"), 2);
+    let (engine, client) = open_replica(&dir.join("data"), 2);
     client.log(P).expect_offsets(0..2_000).wait().unwrap();
     assert_incomplete(&client, "running");
     engine.close_blocking().unwrap();
-    assert_incomplete(&reopened(&dir.join("data"), 1).1, "stopped");
+    assert_incomplete(&reopen_clean(&dir.join("data"), 1).1, "stopped");
 }

@@ -13,20 +13,20 @@ use corelog_testkit::wait::until;
 use crate::support::{builder, fresh_dir};
 
 /// Long enough to poll a timer before it is due.
-const ARMING: Duration = Duration::from_micros(10);
+const TIMER_DELAY: Duration = Duration::from_micros(10);
 
 #[derive(Default)]
-struct Flag(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Flag {
+impl WakeFlag {
     /// Polls `future` with this flag as its waker, and returns whether it is pending.
-    fn awaits(self: &Arc<Self>, future: &mut (impl Future + Unpin)) -> bool {
+    fn poll_is_pending(self: &Arc<Self>, future: &mut (impl Future + Unpin)) -> bool {
         let waker = Waker::from(Arc::clone(self));
         Pin::new(future).poll(&mut Context::from_waker(&waker)).is_pending()
     }
 }
 
-impl Wake for Flag {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -34,23 +34,23 @@ impl Wake for Flag {
 
 /// Requests the watermarks of another shard's partition, and keeps this shard busy until the caller is woken. Returns
 /// whether that took no turn of the executor. glommio takes in foreign wakes, and fires due timers, only in a turn.
-async fn woken_within_a_turn(shard: &ShardContext, of: PartitionId) -> bool {
-    let (answered, turned) = (Arc::new(Flag::default()), Arc::new(Flag::default()));
-    let (mut timer, due) = (glommio::timer::Timer::new(ARMING), Instant::now() + ARMING);
-    let is_armed = turned.awaits(&mut timer);
+async fn is_woken_within_one_iteration(shard: &ShardContext, of: PartitionId) -> bool {
+    let (replied, timer_fired) = (Arc::new(WakeFlag::default()), Arc::new(WakeFlag::default()));
+    let (mut timer, due) = (glommio::timer::Timer::new(TIMER_DELAY), Instant::now() + TIMER_DELAY);
+    let is_armed = timer_fired.poll_is_pending(&mut timer);
     while Instant::now() <= due {
         std::hint::spin_loop();
     }
     let mut call = shard.watermarks(of);
-    let is_pending = answered.awaits(&mut call);
-    while is_pending && !answered.0.load(Ordering::Relaxed) {
+    let is_pending = replied.poll_is_pending(&mut call);
+    while is_pending && !replied.0.load(Ordering::Relaxed) {
         shard.yield_now().await;
     }
-    is_armed && is_pending && !turned.0.load(Ordering::Relaxed)
+    is_armed && is_pending && !timer_fired.0.load(Ordering::Relaxed)
 }
 
 #[test]
-fn an_answer_comes_home_within_a_turn() {
+fn a_cross_shard_reply_wakes_a_busy_shard_within_one_loop_iteration() {
     let builder = builder(&fresh_dir("busy_shard"), 2).runtime(Runtime::Glommio);
     let engine = builder.open().expect("a fresh directory opens");
     let catalog = engine.client().catalog();
@@ -58,18 +58,19 @@ fn an_answer_comes_home_within_a_turn() {
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     catalog.create_topic(0, "t", config).wait().expect("it is new");
     // A turn may come first by chance, and always does while the other shard gets no core.
-    let ask = |shard: ShardContext| async move {
+    let count_fast_replies = |shard: ShardContext| async move {
         let ids = (0..2).map(|partition| PartitionId::new(0, 0, partition));
         let other =
             ids.into_iter().find(|id| !shard.owns(*id)).expect("neighbours have owners in turn");
         let mut within = 0;
         for _ in 0..100 {
-            within += usize::from(woken_within_a_turn(&shard, other).await);
+            within += usize::from(is_woken_within_one_iteration(&shard, other).await);
         }
         within
     };
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
-    let answers = || runtime.block_on(engine.run_on_shard(0, ask)).expect("it does not panic");
-    until("an answer that does not wait for a turn to I/O", answers, |within| *within > 0);
+    let fast_replies =
+        || runtime.block_on(engine.run_on_shard(0, count_fast_replies)).expect("it does not panic");
+    until("an answer that does not wait for a turn to I/O", fast_replies, |within| *within > 0);
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -9,10 +9,12 @@ use corelog::error::{AppendError, ControlError, OffsetError, PollError, RunError
 use corelog::{Ack, Poll, TopicConfig};
 use corelog_testkit::wait::{LIMIT, until};
 
-use crate::support::{P, Sent, assert_same, batch, fresh_dir, poll_all, with_topic};
+use crate::support::{
+    P, SentBatch, assert_same_batches, batch, fresh_dir, open_with_topic, poll_all,
+};
 
 #[tokio::test]
-async fn from_tokio() {
+async fn the_engine_can_be_used_from_tokio() {
     let dir = fresh_dir("tokio");
     let open = tokio::task::spawn_blocking(move || crate::support::builder(&dir, 2).open());
     let engine = open.await.expect("it does not panic").expect("a fresh directory opens");
@@ -25,25 +27,26 @@ async fn from_tokio() {
         let bytes = batch(tag, 2, 500);
         let task = tokio::spawn(client.append(P, bytes.clone(), Ack::Durable));
         let appended = task.await.expect("it does not panic").expect("it fits");
-        sent.push(Sent { bytes, appended });
+        sent.push(SentBatch { bytes, appended });
     }
     client.flush(P, Ack::Durable).await.expect("the disk works");
     assert_eq!(client.watermarks(P).await.expect("it is open").durable(), 40);
     let records = client.poll(P, Poll::first()).await.expect("nothing is damaged");
-    assert_same(P, &sent, &crate::support::batches(&records));
+    assert_same_batches(P, &sent, &crate::support::batches(&records));
     let kept = records.to_owned();
     drop(records);
     let stats = client.stats().await.expect("the engine is open");
     assert_eq!(stats.shards.len(), 2);
     assert_eq!(stats.shards.iter().map(|shard| shard.partitions.len()).sum::<usize>(), 1);
     engine.close().await.expect("nothing is wrong");
-    assert_same(P, &sent, &crate::support::batches(&kept));
+    assert_same_batches(P, &sent, &crate::support::batches(&kept));
 }
 
 #[test]
-fn from_plain_threads() {
+fn the_engine_can_be_used_from_plain_threads() {
     let dir = fresh_dir("threads");
-    let (engine, client) = with_topic(&dir, 2, TopicConfig { partitions: 4, ..Default::default() });
+    let (engine, client) =
+        open_with_topic(&dir, 2, TopicConfig { partitions: 4, ..Default::default() });
     std::thread::scope(|scope| {
         for partition in 0..4 {
             let client = client.clone();
@@ -52,10 +55,10 @@ fn from_plain_threads() {
                 let append = |tag| {
                     let bytes = batch(tag, 3, 200);
                     let appended = client.append_blocking(id, bytes.clone(), Ack::Written);
-                    Sent { bytes, appended: appended.expect("it fits") }
+                    SentBatch { bytes, appended: appended.expect("it fits") }
                 };
                 let sent: Vec<_> = (0..100).map(append).collect();
-                assert_same(id, &sent, &poll_all(&client, id, 0, 10_000));
+                assert_same_batches(id, &sent, &poll_all(&client, id, 0, 10_000));
             });
         }
     });
@@ -63,9 +66,10 @@ fn from_plain_threads() {
 }
 
 #[test]
-fn from_code_on_a_shard_own_partitions_and_others() {
+fn code_on_a_shard_can_use_local_and_remote_partitions() {
     let dir = fresh_dir("on_shard");
-    let (engine, client) = with_topic(&dir, 2, TopicConfig { partitions: 2, ..Default::default() });
+    let (engine, client) =
+        open_with_topic(&dir, 2, TopicConfig { partitions: 2, ..Default::default() });
     let run = engine.run_on_shard(1, |shard| async move {
         assert_eq!(shard.index(), 1);
         let mut owned = 0;
@@ -94,7 +98,7 @@ fn from_code_on_a_shard_own_partitions_and_others() {
 #[test]
 fn blocking_calls_on_a_shard_are_refused() {
     let dir = fresh_dir("blocking_on_shard");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let inside = client.clone();
     let other = fresh_dir("blocking_on_shard_other");
     let run = engine.run_on_shard(0, move |_| async move {
@@ -132,9 +136,9 @@ fn blocking_calls_on_a_shard_are_refused() {
 }
 
 #[test]
-fn code_that_panics_ends_alone() {
+fn a_panic_in_a_user_task_does_not_stop_the_shard() {
     let dir = fresh_dir("panic_on_shard");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let at_once = engine.run_on_shard(0, |_| -> std::future::Ready<()> { panic!("at once") });
     assert!(matches!(block_on(at_once), Err(RunError::Panicked)));
     let later = engine.run_on_shard(0, |shard| async move {
@@ -165,12 +169,12 @@ fn code_that_panics_ends_alone() {
 
 /// Code that never ends is dropped by the close, on its shard, and its caller is told.
 #[test]
-fn closing_ends_code_that_does_not_end() {
+fn closing_the_engine_drops_unfinished_user_tasks() {
     let dir = fresh_dir("endless_code");
-    let (engine, _client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, _client) = open_with_topic(&dir, 1, TopicConfig::default());
     let (started, has_started) = mpsc::channel();
     let run = engine.run_on_shard(0, move |_| async move {
-        let note = OnDrop(Some(started.clone()));
+        let note = DropNotifier(Some(started.clone()));
         started.send("started").expect("the test waits");
         std::future::pending::<()>().await;
         drop(note);
@@ -181,9 +185,9 @@ fn closing_ends_code_that_does_not_end() {
     assert!(matches!(block_on(run), Err(RunError::Closed)));
 }
 
-struct OnDrop(Option<mpsc::Sender<&'static str>>);
+struct DropNotifier(Option<mpsc::Sender<&'static str>>);
 
-impl Drop for OnDrop {
+impl Drop for DropNotifier {
     fn drop(&mut self) {
         let _ = self.0.take().expect("dropped once").send("dropped");
     }
@@ -210,9 +214,9 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// A future that was dropped after its first poll loses its answer, and nothing else.
 #[test]
-fn a_dropped_append_may_be_stored_and_harms_nobody() {
+fn dropped_appends_leave_no_gap_or_duplicate_in_the_log() {
     let dir = fresh_dir("dropped_append");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..50 {
         let mut call = client.append(P, batch(tag, 1, 5000), Ack::Durable);
         if tag % 2 == 0 {

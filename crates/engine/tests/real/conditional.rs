@@ -7,22 +7,22 @@ use corelog::{Ack, Client, Position};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, batch, builder, create_topic, fresh_dir, reopened, small_segments, with_topic,
+    P, batch, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_segments,
 };
 
-fn at(client: &Client, offset: u64) -> Position {
+fn position_at(client: &Client, offset: u64) -> Position {
     Position { incarnation: client.catalog().incarnation(P).unwrap(), offset }
 }
 
 #[test]
-fn of_racing_writers_exactly_one_wins_each_offset() {
+fn exactly_one_racing_writer_wins_each_offset() {
     for journal in [false, true] {
         let engine = builder(&fresh_dir(&format!("race_{journal}")), 1).journal(journal);
         let engine = engine.journal_bytes(1 << 20).journal_above(0).open().unwrap();
         let client = engine.client();
         create_topic(&client, small_segments());
         let wins = |offset: &u64| match client
-            .append_if(P, at(&client, *offset), batch(0, 2, 9), Ack::Written)
+            .append_if(P, position_at(&client, *offset), batch(0, 2, 9), Ack::Written)
             .wait()
         {
             Err(Conflict { end }) if end > *offset => false,
@@ -45,26 +45,26 @@ fn of_racing_writers_exactly_one_wins_each_offset() {
 }
 
 #[test]
-fn a_position_outlives_a_restart_but_not_a_purge_or_a_new_topic() {
+fn a_position_stays_valid_after_a_restart_but_not_a_purge_or_deletion() {
     let dir = fresh_dir("positions");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
-    let first = at(&client, 0);
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let first = position_at(&client, 0);
     drop(engine);
-    let (engine, client) = reopened(&dir, 1);
+    let (engine, client) = reopen_clean(&dir, 1);
     let append = |position| {
         block_on(engine.run_on_shard(0, move |shard| {
             shard.append_if(P, position, batch(0, 1, 9), Ack::Durable)
         }))
         .unwrap()
     };
-    assert!(matches!(append(at(&client, 1)), Err(Conflict { end: 0 })));
+    assert!(matches!(append(position_at(&client, 1)), Err(Conflict { end: 0 })));
     append(first).unwrap();
     assert!(matches!(append(first), Err(Conflict { end: 1 })));
     client.catalog().purge_topic(0, 0).wait().unwrap();
     assert!(matches!(append(first), Err(Replaced)));
-    let purged = at(&client, 0);
+    let purged = position_at(&client, 0);
     client.catalog().delete_topic(0, 0).wait().unwrap();
     create_topic(&client, small_segments());
     assert!(matches!([first, purged].map(append), [Err(Replaced), Err(Replaced)]));
-    assert_eq!(append(at(&client, 0)).unwrap().base_offset, 0);
+    assert_eq!(append(position_at(&client, 0)).unwrap().base_offset, 0);
 }

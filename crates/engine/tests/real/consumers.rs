@@ -10,8 +10,12 @@ use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::wait::until;
 
-use crate::support::{P, batch, fresh_dir, names, partition_dir, reopened, small_segments};
-use crate::support::{builder, create_topic, until_retention_has_run, until_segments, with_topic};
+use crate::support::{
+    P, batch, file_names, fresh_dir, partition_dir, reopen_clean, small_segments,
+};
+use crate::support::{
+    builder, create_topic, open_with_topic, until_retention_has_run, until_segments,
+};
 
 fn consumer(id: u32) -> ConsumerKey {
     ConsumerKey { kind: ConsumerKind::Consumer, id }
@@ -25,21 +29,21 @@ fn append(client: &Client, id: PartitionId, tag: u64, len: usize) {
     client.append_blocking(id, batch(tag, 1, len), Ack::Written).expect("it fits");
 }
 
-fn segments(dir: &Path) -> usize {
-    names(&partition_dir(dir, P), ".log").len()
+fn segment_count(dir: &Path) -> usize {
+    file_names(&partition_dir(dir, P), ".log").len()
 }
 
 #[test]
-fn a_consumer_goes_on_where_it_was_after_a_reopen() {
+fn a_consumer_resumes_from_its_stored_offset_after_a_restart() {
     let dir = fresh_dir("consumers_go_on");
-    let (engine, client) = with_topic(&dir, 2, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 2, TopicConfig::default());
     let made = client.catalog().create_group(0, 0, "readers").wait().expect("it is new");
     let readers = group(made.2);
     for tag in 0..10 {
         append(&client, P, tag, 100);
     }
-    let next = |client: &Client, who| {
-        let poll = Poll::next(who).auto_commit(who).max_messages(4);
+    let next = |client: &Client, key| {
+        let poll = Poll::next(key).auto_commit(key).max_messages(4);
         client.poll_blocking(P, poll).expect("it is served").first_offset()
     };
     assert_eq!([next(&client, readers), next(&client, readers)], [Some(0), Some(4)]);
@@ -54,7 +58,7 @@ fn a_consumer_goes_on_where_it_was_after_a_reopen() {
     };
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopened(&dir, 1);
+    let (engine, client) = reopen_clean(&dir, 1);
     assert_eq!(next(&client, readers), Some(8));
     assert_eq!(next(&client, consumer(7)), Some(3));
     assert_eq!(next(&client, consumer(8)), Some(0));
@@ -72,11 +76,11 @@ fn a_consumer_goes_on_where_it_was_after_a_reopen() {
 /// Which shard a partition is on is nothing that is stored: up and down again, everyone finds the
 /// messages, what they have stored, and the groups, and goes on.
 #[test]
-fn any_number_of_shards_finds_what_was_stored_and_the_groups() {
+fn offsets_and_groups_survive_changes_of_the_shard_count() {
     const PARTITIONS: u32 = 6;
     let dir = fresh_dir("consumers_reshard");
     let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
-    let (engine, client) = with_topic(&dir, 2, config);
+    let (engine, client) = open_with_topic(&dir, 2, config);
     let (_, _, readers) = client.catalog().create_group(0, 0, "readers").wait().expect("new");
     let ids = (0..PARTITIONS).map(|partition| PartitionId { partition, ..P });
     let ids: Vec<_> = ids.collect();
@@ -90,11 +94,11 @@ fn any_number_of_shards_finds_what_was_stored_and_the_groups() {
     ids.iter().for_each(|id| store(&client, *id, 0));
     engine.close_blocking().expect("nothing is wrong");
     for (round, shards) in [(1, 5), (2, 1), (3, 4), (4, 2)] {
-        let (engine, client) = reopened(&dir, shards);
+        let (engine, client) = reopen_clean(&dir, shards);
         let known = client.catalog().group(0, 0, "readers").expect("groups stay");
         assert_eq!(known.id, readers);
         for id in &ids {
-            let stored = |who| client.offset(*id, who).wait().expect("it is known");
+            let stored = |key| client.offset(*id, key).wait().expect("it is known");
             let (own, of_group) = (stored(consumer(7)), stored(group(readers)));
             assert_eq!((own, of_group), (Some(round - 1), Some(round)), "{id} on {shards}");
             let next = client.poll_blocking(*id, Poll::next(consumer(7))).expect("it is served");
@@ -107,9 +111,9 @@ fn any_number_of_shards_finds_what_was_stored_and_the_groups() {
 }
 
 #[test]
-fn code_on_the_shard_has_the_same_calls() {
+fn code_on_a_shard_can_store_read_and_delete_offsets() {
     let dir = fresh_dir("consumers_on_shard");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     append(&client, P, 1, 10);
     let stored = engine.run_on_shard(0, move |shard| async move {
         shard.store_offset(P, consumer(1), 0, Ack::Durable).await?;
@@ -124,9 +128,9 @@ fn code_on_the_shard_has_the_same_calls() {
 }
 
 #[test]
-fn a_waiting_poll_is_woken_by_the_append_and_holds_up_no_close() {
+fn a_long_poll_is_woken_by_an_append_and_does_not_delay_closing() {
     let dir = fresh_dir("consumers_wait");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let polls = || client.stats_blocking().expect("it is open").shards[0].polls_in_flight;
     let waiter = client.clone();
     let waiting = thread::spawn(move || {
@@ -150,15 +154,15 @@ fn a_waiting_poll_is_woken_by_the_append_and_holds_up_no_close() {
 
 /// An update acts without a reopening, and what consumers have not read stays.
 #[test]
-fn an_updated_expiry_acts_and_waits_for_consumers() {
+fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
     let dir = fresh_dir("consumers_retention");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let catalog = client.catalog();
     let (_, _, id) = catalog.create_group(0, 0, "readers").wait().expect("it is new");
     for tag in 0..80 {
         append(&client, P, tag, 60_000);
     }
-    let before = segments(&dir);
+    let before = segment_count(&dir);
     assert!(before >= 4, "{before} segments");
     client.store_offset(P, group(id), 0, Ack::Durable).wait().expect("it is there");
     assert_eq!(client.delete_segments(P, 1).wait().expect("nothing is wrong").segments, 0);
@@ -169,14 +173,14 @@ fn an_updated_expiry_acts_and_waits_for_consumers() {
     catalog.update_topic(0, 0, &name, &patch.block()).wait().expect("it may be changed");
     until_segments(&dir, P, |count| count != before);
     until_retention_has_run(&client);
-    assert_eq!(segments(&dir), before + 1, "rolled by age; the group has read one message");
+    assert_eq!(segment_count(&dir), before + 1, "rolled by age; the group has read one message");
     catalog.delete_group(0, 0, "readers").wait().expect("it is there");
     until_segments(&dir, P, |count| count == 1);
     assert!(client.poll_blocking(P, Poll::first()).expect("it is served").is_empty());
     engine.close_blocking().expect("nothing is wrong");
 
     // The options are those of later lives, too.
-    let (engine, client) = reopened(&dir, 1);
+    let (engine, client) = reopen_clean(&dir, 1);
     for tag in 0..40 {
         append(&client, P, tag, 60_000);
     }
@@ -186,15 +190,16 @@ fn an_updated_expiry_acts_and_waits_for_consumers() {
 
 /// As the expiry, in a topic of two partitions: each has its part of the size.
 #[test]
-fn an_updated_size_acts() {
+fn an_updated_size_limit_takes_effect_without_a_restart() {
     let dir = fresh_dir("consumers_size");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments() });
+    let (engine, client) =
+        open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments() });
     for tag in 0..30 {
         append(&client, P, tag, 1 << 20);
     }
-    let before = segments(&dir);
+    let before = segment_count(&dir);
     until_retention_has_run(&client);
-    assert_eq!(segments(&dir), before, "a new topic has no limit");
+    assert_eq!(segment_count(&dir), before, "a new topic has no limit");
     let catalog = client.catalog();
     let update = |size| {
         let name = catalog.topic(0, 0).expect("it is there").name;
@@ -205,14 +210,14 @@ fn an_updated_size_acts() {
     update("30 MiB");
     until_segments(&dir, P, |count| count <= 17);
     until_retention_has_run(&client);
-    assert!(segments(&dir) >= 13, "and no others: {}", segments(&dir));
+    assert!(segment_count(&dir) >= 13, "and no others: {}", segment_count(&dir));
     update("unlimited");
-    let left = segments(&dir);
+    let left = segment_count(&dir);
     for tag in 30..40 {
         append(&client, P, tag, 1 << 20);
     }
     until_retention_has_run(&client);
-    assert!(segments(&dir) >= left + 9, "without a limit nothing goes");
+    assert!(segment_count(&dir) >= left + 9, "without a limit nothing goes");
     engine.close_blocking().expect("nothing is wrong");
     let _ = std::fs::remove_dir_all(dir);
 }
@@ -220,7 +225,7 @@ fn an_updated_size_acts() {
 /// What a consumer or a group stored ends with the group, the partition or the topic: whoever comes
 /// under the same name or number begins at the first message, in this life and the next.
 #[test]
-fn what_a_deleted_group_or_topic_had_stored_is_gone_with_it() {
+fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
     let dir = fresh_dir("consumers_deleted");
     let engine = builder(&dir, 1).open().expect("a fresh directory opens");
     let client = engine.client();
@@ -232,17 +237,17 @@ fn what_a_deleted_group_or_topic_had_stored_is_gone_with_it() {
             (0..12).for_each(|tag| append(client, id, tag, 100));
         }
     };
-    let begins = |client: &Client, id, who| {
-        assert_eq!(client.offset(id, who).wait().expect("it is known"), None, "{id} {who:?}");
-        let next = client.poll_blocking(id, Poll::next(who)).expect("it is served");
-        assert_eq!(next.first_offset(), Some(0), "{id} {who:?}");
+    let assert_starts_at_zero = |client: &Client, id, key| {
+        assert_eq!(client.offset(id, key).wait().expect("it is known"), None, "{id} {key:?}");
+        let next = client.poll_blocking(id, Poll::next(key)).expect("it is served");
+        assert_eq!(next.first_offset(), Some(0), "{id} {key:?}");
     };
     fill(&client);
     let catalog = client.catalog();
     let old = group(catalog.create_group(0, 0, "g").wait().expect("it is new").2);
     for id in [P, last] {
-        for who in [old, consumer(7)] {
-            client.store_offset(id, who, 10, Ack::Durable).wait().expect("it is there");
+        for key in [old, consumer(7)] {
+            client.store_offset(id, key, 10, Ack::Durable).wait().expect("it is there");
         }
     }
     catalog.delete_group(0, 0, "g").wait().expect("it is there");
@@ -250,32 +255,32 @@ fn what_a_deleted_group_or_topic_had_stored_is_gone_with_it() {
     assert_ne!(old, new, "no group's number comes again");
     let stored = || client.offset(P, old).wait().expect("it is known");
     until("the old group's offset is deleted", stored, Option::is_none);
-    for who in [old, new] {
-        begins(&client, P, who);
+    for key in [old, new] {
+        assert_starts_at_zero(&client, P, key);
     }
     assert_eq!(client.offset(P, consumer(7)).wait().expect("it is known"), Some(10));
 
     catalog.remove_partitions(0, 0, 1).wait().expect("there are two");
     catalog.add_partitions(0, 0, 1).wait().expect("there is room");
     (0..12).for_each(|tag| append(&client, last, tag, 100));
-    begins(&client, last, consumer(7));
+    assert_starts_at_zero(&client, last, consumer(7));
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopened(&dir, 1);
-    begins(&client, P, new);
-    begins(&client, last, consumer(7));
+    let (engine, client) = reopen_clean(&dir, 1);
+    assert_starts_at_zero(&client, P, new);
+    assert_starts_at_zero(&client, last, consumer(7));
     assert_eq!(client.offset(P, consumer(7)).wait().expect("it is known"), Some(10));
     client.store_offset(last, consumer(7), 3, Ack::Durable).wait().expect("it is there");
     client.catalog().delete_topic(0, 0).wait().expect("it is there");
     create_topic(&client, config);
     fill(&client);
     for id in [P, last] {
-        begins(&client, id, consumer(7));
+        assert_starts_at_zero(&client, id, consumer(7));
     }
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopened(&dir, 1);
+    let (engine, client) = reopen_clean(&dir, 1);
     for id in [P, last] {
-        begins(&client, id, consumer(7));
+        assert_starts_at_zero(&client, id, consumer(7));
     }
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -283,19 +288,19 @@ fn what_a_deleted_group_or_topic_had_stored_is_gone_with_it() {
 /// A crash between the end of a group in the catalog and in the partitions must not keep messages
 /// for ever: what is stored for groups that are gone goes at the next opening.
 #[test]
-fn what_a_group_left_behind_goes_at_the_next_opening() {
+fn offsets_of_unknown_groups_are_deleted_at_startup() {
     let dir = fresh_dir("consumers_ghosts");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     append(&client, P, 1, 10);
     let (_, _, id) = client.catalog().create_group(0, 0, "g").wait().expect("it is new");
-    for who in [group(id), group(99), consumer(99)] {
-        client.store_offset(P, who, 0, Ack::Durable).wait().expect("it is there");
+    for key in [group(id), group(99), consumer(99)] {
+        client.store_offset(P, key, 0, Ack::Durable).wait().expect("it is there");
     }
     engine.close_blocking().expect("nothing is wrong");
     let engine = builder(&dir, 1).open().expect("what was closed opens");
     let client = engine.client();
     let stored = [group(id), group(99), consumer(99)]
-        .map(|who| client.offset(P, who).wait().expect("it is known"));
+        .map(|key| client.offset(P, key).wait().expect("it is known"));
     assert_eq!(stored, [Some(0), None, Some(0)]);
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -6,9 +6,9 @@ use std::path::Path;
 use corelog::error::{LockError, OpenError};
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{P, batch, builder, fresh_dir, reopened, with_topic};
+use crate::support::{P, batch, builder, fresh_dir, open_with_topic, reopen_clean};
 
-fn refused(dir: &Path) -> OpenError {
+fn open_error(dir: &Path) -> OpenError {
     let error = builder(dir, 1).open().map(drop).expect_err("it must be refused");
     let text = error.to_string();
     assert!(text.contains(&dir.display().to_string()), "the directory is named: {text}");
@@ -18,53 +18,53 @@ fn refused(dir: &Path) -> OpenError {
 #[test]
 fn a_missing_directory_is_created_with_its_parents() {
     let dir = fresh_dir("missing").join("a/b/c");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     client.append_blocking(P, batch(1, 1, 1), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
-    reopened(&dir, 1).0.close_blocking().expect("nothing is wrong");
+    reopen_clean(&dir, 1).0.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
-fn a_file_in_the_place_of_the_directory_is_named() {
+fn a_data_directory_path_that_is_a_file_is_reported() {
     let dir = fresh_dir("a_file");
     fs::write(&dir, b"not a directory").expect("the target is writable");
-    let text = refused(&dir).to_string();
+    let text = open_error(&dir).to_string();
     assert!(text.contains("Not a directory"), "{text}");
-    let text = refused(&dir.join("below")).to_string();
+    let text = open_error(&dir.join("below")).to_string();
     assert!(text.contains("Not a directory"), "{text}");
     fs::remove_file(&dir).expect("it is there");
 }
 
 #[test]
-fn one_directory_has_one_engine_and_two_directories_have_two() {
+fn a_data_directory_can_be_opened_by_only_one_engine() {
     let (one, two) = (fresh_dir("engine_one"), fresh_dir("engine_two"));
-    let (first, first_client) = with_topic(&one, 1, TopicConfig::default());
-    let (second, second_client) = with_topic(&two, 1, TopicConfig::default());
+    let (first, first_client) = open_with_topic(&one, 1, TopicConfig::default());
+    let (second, second_client) = open_with_topic(&two, 1, TopicConfig::default());
     for tag in 0..10 {
         first_client.append_blocking(P, batch(tag, 1, 1), Ack::Written).expect("it fits");
         second_client.append_blocking(P, batch(tag, 1, 1), Ack::Written).expect("it fits");
     }
     let here = std::process::id();
-    let error = refused(&one);
+    let error = open_error(&one);
     assert!(
         matches!(&error, OpenError::Lock(LockError::Held { pid: Some(pid), .. }) if *pid == here),
         "{error}"
     );
     // Without the lock file too, and under another name of the directory.
     fs::remove_file(one.join("LOCK")).expect("it is there");
-    assert!(matches!(refused(&one), OpenError::Lock(LockError::Held { .. })));
+    assert!(matches!(open_error(&one), OpenError::Lock(LockError::Held { .. })));
     let link = fresh_dir("engine_link");
     std::os::unix::fs::symlink(&one, &link).expect("the target is writable");
-    assert!(matches!(refused(&link), OpenError::Lock(LockError::Held { .. })));
+    assert!(matches!(open_error(&link), OpenError::Lock(LockError::Held { .. })));
     fs::remove_file(&link).expect("it is there");
     first.close_blocking().expect("nothing is wrong");
-    reopened(&one, 1).0.close_blocking().expect("nothing is wrong");
+    reopen_clean(&one, 1).0.close_blocking().expect("nothing is wrong");
     second.close_blocking().expect("nothing is wrong");
 }
 
 /// What fails after the shards have started ends them again: the next attempt finds all free.
 #[test]
-fn a_failed_opening_leaves_nothing_running() {
+fn a_failed_startup_leaves_nothing_running() {
     let dir = fresh_dir("failed_opening");
     fs::create_dir_all(dir.join("catalog.redb")).expect("the target is writable");
     let error = builder(&dir, 2).open().map(drop).expect_err("a directory is no catalog");
@@ -75,6 +75,6 @@ fn a_failed_opening_leaves_nothing_running() {
     let error = builder(&dir, 2).open().map(drop).expect_err("this is no clock record");
     assert!(matches!(error, OpenError::Clock(_)), "{error}");
     fs::remove_file(dir.join("clock")).expect("it is there");
-    let (engine, _client) = with_topic(&dir, 2, TopicConfig::default());
+    let (engine, _client) = open_with_topic(&dir, 2, TopicConfig::default());
     engine.close_blocking().expect("nothing is wrong");
 }

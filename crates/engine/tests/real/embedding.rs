@@ -19,8 +19,8 @@ use corelog_format::{Expect, Step, scan};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::support::{
-    P, batch, batches, builder, fresh_dir, names, partition_dir, poll_all, reopened,
-    small_segments, with_topic,
+    P, batch, batches, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
+    reopen_clean, small_segments,
 };
 
 fn append(client: &Client, tag: u64, len: usize) -> u64 {
@@ -28,33 +28,33 @@ fn append(client: &Client, tag: u64, len: usize) -> u64 {
     appended.base_offset
 }
 
-fn segments(client: &Client) -> usize {
+fn segment_count(client: &Client) -> usize {
     client.figures_blocking(Scope::Partition(P)).expect("it is served")[0].1.segments
 }
 
 /// An append answers its place; a poll moves no stored offset, and the same poll gets the same bytes;
 /// storing is a call of its own.
 #[test]
-fn reading_moves_nothing_and_storing_is_a_call_of_its_own() {
+fn polling_does_not_advance_the_stored_offset() {
     let dir = fresh_dir("peek");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
-    let places: Vec<_> = (0..5).map(|tag| append(&client, tag, 100)).collect();
-    assert_eq!(places, [0, 1, 2, 3, 4]);
-    let look = || {
+    let offsets: Vec<_> = (0..5).map(|tag| append(&client, tag, 100)).collect();
+    assert_eq!(offsets, [0, 1, 2, 3, 4]);
+    let peek = || {
         let records = client.poll_blocking(P, Poll::next(me).max_messages(2));
         batches(&records.expect("it is served"))
     };
     let stored = || client.offset(P, me).wait().expect("it is known");
-    let first = look();
-    assert_eq!((look(), stored()), (first.clone(), None));
+    let first = peek();
+    assert_eq!((peek(), stored()), (first.clone(), None));
     client.store_offset(P, me, 1, Ack::Durable).wait().expect("it is there");
-    let second = look();
+    let second = peek();
     assert!(second != first);
-    assert_eq!((look(), stored()), (second, Some(1)));
+    assert_eq!((peek(), stored()), (second, Some(1)));
     // And back: what was stored is a bookmark, no deletion.
     client.store_offset(P, me, 0, Ack::Durable).wait().expect("it may go back");
-    assert_eq!(look()[0], first[1]);
+    assert_eq!(peek()[0], first[1]);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -63,14 +63,14 @@ fn reading_moves_nothing_and_storing_is_a_call_of_its_own() {
 #[test]
 fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     let dir = fresh_dir("full_segment");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     append(&client, 0, 100);
     let first = client.poll_blocking(P, Poll::first().max_messages(1)).expect("it is served");
     let first = batches(&first);
     let mut tag = 1;
     for rolled in 1..4 {
-        assert_eq!(segments(&client), rolled);
-        while segments(&client) == rolled {
+        assert_eq!(segment_count(&client), rolled);
+        while segment_count(&client) == rolled {
             append(&client, tag, 60_000);
             tag += 1;
         }
@@ -89,7 +89,7 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
 fn a_cursor_follows_the_end_over_rolls_and_deletions() {
     const MESSAGES: u64 = 130;
     let dir = fresh_dir("cursor");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -111,21 +111,21 @@ fn a_cursor_follows_the_end_over_rolls_and_deletions() {
         let end = client.poll_blocking(P, Poll::offset(next)).expect("it is served");
         assert!(end.is_empty() && end.end_offset() == next);
     });
-    assert!(done.into_inner() && segments(&client) > 6);
+    assert!(done.into_inner() && segment_count(&client) > 6);
 
     let mut next = 10;
-    let look = |next| {
+    let peek = |next| {
         let poll = Poll::offset(next).max_messages(1);
         client.poll_blocking(P, poll).expect("it is served")
     };
-    assert_eq!(look(next).first_offset(), Some(10));
+    assert_eq!(peek(next).first_offset(), Some(10));
     let trimmed = client.delete_segments(P, 3).wait().expect("nothing is wrong");
     assert_eq!(trimmed.segments, 3);
     let start = client.watermarks_blocking(P).expect("it is open").start();
     assert!(start > next, "it was parked in what went");
     let mut seen = 0;
     while next < MESSAGES {
-        let records = look(next);
+        let records = peek(next);
         assert_eq!(records.first_offset(), Some(next.max(start)));
         next = records.next_offset();
         seen += 1;
@@ -134,15 +134,15 @@ fn a_cursor_follows_the_end_over_rolls_and_deletions() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-type Files = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
+type FileSnapshot = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
 
 /// Every file below `dir`, and every directory, with its time.
-fn everything(dir: &Path, files: &mut Files) {
+fn snapshot_files(dir: &Path, files: &mut FileSnapshot) {
     let changed = |path: &Path| fs::metadata(path).and_then(|data| data.modified()).expect("time");
     files.insert(dir.to_owned(), (changed(dir), Vec::new()));
     for entry in fs::read_dir(dir).expect("it is there").flatten() {
         match entry.file_type().expect("it is known").is_dir() {
-            true => everything(&entry.path(), files),
+            true => snapshot_files(&entry.path(), files),
             false => {
                 let bytes = fs::read(entry.path()).expect("it can be read");
                 files.insert(entry.path(), (changed(&entry.path()), bytes));
@@ -152,9 +152,9 @@ fn everything(dir: &Path, files: &mut Files) {
 }
 
 /// Whole batches of a partition's files, which nobody has opened for writing here.
-fn scanned(dir: &Path) -> Vec<Vec<u8>> {
+fn scan_segment_files(dir: &Path) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
-    for log in names(&partition_dir(dir, P), ".log") {
+    for log in file_names(&partition_dir(dir, P), ".log") {
         let bytes = fs::read(partition_dir(dir, P).join(log)).expect("it can be read");
         let expect = Expect { next_offset: Some(found.len() as u64), ..Expect::default() };
         for step in scan(&bytes, 0, expect) {
@@ -169,39 +169,39 @@ fn scanned(dir: &Path) -> Vec<Vec<u8>> {
 /// Files say everything by themselves: whoever only reads needs no lock, no index and no engine, sees
 /// what is durable while another process writes, and changes nothing.
 #[test]
-fn who_only_reads_sees_what_is_durable_and_changes_nothing() {
+fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     let dir = fresh_dir("read_beside");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..40 {
         append(&client, tag, 60_000);
     }
     client.flush_blocking(P, Ack::Durable).expect("the disk works");
     let served = poll_all(&client, P, 0, 1 << 20);
-    assert!(scanned(&dir) == served, "beside an engine that runs");
+    assert!(scan_segment_files(&dir) == served, "beside an engine that runs");
     // It goes on as if nobody had been there.
     append(&client, 40, 60_000);
     let stored = poll_all(&client, P, 0, 1 << 20);
     engine.close_blocking().expect("nothing is wrong");
 
-    for index in names(&partition_dir(&dir, P), ".index") {
+    for index in file_names(&partition_dir(&dir, P), ".index") {
         fs::remove_file(partition_dir(&dir, P).join(index)).expect("it is there");
     }
-    let (mut before, mut after) = (Files::new(), Files::new());
-    everything(&dir, &mut before);
-    assert!(scanned(&dir) == stored, "without an index");
-    everything(&dir, &mut after);
+    let (mut before, mut after) = (FileSnapshot::new(), FileSnapshot::new());
+    snapshot_files(&dir, &mut before);
+    assert!(scan_segment_files(&dir) == stored, "without an index");
+    snapshot_files(&dir, &mut after);
     assert!(before == after);
     // What was missing is made again by the engine, who owns the files.
-    let (engine, client) = reopened(&dir, 1);
+    let (engine, client) = reopen_clean(&dir, 1);
     assert!(poll_all(&client, P, 0, 1 << 20) == stored);
     engine.close_blocking().expect("nothing is wrong");
 }
 
 /// A closed directory with three partitions, and a lock on a segment as a dying process holds it.
-fn locked(name: &str) -> (PathBuf, fs::File) {
+fn dir_with_locked_segment(name: &str) -> (PathBuf, fs::File) {
     let dir = fresh_dir(name);
     let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
-    let (engine, client) = with_topic(&dir, 1, config);
+    let (engine, client) = open_with_topic(&dir, 1, config);
     append(&client, 1, 100);
     engine.close_blocking().expect("nothing is wrong");
     let log = partition_dir(&dir, P).join("00000000000000000000.log");
@@ -213,8 +213,9 @@ fn locked(name: &str) -> (PathBuf, fs::File) {
 /// An opening that waits for a lock reports its progress repeatedly, and the listener can cancel it;
 /// the next one opens all the same.
 #[test]
-fn an_opening_that_takes_long_says_so_and_can_be_cancelled() {
-    let ((dir, held), (other, other_held)) = (locked("progress"), locked("progress_cancelled"));
+fn a_slow_startup_reports_progress_and_can_be_cancelled() {
+    let ((dir, held), (other, other_held)) =
+        (dir_with_locked_segment("progress"), dir_with_locked_segment("progress_cancelled"));
     let (calls, locks) = (AtomicUsize::new(0), Mutex::new(Some([held, other_held])));
     let ((report, reported), cancelled_dir) = (mpsc::channel(), other.clone());
     // The cancelled opening runs inside the other. If it waited until its lock timed out, the lock of

@@ -6,13 +6,13 @@ use std::time::Duration;
 use corelog::error::{ChangeError, OptionError};
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{batch, builder, fresh_dir, reopened, small_segments};
+use crate::support::{batch, builder, fresh_dir, reopen_clean, small_segments};
 
 #[test]
-fn racing_threads_and_later_runs_get_the_same_served_partitions() {
+fn concurrent_and_repeated_calls_return_the_same_usable_partitions() {
     let dir = fresh_dir("ensure_race");
     for run in 1..=2 {
-        let (_engine, client) = reopened(&dir, 2);
+        let (_engine, client) = reopen_clean(&dir, 2);
         let (catalog, config) =
             (client.catalog(), TopicConfig { partitions: 3, ..small_segments() });
         thread::scope(|scope| {
@@ -34,7 +34,7 @@ fn racing_threads_and_later_runs_get_the_same_served_partitions() {
 }
 
 #[test]
-fn only_create_only_options_must_match_and_a_failure_creates_nothing() {
+fn only_immutable_options_must_match_and_a_failure_creates_nothing() {
     let engine = builder(&fresh_dir("ensure_options"), 1).open().unwrap();
     let catalog = engine.client().catalog();
     let ensure = |config: TopicConfig| catalog.ensure_topic("shop", "orders", config).wait();

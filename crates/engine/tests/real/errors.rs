@@ -13,7 +13,7 @@ use corelog::stats::Condition;
 use crate::support::{P, builder, fresh_dir};
 
 #[test]
-fn an_error_says_whether_to_retry_and_whether_the_batch_may_be_stored() {
+fn an_error_reports_whether_to_retry_and_whether_the_batch_may_be_stored() {
     let dir = fresh_dir("any_error");
     let _engine = builder(&dir, 1).open().unwrap();
     let full = Arc::new(IoError::new(IoOp::Write, "log", std::io::ErrorKind::StorageFull.into()));

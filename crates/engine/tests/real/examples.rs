@@ -5,7 +5,9 @@ use std::os::unix::fs::FileExt;
 
 use corelog::{Ack, PartitionId, TopicConfig};
 
-use crate::support::{P, batch, builder, fresh_dir, partition_dir, small_segments, with_topic};
+use crate::support::{
+    P, batch, builder, fresh_dir, open_with_topic, partition_dir, small_segments,
+};
 
 macro_rules! example {
     ($name:ident, $path:literal) => {
@@ -21,21 +23,21 @@ example!(recover, "../../examples/recover.rs");
 example!(tail, "../../examples/tail.rs");
 
 #[test]
-fn embedding_in_tokio() {
+fn the_tokio_example_reads_back_all_payload_bytes() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
     let bytes = runtime.block_on(embed_tokio::run(fresh_dir("example_tokio")));
     assert_eq!(bytes.expect("it runs"), (10 * 20 + 90 * 21) * 10);
 }
 
 #[test]
-fn embedding_on_shards() {
+fn the_shards_example_reads_back_all_messages() {
     let messages = embed_shards::run(&fresh_dir("example_shards")).expect("it runs");
     assert_eq!(messages, 4 * 50);
 }
 
 /// Twice on one directory: the second reader goes on behind the first.
 #[test]
-fn tailing_a_partition() {
+fn the_tail_example_resumes_from_its_stored_offset() {
     let dir = fresh_dir("example_tail");
     let lines: Vec<_> = (0..20).map(|number| format!("order {number}")).collect();
     for _ in 0..2 {
@@ -46,10 +48,10 @@ fn tailing_a_partition() {
 /// One partition is damaged in the middle, another cannot be opened: the rest is read, and both are
 /// told.
 #[test]
-fn recovering_what_can_be_read() {
+fn the_recover_example_reports_damage_and_reads_the_rest() {
     let dir = fresh_dir("example_recover");
     let config = TopicConfig { partitions: 3, ..small_segments() };
-    let (engine, client) = with_topic(&dir, 1, config);
+    let (engine, client) = open_with_topic(&dir, 1, config);
     let id = |partition| PartitionId { partition, ..P };
     for partition in 0..3 {
         for tag in 0..10 {
@@ -66,8 +68,8 @@ fn recovering_what_can_be_read() {
     fs::remove_file(&manifest).expect("it is there");
     fs::create_dir(&manifest).expect("it can be made");
     let found = recover::run(&dir).expect("it runs");
-    let where_not: Vec<_> = found.damaged.iter().map(|(id, _)| id.partition).collect();
-    assert_eq!((found.messages, where_not), (10 + 9, vec![1, 2]), "{found:?}");
+    let damaged_partitions: Vec<_> = found.damaged.iter().map(|(id, _)| id.partition).collect();
+    assert_eq!((found.messages, damaged_partitions), (10 + 9, vec![1, 2]), "{found:?}");
     // Nothing was changed by reading: it is found again.
     drop(builder(&dir, 1).open().expect("it opens"));
     assert_eq!(recover::run(&dir).expect("it runs").messages, 10 + 9);

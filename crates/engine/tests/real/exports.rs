@@ -12,7 +12,7 @@ use corelog::{
     stats, streams,
 };
 
-macro_rules! names {
+macro_rules! type_names {
     ($($name:ty),* $(,)?) => { [$(type_name::<$name>()),*] };
 }
 
@@ -40,7 +40,7 @@ fn signatures_can_be_written_with_corelog_paths() {
 
 #[test]
 fn types_of_other_crates_are_re_exported() {
-    let names = names![
+    let names = type_names![
         corelog::Appended,
         corelog::BatchBuilder,
         corelog::HeaderValue<'_>,

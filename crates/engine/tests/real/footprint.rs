@@ -7,7 +7,9 @@ use corelog::machine::Runtime;
 use corelog::{Ack, Engine, Limits, TopicConfig};
 use corelog_testkit::wait::until;
 
-use crate::support::{P, Sent, assert_same, batch, create_topic, in_child, poll_all};
+use crate::support::{
+    P, SentBatch, assert_same_batches, batch, create_topic, poll_all, rerun_in_child,
+};
 
 /// Anonymous memory only, which excludes the test binary.
 fn resident_mib() -> usize {
@@ -17,12 +19,12 @@ fn resident_mib() -> usize {
 }
 
 /// Bytes registered with all rings of the process. It is 0 without enough locked memory.
-fn registered() -> usize {
+fn registered_bytes() -> usize {
     // Some kernels omit the buffers of a ring that is busy.
-    (0..20).map(|_| registered_once()).max().unwrap()
+    (0..20).map(|_| sample_registered_bytes()).max().unwrap()
 }
 
-fn registered_once() -> usize {
+fn sample_registered_bytes() -> usize {
     let files = fs::read_dir("/proc/self/fdinfo").unwrap().flatten();
     let text: String = files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
     let len = |line: &str| line.split_once(": 0x")?.1.split_once('/')?.1.parse::<usize>().ok();
@@ -30,7 +32,7 @@ fn registered_once() -> usize {
 }
 
 /// Checks the memory of a lightly used engine, then makes its pool grow by writes and by reads.
-fn starts_small_and_grows(dir: &Path, shards: usize) {
+fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
     for runtime in [Runtime::Ring, Runtime::Epoll] {
         let before = resident_mib();
         let limits = Limits { file_threads: 1, ..Limits::default() };
@@ -43,7 +45,7 @@ fn starts_small_and_grows(dir: &Path, shards: usize) {
         create_topic(&client, TopicConfig::default());
         let send = |tag, len| {
             let bytes = batch(tag, 1, len);
-            Sent {
+            SentBatch {
                 appended: client.append_blocking(P, bytes.clone(), Ack::Written).unwrap(),
                 bytes,
             }
@@ -51,27 +53,29 @@ fn starts_small_and_grows(dir: &Path, shards: usize) {
         let mut sent: Vec<_> = (0..100).map(|tag| send(tag, 100)).collect();
         let grown = resident_mib().saturating_sub(before);
         assert!(grown <= 8 + 8 * shards, "{runtime}: {grown} MiB");
-        let at_first = registered();
+        let at_first = registered_bytes();
         sent.extend((0..24).map(|tag| send(tag, 100_000 << (tag % 6))));
-        until(&format!("{runtime}: growth by writes"), registered, |now| *now >= 2 * at_first);
+        until(&format!("{runtime}: growth by writes"), registered_bytes, |now| {
+            *now >= 2 * at_first
+        });
         engine.close_blocking().unwrap();
         let engine = builder.open().unwrap();
-        assert_same(P, &sent, &poll_all(&engine.client(), P, 0, 4 << 20));
+        assert_same_batches(P, &sent, &poll_all(&engine.client(), P, 0, 4 << 20));
         let has_grown = |now: &usize| at_first == 0 || *now > at_first;
-        until(&format!("{runtime}: growth by reads"), registered, has_grown);
+        until(&format!("{runtime}: growth by reads"), registered_bytes, has_grown);
         engine.close_blocking().unwrap();
     }
 }
 
 #[test]
 fn pools_grow_on_demand() {
-    let Some(dir) = in_child("footprint::pools_grow_on_demand", &["env"]) else { return };
-    starts_small_and_grows(&dir, 1);
+    let Some(dir) = rerun_in_child("footprint::pools_grow_on_demand", &["env"]) else { return };
+    assert_pool_starts_small_and_grows(&dir, 1);
 }
 
 #[test]
 fn pools_grow_at_startup_on_request() {
-    let Some(dir) = in_child("footprint::pools_grow_at_startup_on_request", &["env"]) else {
+    let Some(dir) = rerun_in_child("footprint::pools_grow_at_startup_on_request", &["env"]) else {
         return;
     };
     for runtime in [Runtime::Ring, Runtime::Epoll] {
@@ -89,12 +93,12 @@ fn pools_grow_with_little_locked_memory() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
     let name = "footprint::pools_grow_with_little_locked_memory";
-    let Some(dir) = in_child(name, &["env"]) else { return };
+    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
     let mut sets = capabilities(None).unwrap();
     sets.effective.remove(CapabilitySet::IPC_LOCK);
     set_capabilities(None, sets).unwrap();
     let limit = getrlimit(Resource::Memlock);
     let current = Some(limit.current.unwrap_or(u64::MAX).min(8 << 20));
     setrlimit(Resource::Memlock, Rlimit { current, ..limit }).unwrap();
-    starts_small_and_grows(&dir, 5);
+    assert_pool_starts_small_and_grows(&dir, 5);
 }

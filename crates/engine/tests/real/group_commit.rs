@@ -3,14 +3,14 @@
 use corelog::{Ack, ShardContext, TopicConfig};
 use futures_lite::future::block_on;
 
-use crate::support::{P, batch, fresh_dir, with_topic};
+use crate::support::{P, batch, fresh_dir, open_with_topic};
 
 #[test]
-fn producers_on_the_shard_share_one_write_and_do_not_take_turns() {
+fn producers_on_a_shard_share_one_write_per_round() {
     const PRODUCERS: u64 = 16;
     const ROUNDS: u64 = 400;
     let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
-    let (engine, client) = with_topic(&fresh_dir("group_commit"), 1, config);
+    let (engine, client) = open_with_topic(&fresh_dir("group_commit"), 1, config);
     let (ends, ended) = std::sync::mpsc::channel();
     let start = move |shard: ShardContext| async move {
         for tag in 0..PRODUCERS {

@@ -16,129 +16,131 @@ use crate::ledger::*;
 use crate::support::*;
 
 /// What a kill leaves of two shards and four partitions, each with three batches only in a journal.
-fn crashed(name: &str) -> (PathBuf, Ledger) {
+fn crashed_dir(name: &str) -> (PathBuf, Ledger) {
     let (dir, mut ledger) = (fresh_dir(name).join("data"), Ledger::default());
-    let (_engine, client) = open_with(journaled(&dir, 2), 4);
-    ledger.append(&client, &parts(4), 3, 100);
-    assert_eq!(journals(&client, |stats| stats.batches), 12);
+    let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2), 4);
+    ledger.append(&client, &first_partitions(4), 3, 100);
+    assert_eq!(journal_total(&client, |stats| stats.batches), 12);
     (crash_image(&client, &dir, "crashed"), ledger)
 }
 
 fn journal_files(dir: &Path) -> Vec<String> {
-    names(&dir.join("journal"), "")
+    file_names(&dir.join("journal"), "")
 }
 
 /// The closed directory is one that releases without a journal read whole.
-fn assert_plain(dir: &Path, ledger: &Ledger) {
+fn assert_readable_without_journal(dir: &Path, ledger: &Ledger) {
     assert_eq!((catalog_version(dir), dir.join("journal").exists()), (3, false));
     for (id, sent) in &ledger.0 {
         let segment = partition_dir(dir, *id).join(format!("{:020}.log", 0));
         let bytes: usize = sent.iter().map(|sent| sent.bytes.len()).sum();
         assert_eq!(fs::metadata(segment).unwrap().len(), bytes as u64, "{id}");
     }
-    let (_engine, client) = reopened(dir, 1);
-    ledger.check(&client);
+    let (_engine, client) = reopen_clean(dir, 1);
+    ledger.assert_stored(&client);
 }
 
 #[test]
-fn without_the_option_there_is_no_new_file_or_version() {
+fn a_disabled_journal_adds_no_file_and_keeps_the_catalog_version() {
     let (dir, mut ledger) = (fresh_dir("journal_off").join("data"), Ledger::default());
     let builder = builder(&dir, 2).journal_bytes(JOURNAL_BYTES).journal_above(0);
-    let (engine, client) = open_with(builder, 3);
-    assert!(partition_dir(&dir, part(2)).join("manifest").exists());
-    ledger.append(&client, &parts(2), 2, 100);
+    let (engine, client) = open_with_partitions(builder, 3);
+    assert!(partition_dir(&dir, nth_partition(2)).join("manifest").exists());
+    ledger.append(&client, &first_partitions(2), 2, 100);
     let shards = client.stats_blocking().unwrap().shards;
     assert!(shards.iter().all(|shard| shard.journal.is_none() && shard.deferred == 0));
     let known = ["LOCK", "catalog.redb", "catalog.reserve", "streams", "trash"];
-    let found = names(&dir, "");
+    let found = file_names(&dir, "");
     assert!(found.iter().all(|name| known.contains(&name.as_str())), "{found:?}");
     engine.close_blocking().unwrap();
-    assert_plain(&dir, &ledger);
+    assert_readable_without_journal(&dir, &ledger);
 }
 
 #[test]
-fn enabling_and_disabling_after_a_clean_close_loses_nothing() {
+fn toggling_the_journal_after_a_clean_close_loses_nothing() {
     let (dir, mut ledger) = (fresh_dir("journal_toggle").join("data"), Ledger::default());
-    let (engine, client) = open_with(builder(&dir, 2), 4);
-    ledger.append(&client, &parts(4), 2, 100);
+    let (engine, client) = open_with_partitions(builder(&dir, 2), 4);
+    ledger.append(&client, &first_partitions(4), 2, 100);
     engine.close_blocking().unwrap();
     for is_on in [true, true, false, true, false] {
-        let (engine, client) = open(journaled(&dir, 2).journal(is_on).strict_directories(true));
+        let (engine, client) =
+            open(journaled_builder(&dir, 2).journal(is_on).strict_directories(true));
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-        ledger.append(&client, &parts(4), 2, 100);
-        assert_eq!(journals(&client, |stats| stats.batches), if is_on { 8 } else { 0 });
-        ledger.check(&client);
+        ledger.append(&client, &first_partitions(4), 2, 100);
+        assert_eq!(journal_total(&client, |stats| stats.batches), if is_on { 8 } else { 0 });
+        ledger.assert_stored(&client);
         engine.close_blocking().unwrap();
         match is_on {
             true => assert_eq!((catalog_version(&dir), journal_files(&dir).len()), (4, 2)),
-            false => assert_plain(&dir, &ledger),
+            false => assert_readable_without_journal(&dir, &ledger),
         }
     }
 }
 
 #[test]
-fn enabling_after_a_crash_loses_nothing() {
+fn enabling_the_journal_after_a_crash_loses_nothing() {
     let (dir, mut ledger) = (fresh_dir("journal_enable").join("data"), Ledger::default());
-    let (_engine, client) = open_with(builder(&dir, 2), 4);
-    ledger.append(&client, &parts(4), 2, 100);
+    let (_engine, client) = open_with_partitions(builder(&dir, 2), 4);
+    ledger.append(&client, &first_partitions(4), 2, 100);
     let dir = crash_image(&client, &dir, "plain");
-    let (_engine, client) = open(journaled(&dir, 2));
-    ledger.append(&client, &parts(4), 2, 100);
-    let (engine, client) = open(journaled(&crash_image(&client, &dir, "journaled"), 2));
-    assert_eq!(replayed(&engine), 8);
-    ledger.check(&client);
+    let (_engine, client) = open(journaled_builder(&dir, 2));
+    ledger.append(&client, &first_partitions(4), 2, 100);
+    let (engine, client) = open(journaled_builder(&crash_image(&client, &dir, "journaled"), 2));
+    assert_eq!(replayed_batches(&engine), 8);
+    ledger.assert_stored(&client);
 }
 
 #[test]
-fn disabling_after_a_crash_replays_and_restores_version_3() {
-    let (dir, mut ledger) = crashed("journal_disable");
+fn disabling_the_journal_after_a_crash_replays_it_and_restores_catalog_version_3() {
+    let (dir, mut ledger) = crashed_dir("journal_disable");
     assert_eq!(catalog_version(&dir), 4);
     let (engine, client) = open(builder(&dir, 2).strict_directories(true));
-    assert_eq!((replayed(&engine), dir.join("journal").exists()), (12, false));
-    ledger.append(&client, &parts(4), 1, 100);
+    assert_eq!((replayed_batches(&engine), dir.join("journal").exists()), (12, false));
+    ledger.append(&client, &first_partitions(4), 1, 100);
     engine.close_blocking().unwrap();
-    assert_plain(&dir, &ledger);
+    assert_readable_without_journal(&dir, &ledger);
 }
 
 #[test]
-fn another_shard_count_and_a_smaller_journal_replay_everything() {
-    let (mut dir, mut ledger) = crashed("journal_shards");
+fn replay_survives_changes_of_the_shard_count_and_journal_size() {
+    let (mut dir, mut ledger) = crashed_dir("journal_shards");
     let mut pending = 12;
     // The batches of the second run would not fit into the journal of the third, yet three of them
     // are less than the burst of 64 KiB that would bypass the journal.
     for (shards, bytes, len) in [(3, 1 << 20, 100), (1, 4 << 20, 21_500), (2, 256 << 10, 100)] {
-        let (engine, client) = open(journaled(&dir, shards).journal_bytes(bytes + 100));
-        assert_eq!((replayed(&engine), journal_files(&dir).len()), (pending, shards));
+        let (engine, client) = open(journaled_builder(&dir, shards).journal_bytes(bytes + 100));
+        assert_eq!((replayed_batches(&engine), journal_files(&dir).len()), (pending, shards));
         let len_on_disk = fs::metadata(dir.join("journal/0.journal")).unwrap().len();
         assert_eq!(len_on_disk, JOURNAL_RING_AT + bytes as u64);
-        ledger.append(&client, &parts(4), 3, len);
-        ledger.check(&client);
-        pending = journals(&client, |stats| stats.batches);
+        ledger.append(&client, &first_partitions(4), 3, len);
+        ledger.assert_stored(&client);
+        pending = journal_total(&client, |stats| stats.batches);
         assert_eq!(pending, 12);
         dir = crash_image(&client, &dir, &format!("{shards}-shards"));
     }
     let (_engine, client) = open(builder(&dir, 1));
-    ledger.check(&client);
+    ledger.assert_stored(&client);
 }
 
 #[test]
-fn several_laps_are_served_and_drained_by_a_close() {
+fn a_journal_that_wraps_several_times_loses_nothing_and_drains_on_close() {
     let (dir, mut ledger) = (fresh_dir("journal_laps").join("data"), Ledger::default());
-    let (engine, client) = open_with(journaled(&dir, 1).journal_bytes(256 << 10), 16);
-    while journals(&client, |stats| stats.bytes_written / stats.capacity_bytes) < 5 {
-        ledger.append(&client, &parts(16), 1, 2_000);
+    let (engine, client) =
+        open_with_partitions(journaled_builder(&dir, 1).journal_bytes(256 << 10), 16);
+    while journal_total(&client, |stats| stats.bytes_written / stats.capacity_bytes) < 5 {
+        ledger.append(&client, &first_partitions(16), 1, 2_000);
         assert!(ledger.0[&P].len() < 200, "the journal is not used");
     }
-    assert!(journals(&client, |stats| stats.drains) >= 16);
-    ledger.check(&client);
+    assert!(journal_total(&client, |stats| stats.drains) >= 16);
+    ledger.assert_stored(&client);
     engine.close_blocking().unwrap();
-    reopened(&dir, 1).0.close_blocking().unwrap();
-    assert_plain(&dir, &ledger);
+    reopen_clean(&dir, 1).0.close_blocking().unwrap();
+    assert_readable_without_journal(&dir, &ledger);
 }
 
 /// The partitions of the first of two shards, and those of the second.
-fn by_shard() -> (Vec<PartitionId>, Vec<PartitionId>) {
-    parts(4).into_iter().partition(|id| id.owner(2) == 0)
+fn partitions_by_shard() -> (Vec<PartitionId>, Vec<PartitionId>) {
+    first_partitions(4).into_iter().partition(|id| id.owner(2) == 0)
 }
 
 fn assert_read_only(client: &Client, ids: &[PartitionId]) {
@@ -156,58 +158,59 @@ fn assert_read_only(client: &Client, ids: &[PartitionId]) {
 
 #[test]
 fn a_missing_journal_makes_its_partitions_read_only_until_the_loss_is_accepted() {
-    let ((dir, mut ledger), (victims, others)) = (crashed("journal_missing"), by_shard());
+    let ((dir, mut ledger), (victims, others)) =
+        (crashed_dir("journal_missing"), partitions_by_shard());
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
     ledger.0.retain(|id, _| others.contains(id));
     for (shards, is_on) in [(2, true), (3, true), (1, false)] {
-        let (engine, client) = open(journaled(&dir, shards).journal(is_on));
-        let in_doubt = engine.opened().not_clean.iter().filter_map(|(id, report)| {
+        let (engine, client) = open(journaled_builder(&dir, shards).journal(is_on));
+        let damaged = engine.opened().not_clean.iter().filter_map(|(id, report)| {
             report.as_ref().unwrap().damage.contains(&OpenDamage::Journal).then_some(*id)
         });
-        assert_eq!(in_doubt.collect::<Vec<_>>(), victims);
+        assert_eq!(damaged.collect::<Vec<_>>(), victims);
         assert_read_only(&client, &victims);
         ledger.append(&client, &others, 1, 100);
-        ledger.check(&client);
+        ledger.assert_stored(&client);
     }
     fs::create_dir(dir.join("journal/accept-loss")).unwrap();
-    let (_engine, client) = open(journaled(&dir, 2));
+    let (_engine, client) = open(journaled_builder(&dir, 2));
     assert_eq!(journal_files(&dir), ["0.journal", "1.journal"], "the marker is used up");
-    ledger.append(&client, &parts(4), 1, 100);
-    assert_eq!(journals(&client, |stats| stats.batches), 4);
-    ledger.check(&client);
+    ledger.append(&client, &first_partitions(4), 1, 100);
+    assert_eq!(journal_total(&client, |stats| stats.batches), 4);
+    ledger.assert_stored(&client);
 }
 
 #[test]
 fn the_loss_of_a_journal_can_be_accepted_in_advance() {
-    let ((dir, mut ledger), (_, others)) = (crashed("journal_accepted"), by_shard());
+    let ((dir, mut ledger), (_, others)) = (crashed_dir("journal_accepted"), partitions_by_shard());
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
     ledger.0.retain(|id, _| others.contains(id));
-    let (_engine, client) = open(journaled(&dir, 2).accept_journal_loss(true));
-    ledger.append(&client, &parts(4), 1, 100);
-    ledger.check(&client);
+    let (_engine, client) = open(journaled_builder(&dir, 2).accept_journal_loss(true));
+    ledger.append(&client, &first_partitions(4), 1, 100);
+    ledger.assert_stored(&client);
 }
 
 #[test]
 fn a_missing_journal_that_is_put_back_loses_nothing() {
-    let (dir, mut ledger) = crashed("journal_put_back");
+    let (dir, mut ledger) = crashed_dir("journal_put_back");
     fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();
-    let (engine, client) = open(journaled(&dir, 2));
-    assert_read_only(&client, &by_shard().0);
+    let (engine, client) = open(journaled_builder(&dir, 2));
+    assert_read_only(&client, &partitions_by_shard().0);
     drop(engine);
     fs::rename(dir.with_file_name("away"), dir.join("journal")).unwrap();
-    let (_engine, client) = open(journaled(&dir, 2));
-    ledger.append(&client, &parts(4), 1, 100);
-    ledger.check(&client);
+    let (_engine, client) = open(journaled_builder(&dir, 2));
+    ledger.append(&client, &first_partitions(4), 1, 100);
+    ledger.assert_stored(&client);
 }
 
 /// As [`crashed`], but the journals are moved to `away`, next to the data directory.
-fn without_journals(name: &str) -> (PathBuf, Ledger) {
-    let (dir, lost) = crashed(name);
+fn crashed_dir_without_journals(name: &str) -> (PathBuf, Ledger) {
+    let (dir, lost) = crashed_dir(name);
     fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();
     (dir, lost)
 }
 
-fn put_back(dir: &Path, names: &[&str]) {
+fn restore_journals(dir: &Path, names: &[&str]) {
     fs::create_dir_all(dir.join("journal")).unwrap();
     for name in names {
         fs::copy(dir.with_file_name("away").join(name), dir.join("journal").join(name)).unwrap();
@@ -215,25 +218,35 @@ fn put_back(dir: &Path, names: &[&str]) {
 }
 
 #[test]
-fn an_accepted_journal_that_returns_is_replayed_only_where_no_offset_was_reused() {
+fn a_journal_accepted_as_lost_is_replayed_only_where_no_offset_was_reused() {
     for (shards, has_forks) in [(2, true), (1, true), (2, false)] {
-        let (dir, lost) = without_journals(&format!("journal_returns_{shards}_{has_forks}"));
-        let (engine, client) = open(journaled(&dir, shards).accept_journal_loss(true));
+        let (dir, lost) =
+            crashed_dir_without_journals(&format!("journal_returns_{shards}_{has_forks}"));
+        let (engine, client) = open(journaled_builder(&dir, shards).accept_journal_loss(true));
         let mut ledger = Ledger([(P, lost.0[&P].clone())].into());
-        let reused = [(part(1), 1), (part(2), 3), (part(3), if has_forks { 5 } else { 2 })];
+        let reused = [
+            (nth_partition(1), 1),
+            (nth_partition(2), 3),
+            (nth_partition(3), if has_forks { 5 } else { 2 }),
+        ];
         for (id, batches) in reused {
             ledger.append(&client, &[id], batches, 100);
         }
         engine.close_blocking().unwrap();
         // A restored backup has no record of the fork.
-        for path in parts(4).into_iter().filter(|_| !has_forks).map(|id| partition_dir(&dir, id)) {
-            fs::remove_file(path.join(&names(&path, ".fork")[0])).unwrap();
+        for path in
+            first_partitions(4).into_iter().filter(|_| !has_forks).map(|id| partition_dir(&dir, id))
+        {
+            fs::remove_file(path.join(&file_names(&path, ".fork")[0])).unwrap();
         }
-        put_back(&dir, &["0.journal", "1.journal"]);
-        let (engine, client) = open(journaled(&dir, shards));
-        ledger.append(&client, &parts(4), 1, 100);
-        ledger.check(&client);
-        assert_eq!((replayed(&engine), journals(&client, |stats| stats.batches)), (3, 4));
+        restore_journals(&dir, &["0.journal", "1.journal"]);
+        let (engine, client) = open(journaled_builder(&dir, shards));
+        ledger.append(&client, &first_partitions(4), 1, 100);
+        ledger.assert_stored(&client);
+        assert_eq!(
+            (replayed_batches(&engine), journal_total(&client, |stats| stats.batches)),
+            (3, 4)
+        );
         for (id, _) in reused {
             let (_, report) = engine.opened().not_clean.iter().find(|it| it.0 == id).unwrap();
             let report = report.as_ref().unwrap();
@@ -245,10 +258,11 @@ fn an_accepted_journal_that_returns_is_replayed_only_where_no_offset_was_reused(
 }
 
 #[test]
-fn an_accepted_journal_does_not_continue_a_sealed_or_trimmed_segment() {
+fn a_journal_accepted_as_lost_does_not_extend_a_sealed_or_trimmed_segment() {
     for is_trimmed in [false, true] {
-        let (dir, _) = without_journals(&format!("journal_returns_sealed_{is_trimmed}"));
-        let (engine, client) = open(journaled(&dir, 2).accept_journal_loss(true));
+        let (dir, _) =
+            crashed_dir_without_journals(&format!("journal_returns_sealed_{is_trimmed}"));
+        let (engine, client) = open(journaled_builder(&dir, 2).accept_journal_loss(true));
         Ledger::default().append(&client, &[P], 1, 100);
         engine.close_blocking().unwrap();
         // A seal by age leaves an empty active segment, and retention may then delete the sealed one.
@@ -260,53 +274,53 @@ fn an_accepted_journal_does_not_continue_a_sealed_or_trimmed_segment() {
         manifest.first_offset = is_trimmed.into();
         fs::write(&path, manifest.encode().repeat(2)).unwrap();
         fs::write(path.with_file_name(segment_file_name(1)), []).unwrap();
-        put_back(&dir, &["0.journal", "1.journal"]);
-        let (_engine, client) = open(journaled(&dir, 2));
+        restore_journals(&dir, &["0.journal", "1.journal"]);
+        let (_engine, client) = open(journaled_builder(&dir, 2));
         let bounds = client.log(P).bounds().wait().unwrap();
         assert_eq!((bounds.start, bounds.end), (is_trimmed.into(), 1));
-        assert_eq!(names(&partition_dir(&dir, P).join("quarantine"), "").len(), 1);
+        assert_eq!(file_names(&partition_dir(&dir, P).join("quarantine"), "").len(), 1);
     }
 }
 
 #[test]
-fn of_two_journals_with_batches_of_one_partition_the_older_is_quarantined() {
+fn the_older_of_two_journals_for_one_partition_is_quarantined() {
     for (old, current) in [("0.journal", "1.journal"), ("1.journal", "0.journal")] {
         let ((dir, _), mut ledger) =
-            (without_journals(&format!("journal_two_{old}")), Ledger::default());
-        let (_engine, client) = open(journaled(&dir, 1).accept_journal_loss(true));
-        ledger.append(&client, &parts(4), 1, 100);
+            (crashed_dir_without_journals(&format!("journal_two_{old}")), Ledger::default());
+        let (_engine, client) = open(journaled_builder(&dir, 1).accept_journal_loss(true));
+        ledger.append(&client, &first_partitions(4), 1, 100);
         let dir = crash_image(&client, &dir, "crashed-again");
         fs::rename(dir.join("journal/0.journal"), dir.join("journal").join(current)).unwrap();
-        put_back(&dir, &[old]);
-        let (_engine, client) = open(journaled(&dir, 1));
-        ledger.check(&client);
-        let kept = names(&dir.join("journal/quarantine"), "");
+        restore_journals(&dir, &[old]);
+        let (_engine, client) = open(journaled_builder(&dir, 1));
+        ledger.assert_stored(&client);
+        let kept = file_names(&dir.join("journal/quarantine"), "");
         assert!(kept.len() == 1 && kept[0].starts_with(old), "{kept:?}");
     }
 }
 
 #[test]
-fn a_rotten_batch_is_corrupt_and_its_journal_is_quarantined() {
-    let ((dir, mut ledger), victim) = (crashed("journal_rot"), by_shard().0[0]);
+fn a_damaged_journal_batch_is_reported_as_corrupt_and_the_journal_is_quarantined() {
+    let ((dir, mut ledger), victim) = (crashed_dir("journal_rot"), partitions_by_shard().0[0]);
     let (path, sent) = (dir.join("journal/0.journal"), ledger.0.remove(&victim).unwrap());
     let (mut bytes, frames) = (fs::read(&path).unwrap(), &sent[1].bytes[BATCH_HEADER_LEN..]);
     let at = bytes.windows(frames.len()).position(|found| found == frames).unwrap();
     bytes[at + frames.len() - 1] ^= 1;
     fs::write(&path, &bytes).unwrap();
-    let (_engine, client) = open(journaled(&dir, 2));
+    let (_engine, client) = open(journaled_builder(&dir, 2));
     let error = client.poll_blocking(victim, Poll::offset(1)).map(drop).unwrap_err();
     let PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }) = error else {
         panic!("{error}");
     };
     assert_eq!(resume_offset, Some(2));
-    assert_same(victim, &sent[2..], &poll_all(&client, victim, 2, 1 << 20));
+    assert_same_batches(victim, &sent[2..], &poll_all(&client, victim, 2, 1 << 20));
     assert_eq!(
         client.append_blocking(victim, batch(0, 1, 1), Ack::Durable).unwrap().base_offset,
         3
     );
-    ledger.check(&client);
+    ledger.assert_stored(&client);
     let quarantine = dir.join("journal/quarantine");
-    let [kept] = &names(&quarantine, "")[..] else { panic!("one journal is damaged") };
+    let [kept] = &file_names(&quarantine, "")[..] else { panic!("one journal is damaged") };
     assert!(fs::read(quarantine.join(kept)).unwrap() == bytes);
 }
 
@@ -314,9 +328,9 @@ fn a_rotten_batch_is_corrupt_and_its_journal_is_quarantined() {
 fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
     for is_deleted in [false, true] {
         let dir = fresh_dir(&format!("journal_old_catalog_{is_deleted}")).join("data");
-        open_with(journaled(&dir, 1), 1).0.close_blocking().unwrap();
+        open_with_partitions(journaled_builder(&dir, 1), 1).0.close_blocking().unwrap();
         let old = fs::read(dir.join("catalog.redb")).unwrap();
-        let (_engine, client) = open_with(journaled(&dir, 1), 1);
+        let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 1);
         let (mut ledger, newer) = (Ledger::default(), PartitionId::new(0, 1, 0));
         ledger.append(&client, &[P, newer], 2, 100);
         if is_deleted {
@@ -328,14 +342,14 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
         fs::write(dir.join("catalog.redb"), old).unwrap();
         let journal = fs::read(dir.join("journal/0.journal")).unwrap();
         for is_on in [true, false] {
-            let error = journaled(&dir, 1).journal(is_on).open().map(drop).unwrap_err();
+            let error = journaled_builder(&dir, 1).journal(is_on).open().map(drop).unwrap_err();
             assert!(matches!(error, OpenError::CatalogOlderThanJournal { .. }), "{error}");
             assert!(error.to_string().contains("0.journal"), "{error}");
         }
         assert!(fs::read(dir.join("journal/0.journal")).unwrap() == journal);
         rebuild_catalog(&dir, TopicConfig::default()).unwrap();
-        let (_engine, client) = open(journaled(&dir, 1));
-        ledger.check(&client);
+        let (_engine, client) = open(journaled_builder(&dir, 1));
+        ledger.assert_stored(&client);
         // This catalog has no record of the deletion: the directory may only be unmounted.
         assert_eq!(journal_files(&dir)[1..] == ["quarantine"], is_deleted);
     }
@@ -344,61 +358,61 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
 #[test]
 fn a_rebuilt_catalog_gets_the_journaled_batches() {
     for is_started_first in [false, true] {
-        let (dir, mut ledger) = crashed(&format!("journal_rebuild_{is_started_first}"));
+        let (dir, mut ledger) = crashed_dir(&format!("journal_rebuild_{is_started_first}"));
         fs::remove_file(dir.join("catalog.redb")).unwrap();
         if is_started_first {
-            drop(journaled(&dir, 2).open());
+            drop(journaled_builder(&dir, 2).open());
         }
         assert_eq!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().topics.len(), 1);
-        let (engine, client) = open(journaled(&dir, 2).strict_directories(true));
-        assert_eq!(replayed(&engine), 12, "started first: {is_started_first}");
-        ledger.append(&client, &parts(4), 1, 100);
-        ledger.check(&client);
+        let (engine, client) = open(journaled_builder(&dir, 2).strict_directories(true));
+        assert_eq!(replayed_batches(&engine), 12, "started first: {is_started_first}");
+        ledger.append(&client, &first_partitions(4), 1, 100);
+        ledger.assert_stored(&client);
     }
 }
 
 #[test]
 fn a_backup_holds_journaled_batches_and_opens_without_a_journal() {
     let (dir, mut ledger) = (fresh_dir("journal_backup").join("data"), Ledger::default());
-    let (_engine, client) = open_with(journaled(&dir, 2), 5);
-    ledger.append(&client, &parts(4), 3, 100);
-    assert_eq!(journals(&client, |stats| stats.backlog_partitions as u64), 4);
+    let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2), 5);
+    ledger.append(&client, &first_partitions(4), 3, 100);
+    assert_eq!(journal_total(&client, |stats| stats.backlog_partitions as u64), 4);
     assert!(client.backup(dir.join("journal/backup")).wait().is_err());
     let report = client.backup(dir.with_file_name("backup")).wait().unwrap();
     let mut saved = ledger.clone();
-    saved.0.insert(part(4), Vec::new());
-    ledger.append(&client, &parts(5), 1, 100);
-    ledger.check(&client);
+    saved.0.insert(nth_partition(4), Vec::new());
+    ledger.append(&client, &first_partitions(5), 1, 100);
+    ledger.assert_stored(&client);
     assert_eq!(report.partitions, 5);
-    assert_plain(&report.path, &saved);
+    assert_readable_without_journal(&report.path, &saved);
 }
 
 #[test]
 fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
     let (dir, mut ledger) = (fresh_dir("journal_purge").join("data"), Ledger::default());
-    let (_engine, client) = open_with(journaled(&dir, 1), 2);
+    let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
     (0..2).for_each(|_| create_topic(&client, TopicConfig::default()));
     let (deleted, kept) = (PartitionId::new(0, 1, 0), PartitionId::new(0, 2, 0));
     // The partition that stays keeps the records of the others in the journal.
-    ledger.append(&client, &[kept, part(0), part(1), deleted], 3, 100);
+    ledger.append(&client, &[kept, nth_partition(0), nth_partition(1), deleted], 3, 100);
     client.catalog().purge_topic(0, 0).wait().unwrap();
     client.catalog().delete_topic(0, 1).wait().unwrap();
-    assert_eq!(journals(&client, |stats| stats.backlog_partitions as u64), 1);
+    assert_eq!(journal_total(&client, |stats| stats.backlog_partitions as u64), 1);
     ledger.0.remove(&deleted);
-    ledger.0.extend(parts(2).into_iter().map(|id| (id, Vec::new())));
+    ledger.0.extend(first_partitions(2).into_iter().map(|id| (id, Vec::new())));
     ledger.append(&client, &[P], 1, 100);
     until_trash_has(&dir, 0);
     let dir = crash_image(&client, &dir, "crashed");
-    let (engine, client) = open(journaled(&dir, 1).strict_directories(true));
-    assert_eq!((replayed(&engine), engine.opened().partitions), (4, 3));
+    let (engine, client) = open(journaled_builder(&dir, 1).strict_directories(true));
+    assert_eq!((replayed_batches(&engine), engine.opened().partitions), (4, 3));
     assert!(!partition_dir(&dir, deleted).exists() && engine.opened().unlisted.is_empty());
     assert_eq!(journal_files(&dir), ["0.journal"]);
-    ledger.check(&client);
+    ledger.assert_stored(&client);
 }
 
 #[test]
 fn a_replica_replays_the_journals_that_it_finds() {
-    let (dir, _) = crashed("journal_replica");
+    let (dir, _) = crashed_dir("journal_replica");
     let (_engine, client) = open(builder(&dir, 1).replica(true).open_lazily(true));
     assert!(!dir.join("journal").exists());
     assert_eq!(client.log(P).bounds().wait().unwrap().end, 3);
@@ -407,9 +421,10 @@ fn a_replica_replays_the_journals_that_it_finds() {
 #[test]
 fn invalid_settings_are_named_before_anything_is_created() {
     let dir = fresh_dir("journal_invalid");
-    let sized = |bytes: usize| (journaled(&dir, 1).journal_bytes(bytes), "256 KiB");
+    let sized = |bytes: usize| (journaled_builder(&dir, 1).journal_bytes(bytes), "256 KiB");
     let sizes = [0, (256 << 10) - 1, (4 << 30) + 1, usize::MAX].map(sized);
-    for (builder, hint) in sizes.into_iter().chain([(journaled(&dir, 1).replica(true), "replica")])
+    for (builder, hint) in
+        sizes.into_iter().chain([(journaled_builder(&dir, 1).replica(true), "replica")])
     {
         let error = builder.open().map(drop).unwrap_err();
         let text = error.to_string();
@@ -422,7 +437,7 @@ fn invalid_settings_are_named_before_anything_is_created() {
 #[test]
 fn no_thread_or_descriptor_outlives_the_engine() {
     let name = "journal::no_thread_or_descriptor_outlives_the_engine";
-    let Some(dir) = in_child(name, &["env"]) else { return };
+    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
     let entries = |path| fs::read_dir(path).unwrap().flatten().map(|entry| entry.path());
     let files = || {
         let targets = entries("/proc/self/fd").filter_map(|number| fs::read_link(number).ok());
@@ -436,11 +451,12 @@ fn no_thread_or_descriptor_outlives_the_engine() {
         let name = |task: PathBuf| fs::read_to_string(task.join("comm")).ok();
         entries("/proc/self/task").filter_map(name).filter(is_meant).count()
     };
-    open_with(journaled(&dir, 2), 8).0.close_blocking().unwrap();
+    open_with_partitions(journaled_builder(&dir, 2), 8).0.close_blocking().unwrap();
     let mut ledger = Ledger::default();
     for round in 0..6 {
-        let (engine, client) = open(journaled(&dir, 2).journal(round < 4).open_lazily(round > 1));
-        ledger.append(&client, &parts(round + 1), 1, 100);
+        let (engine, client) =
+            open(journaled_builder(&dir, 2).journal(round < 4).open_lazily(round > 1));
+        ledger.append(&client, &first_partitions(round + 1), 1, 100);
         assert!(files() > 0 && threads(false) > 0 && threads(true) > 0);
         match round % 2 {
             0 => engine.close_blocking().unwrap(),

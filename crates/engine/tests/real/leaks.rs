@@ -13,17 +13,17 @@ use corelog::{Ack, Client, Poll, TopicConfig};
 use crate::callers::block_on;
 use crate::chosen;
 use crate::support::{
-    P, batch, builder, create_topic, in_child, poll_all, small, small_segments, until_idle,
-    with_topic,
+    P, batch, builder, create_topic, open_with_topic, poll_all, rerun_in_child, small_limits,
+    small_segments, until_idle,
 };
 
 /// Open descriptors of this process.
-fn descriptors() -> usize {
+fn open_descriptors() -> usize {
     fs::read_dir("/proc/self/fd").expect("proc is mounted").count()
 }
 
 /// Memory of this process that is resident, KiB.
-fn resident() -> u64 {
+fn resident_kib() -> u64 {
     let status = fs::read_to_string("/proc/self/status").expect("proc is mounted");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it is told");
     line.split_whitespace().next().expect("a number").parse().expect("in kB")
@@ -33,17 +33,17 @@ fn resident() -> u64 {
 /// (it never drops the reference that each of its tasks has to it) and some tasks; neither the
 /// buffers nor anything of ours stays.
 #[test]
-fn a_hundred_lives_leave_one_descriptor_a_shard_and_little_memory() {
-    let name = "leaks::a_hundred_lives_leave_one_descriptor_a_shard_and_little_memory";
-    let Some(dir) = in_child(name, &["env"]) else { return };
+fn a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory() {
+    let name = "leaks::a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory";
+    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
     const SHARDS: usize = 2;
-    const LIVES: usize = 100;
+    const RUNS: usize = 100;
     const REGISTERED_KIB: usize = 4 << 10;
     /// Starts that a busy machine may sleep over: each costs its executor, which is left to itself
     /// with its buffers.
-    const SLEPT_OVER: usize = 8;
-    let live = |round: u64| {
-        let limits = corelog::Limits { registered_bytes: REGISTERED_KIB << 10, ..small() };
+    const MAX_ABANDONED_EXECUTORS: usize = 8;
+    let run_engine = |round: u64| {
+        let limits = corelog::Limits { registered_bytes: REGISTERED_KIB << 10, ..small_limits() };
         let engine = builder(&dir, SHARDS).limits(limits).open().expect("it opens");
         let client = engine.client();
         if round == 0 {
@@ -55,19 +55,19 @@ fn a_hundred_lives_leave_one_descriptor_a_shard_and_little_memory() {
             _ => drop(engine),
         }
     };
-    (0..10).for_each(live);
-    let (open, memory) = (descriptors(), resident());
-    (10..10 + LIVES as u64).for_each(live);
-    let (open, memory) = (descriptors() - open, resident().saturating_sub(memory));
-    println!("{open} descriptors and {memory} KiB in {LIVES} lives");
+    (0..10).for_each(run_engine);
+    let (open, memory) = (open_descriptors(), resident_kib());
+    (10..10 + RUNS as u64).for_each(run_engine);
+    let (open, memory) = (open_descriptors() - open, resident_kib().saturating_sub(memory));
+    println!("{open} descriptors and {memory} KiB in {RUNS} lives");
     let of_each = usize::from(chosen::runtime() == Runtime::Glommio);
-    assert!(open <= of_each * SHARDS * LIVES + 20, "{open} descriptors");
-    let bound = 100 * SHARDS * LIVES + SLEPT_OVER * REGISTERED_KIB;
+    assert!(open <= of_each * SHARDS * RUNS + 20, "{open} descriptors");
+    let bound = 100 * SHARDS * RUNS + MAX_ABANDONED_EXECUTORS * REGISTERED_KIB;
     assert!(memory <= bound as u64, "{memory} KiB");
 }
 
 /// Looks at `future` once, and drops it.
-fn look_once(mut future: impl Future + Unpin) {
+fn poll_once_and_drop(mut future: impl Future + Unpin) {
     block_on(poll_fn(|cx| {
         let _ = Pin::new(&mut future).poll(cx);
         Polled::Ready(())
@@ -75,7 +75,7 @@ fn look_once(mut future: impl Future + Unpin) {
 }
 
 /// A thousand rounds of every call there is, dropped at once or after one look.
-fn give_up(client: &Client, from: u64) {
+fn start_and_drop_calls(client: &Client, from: u64) {
     let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 7 };
     for number in from..from + 1_000 {
         let append = client.append(P, batch(number, 1, 4_000), Ack::Durable);
@@ -85,10 +85,10 @@ fn give_up(client: &Client, from: u64) {
         match number % 2 {
             0 => drop((append, poll, waiting, store)),
             _ => {
-                look_once(append);
-                look_once(poll);
-                look_once(waiting);
-                look_once(store);
+                poll_once_and_drop(append);
+                poll_once_and_drop(poll);
+                poll_once_and_drop(waiting);
+                poll_once_and_drop(store);
             }
         }
         drop((client.flush(P, Ack::Durable), client.watermarks(P), client.offset(P, me)));
@@ -101,27 +101,27 @@ fn give_up(client: &Client, from: u64) {
 /// Thousands of futures that nobody awaits: no request, task, buffer or view stays, what is counted
 /// comes back to what it was, and the process does not grow.
 #[test]
-fn thousands_of_futures_that_nobody_awaits_leave_nothing() {
-    let name = "leaks::thousands_of_futures_that_nobody_awaits_leave_nothing";
-    let Some(dir) = in_child(name, &["env"]) else { return };
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+fn thousands_of_dropped_futures_leak_nothing() {
+    let name = "leaks::thousands_of_dropped_futures_leak_nothing";
+    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..700 {
         client.append_blocking(P, batch(tag, 1, 4_000), Ack::Appended).expect("it fits");
     }
     let round = |number: u64| {
-        give_up(&client, number * 1_000);
+        start_and_drop_calls(&client, number * 1_000);
         until_idle(&client, 0)
     };
     // What the allocator keeps of the most that is in flight is not what stays behind.
     (1..9).for_each(|number| drop(round(number)));
-    let memory = resident();
+    let memory = resident_kib();
     (9..28).for_each(|number| drop(round(number)));
     let after = round(28);
     assert_eq!(client.in_flight(), (0, 0), "all shares of the client's limits are back");
-    let bounds = small().cache_bytes + (1 << 20);
+    let bounds = small_limits().cache_bytes + (1 << 20);
     let buffers = after.memory[0];
     assert!(buffers.write_bytes + buffers.read_bytes <= 2 * bounds, "{buffers:?}");
-    let grown = resident().saturating_sub(memory);
+    let grown = resident_kib().saturating_sub(memory);
     assert!(grown < 16 << 10, "{grown} KiB for 20,000 rounds");
     // Dropped appends may be stored, each once; what was taken in is in order.
     let last = client.append_blocking(P, batch(0, 1, 10), Ack::Durable).expect("it fits");

@@ -8,12 +8,12 @@ use corelog::stats::JournalStats;
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, TopicConfig};
 use redb::{ReadableDatabase, TableDefinition};
 
-use crate::support::{P, Sent, assert_same, batch, builder, create_topic, poll_all};
+use crate::support::{P, SentBatch, assert_same_batches, batch, builder, create_topic, poll_all};
 
 pub(crate) const JOURNAL_BYTES: usize = 512 << 10;
 
 /// An engine that journals every small batch.
-pub(crate) fn journaled(dir: &Path, shards: usize) -> EngineBuilder {
+pub(crate) fn journaled_builder(dir: &Path, shards: usize) -> EngineBuilder {
     builder(dir, shards).journal(true).journal_bytes(JOURNAL_BYTES).journal_above(0)
 }
 
@@ -24,24 +24,24 @@ pub(crate) fn open(builder: EngineBuilder) -> (Engine, Client) {
 }
 
 /// Opens the engine, and creates its next topic.
-pub(crate) fn open_with(builder: EngineBuilder, partitions: u32) -> (Engine, Client) {
+pub(crate) fn open_with_partitions(builder: EngineBuilder, partitions: u32) -> (Engine, Client) {
     let (engine, client) = open(builder);
     create_topic(&client, TopicConfig { partitions, ..TopicConfig::default() });
     (engine, client)
 }
 
 /// A partition of the first topic.
-pub(crate) fn part(partition: u32) -> PartitionId {
+pub(crate) fn nth_partition(partition: u32) -> PartitionId {
     PartitionId { partition, ..P }
 }
 
-pub(crate) fn parts(count: u32) -> Vec<PartitionId> {
-    (0..count).map(part).collect()
+pub(crate) fn first_partitions(count: u32) -> Vec<PartitionId> {
+    (0..count).map(nth_partition).collect()
 }
 
 /// The batches that were acknowledged as durable.
 #[derive(Default, Clone)]
-pub(crate) struct Ledger(pub(crate) BTreeMap<PartitionId, Vec<Sent>>);
+pub(crate) struct Ledger(pub(crate) BTreeMap<PartitionId, Vec<SentBatch>>);
 
 impl Ledger {
     /// Appends `rounds` batches of one message to each of `ids`.
@@ -54,26 +54,26 @@ impl Ledger {
             for (id, call, bytes) in ids.iter().map(send).collect::<Vec<_>>() {
                 let (appended, sent) = (call.wait().unwrap(), self.0.entry(id).or_default());
                 assert_eq!(appended.base_offset, sent.len() as u64, "{id}");
-                sent.push(Sent { bytes, appended });
+                sent.push(SentBatch { bytes, appended });
             }
         }
     }
 
     /// Each partition holds exactly its batches.
-    pub(crate) fn check(&self, client: &Client) {
+    pub(crate) fn assert_stored(&self, client: &Client) {
         for (id, sent) in &self.0 {
-            assert_same(*id, sent, &poll_all(client, *id, 0, 1 << 20));
+            assert_same_batches(*id, sent, &poll_all(client, *id, 0, 1 << 20));
         }
     }
 }
 
 /// A figure of the journals, summed over the shards.
-pub(crate) fn journals(client: &Client, figure: impl Fn(JournalStats) -> u64) -> u64 {
-    client.totals_blocking().unwrap().shards.iter().filter_map(|s| s.journal).map(figure).sum()
+pub(crate) fn journal_total(client: &Client, statistic: impl Fn(JournalStats) -> u64) -> u64 {
+    client.totals_blocking().unwrap().shards.iter().filter_map(|s| s.journal).map(statistic).sum()
 }
 
 /// Batches that the startup took from journals.
-pub(crate) fn replayed(engine: &Engine) -> u64 {
+pub(crate) fn replayed_batches(engine: &Engine) -> u64 {
     let reports = engine.opened().not_clean.iter().map(|(_, report)| report.as_ref().unwrap());
     reports.map(|report| report.replayed_batches).sum()
 }

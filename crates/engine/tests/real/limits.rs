@@ -10,12 +10,12 @@ use corelog::{Ack, Client, Limits, Poll, TopicConfig};
 
 use crate::chosen;
 use crate::support::{
-    P, Sent, assert_same, batch, builder, create_topic, fresh_dir, in_child, names, partition_dir,
-    poll_all, small, small_segments, with_topic,
+    P, SentBatch, assert_same_batches, batch, builder, create_topic, file_names, fresh_dir,
+    open_with_topic, partition_dir, poll_all, rerun_in_child, small_limits, small_segments,
 };
 
 /// What the descriptors of this process that lead below `dir` point to, sorted.
-fn open_below(dir: &Path) -> Vec<PathBuf> {
+fn open_files_below(dir: &Path) -> Vec<PathBuf> {
     let numbers = fs::read_dir("/proc/self/fd").expect("proc is mounted").flatten();
     let targets = numbers.filter_map(|number| fs::read_link(number.path()).ok());
     let mut targets: Vec<_> = targets.filter(|target| target.starts_with(dir)).collect();
@@ -23,14 +23,14 @@ fn open_below(dir: &Path) -> Vec<PathBuf> {
     targets
 }
 
-fn append(client: &Client, tag: u64) -> Sent {
+fn append(client: &Client, tag: u64) -> SentBatch {
     let bytes = batch(tag, 2, 30_000);
     let appended = client.append_blocking(P, bytes.clone(), Ack::Durable).expect("it fits");
-    Sent { bytes, appended }
+    SentBatch { bytes, appended }
 }
 
 /// Soft limit of descriptors of this process.
-fn limit_files(to: u64) {
+fn set_descriptor_limit(to: u64) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let old = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: Some(to), ..old }).expect("below the hard one");
@@ -40,15 +40,15 @@ fn limit_files(to: u64) {
 /// rest give their files up; a typed refusal where nobody has one to give; and with more descriptors
 /// everything goes on.
 #[test]
-fn few_descriptors_are_refusals_and_no_end() {
-    let name = "limits::few_descriptors_are_refusals_and_no_end";
-    let Some(dir) = in_child(name, &["prlimit", "--nofile=64:1024"]) else { return };
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
+    let name = "limits::descriptor_exhaustion_causes_errors_but_the_engine_recovers";
+    let Some(dir) = rerun_in_child(name, &["prlimit", "--nofile=64:1024"]) else { return };
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let mut sent: Vec<_> = (0..2_000).map(|tag| append(&client, tag)).collect();
-    assert!(names(&partition_dir(&dir, P), ".log").len() > 100, "a hundred sealed segments");
+    assert!(file_names(&partition_dir(&dir, P), ".log").len() > 100, "a hundred sealed segments");
     // Far apart, so that each needs a file of its own: there are not so many descriptors, and the
     // files that are kept open for later polls give theirs back.
-    let read_far_apart = |client: &Client, sent: &[Sent]| {
+    let read_far_apart = |client: &Client, sent: &[SentBatch]| {
         for number in (0..sent.len()).step_by(19) {
             let at = sent[number].appended.base_offset;
             let records = client.poll_blocking(P, Poll::offset(at).max_messages(1));
@@ -82,23 +82,25 @@ fn few_descriptors_are_refusals_and_no_end() {
         }
     }
     drop(taken);
-    limit_files(1_024);
+    set_descriptor_limit(1_024);
     sent.extend((3_000..3_040).map(|tag| append(&client, tag)));
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
     let again = client.catalog().create_topic(0, "again", config()).wait();
     again.expect("there is room again");
     engine.close_blocking().expect("nothing is wrong");
     let engine = builder(&dir, 1).open().expect("it opens again");
-    assert_same(P, &sent, &poll_all(&engine.client(), P, 0, 1 << 20));
+    assert_same_batches(P, &sent, &poll_all(&engine.client(), P, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
-    assert_eq!(open_below(&dir), [] as [PathBuf; 0]);
+    assert_eq!(open_files_below(&dir), [] as [PathBuf; 0]);
 }
 
 /// Each descriptor is closed once: after each life none is left, and none of somebody else's, who
 /// gets the numbers that the engine has given back, was closed.
 #[test]
 fn every_descriptor_is_closed_once() {
-    let Some(dir) = in_child("limits::every_descriptor_is_closed_once", &["env"]) else { return };
+    let Some(dir) = rerun_in_child("limits::every_descriptor_is_closed_once", &["env"]) else {
+        return;
+    };
     let data = dir.join("data");
     let stop = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -122,7 +124,7 @@ fn every_descriptor_is_closed_once() {
             });
         }
         for round in 0..6_u64 {
-            let mut limits = small();
+            let mut limits = small_limits();
             limits.open_files = 2;
             let engine = builder(&data, 1).limits(limits).open().expect("it opens");
             let client = engine.client();
@@ -148,17 +150,17 @@ fn every_descriptor_is_closed_once() {
         }
         stop.store(true, std::sync::atomic::Ordering::Relaxed);
     });
-    assert_eq!(open_below(&dir), [] as [PathBuf; 0], "none is left");
+    assert_eq!(open_files_below(&dir), [] as [PathBuf; 0], "none is left");
 }
 
 /// Too little locked memory: the message says which limit, what it is and how it is raised. The ring
 /// runtime goes on without what it would lock.
 #[test]
-fn too_little_locked_memory_is_named() {
-    let name = "limits::too_little_locked_memory_is_named";
-    let Some(dir) = in_child(name, &["prlimit", "--memlock=0:0"]) else { return };
+fn too_little_locked_memory_is_reported_or_tolerated() {
+    let name = "limits::too_little_locked_memory_is_reported_or_tolerated";
+    let Some(dir) = rerun_in_child(name, &["prlimit", "--memlock=0:0"]) else { return };
     if chosen::runtime() != Runtime::Glommio {
-        let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+        let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
         append(&client, 1);
         return engine.close_blocking().expect("nothing is wrong");
     }
@@ -172,9 +174,9 @@ fn too_little_locked_memory_is_named() {
 
 /// More shards than there are descriptors for: the message says what is missing and what helps.
 #[test]
-fn shards_that_find_no_descriptors_are_told_the_limit() {
-    let name = "limits::shards_that_find_no_descriptors_are_told_the_limit";
-    let Some(dir) = in_child(name, &["prlimit", "--nofile=100:100"]) else { return };
+fn too_few_descriptors_for_the_shards_is_reported_with_the_limit() {
+    let name = "limits::too_few_descriptors_for_the_shards_is_reported_with_the_limit";
+    let Some(dir) = rerun_in_child(name, &["prlimit", "--nofile=100:100"]) else { return };
     let error = builder(&dir, 60).open().map(drop).expect_err("each needs some");
     let text = error.to_string();
     for part in ["os error 24", "RLIMIT_NOFILE", "fewer shards"] {
@@ -183,7 +185,7 @@ fn shards_that_find_no_descriptors_are_told_the_limit() {
 }
 
 /// The most memory that has been resident in this process, bytes.
-fn peak() -> u64 {
+fn peak_resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").expect("proc is mounted");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("it is told");
     let kib: u64 = line.split_whitespace().next().expect("a number").parse().expect("in kB");
@@ -191,15 +193,15 @@ fn peak() -> u64 {
 }
 
 /// What the process may keep beside what its limits name: code, stacks, the catalog's cache, tables.
-const BESIDE: u64 = 64 << 20;
+const MEMORY_OVERHEAD: u64 = 64 << 20;
 
 /// The most that an engine with these limits may keep while it serves polls of that many bytes: a poll
 /// of the largest batch is none of them.
-fn most(limits: &Limits, poll: usize) -> u64 {
+fn memory_bound(limits: &Limits, poll: usize) -> u64 {
     let Limits { registered_bytes, write_bytes, cache_bytes, lease_bytes, .. } = limits;
     // A lease keeps up to twice its bytes; of a poll there is the buffer, and the caller's copy.
     let named = registered_bytes + write_bytes + cache_bytes + 2 * lease_bytes + 3 * poll;
-    named as u64 + BESIDE
+    named as u64 + MEMORY_OVERHEAD
 }
 
 /// Data of several times what the process may keep: opened, walked from end to end, appended to, by a
@@ -207,13 +209,13 @@ fn most(limits: &Limits, poll: usize) -> u64 {
 #[test]
 fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     let name = "limits::memory_is_bounded_by_the_limits_and_not_by_the_data";
-    let Some(dir) = in_child(name, &["env"]) else { return };
+    let Some(dir) = rerun_in_child(name, &["env"]) else { return };
     const PARTITIONS: u32 = 64;
     const TOTAL: u64 = 512 << 20;
     const POLL: usize = 4 << 20;
     let config = TopicConfig { partitions: PARTITIONS, segment_bytes: 4 << 20, ..small_segments() };
-    let (engine, client) = with_topic(&dir, 1, config);
-    let most = most(&small(), POLL);
+    let (engine, client) = open_with_topic(&dir, 1, config);
+    let most = memory_bound(&small_limits(), POLL);
     assert!(TOTAL > 3 * most, "{} MiB", most >> 20);
     let one = batch(1, 4, 60_000);
     for number in 0..(TOTAL / one.len() as u64) as u32 {
@@ -222,7 +224,7 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
         let ack = if number % 64 == 63 { Ack::Written } else { Ack::Appended };
         client.append_blocking(id, one.clone(), ack).expect("it fits");
     }
-    let written = peak();
+    let written = peak_resident_bytes();
     assert!(written < most, "{} MiB while {} are written", written >> 20, TOTAL >> 20);
     // Without a close: there is something to recover.
     drop((engine, client));
@@ -243,7 +245,7 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
         }
     }
     assert!(bytes as u64 > TOTAL - (2 << 20), "{bytes} bytes came back");
-    let read = peak();
+    let read = peak_resident_bytes();
     assert!(read < most, "{} MiB while {} are read", read >> 20, TOTAL >> 20);
     engine.close_blocking().expect("nothing is wrong");
     fs::remove_dir_all(&dir).expect("it is ours");
@@ -252,9 +254,9 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
 /// A consumer that keeps all the records it may, in buffers that occupy the most for it, can still
 /// poll the largest batch: with the least of `read_bytes` that is allowed.
 #[test]
-fn the_largest_batch_is_served_to_who_keeps_all_leases() {
+fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     let dir = fresh_dir("all_leases");
-    let mut limits = small();
+    let mut limits = small_limits();
     // The least that is allowed: see `Limits::read_bytes`.
     limits.read_bytes = (128 << 20) + 2 * limits.lease_bytes;
     let less = Limits { read_bytes: limits.read_bytes - 1, ..limits.clone() };
@@ -263,7 +265,7 @@ fn the_largest_batch_is_served_to_who_keeps_all_leases() {
 
     // Each a little longer than a power of two; one stands before the largest, which so begins and
     // ends inside of blocks and needs the largest buffer there is.
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..41 {
         let bytes = batch(tag, 1, (512 << 10) + 8_192);
         client.append_blocking(P, bytes, Ack::Written).expect("it fits");
@@ -285,10 +287,10 @@ fn the_largest_batch_is_served_to_who_keeps_all_leases() {
         }
     }
     assert!(copied() > 4, "all leases are out");
-    let (done, answer) = std::sync::mpsc::channel();
+    let (done, reply) = std::sync::mpsc::channel();
     let poll = client.poll(P, Poll::offset(last));
     std::thread::spawn(move || drop(done.send(poll.wait())));
-    let served = answer.recv_timeout(corelog_testkit::wait::LIMIT);
+    let served = reply.recv_timeout(corelog_testkit::wait::LIMIT);
     let records = served.expect("it waits for nobody's leases").expect("it is there");
     let stored = crate::support::batches(&records);
     assert!(stored[0][256..] == largest[256..], "the largest batch came back");

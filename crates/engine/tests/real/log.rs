@@ -6,18 +6,18 @@ use corelog_format::{
 };
 
 use crate::support::{
-    P, Sent, assert_same, batch, batches, fresh_dir, names, partition_dir, poll_all, reopened,
-    small_segments, with_topic,
+    P, SentBatch, assert_same_batches, batch, batches, file_names, fresh_dir, open_with_topic,
+    partition_dir, poll_all, reopen_clean, small_segments,
 };
 
 /// 60 batches of 1 to 5 messages, 3 KB to 150 KB each: three segments of 1 MiB.
-fn append_some(client: &Client) -> Vec<Sent> {
+fn append_mixed_batches(client: &Client) -> Vec<SentBatch> {
     (0..60)
         .map(|tag| {
             let bytes = batch(tag, 1 + tag as u32 % 5, 3_000 + tag as usize * 450);
             let ack = [Ack::Appended, Ack::Written, Ack::Durable][tag as usize % 3];
             let appended = client.append_blocking(P, bytes.clone(), ack).expect("it fits");
-            Sent { bytes, appended }
+            SentBatch { bytes, appended }
         })
         .collect()
 }
@@ -27,7 +27,7 @@ fn first_offset(client: &Client, poll: Poll) -> Option<u64> {
 }
 
 /// Every way to begin a poll, against what was sent.
-fn assert_strategies(client: &Client, sent: &[Sent]) {
+fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
     let end = client.watermarks_blocking(P).expect("it is open").appended();
     let last = sent.last().expect("there is one").appended;
     assert_eq!(end, last.base_offset + u64::from(last.message_count));
@@ -42,8 +42,8 @@ fn assert_strategies(client: &Client, sent: &[Sent]) {
         assert!(this.base_timestamp < next.base_timestamp, "time strictly increases");
         let at = first_offset(client, Poll::timestamp(this.base_timestamp));
         assert_eq!(at, Some(this.base_offset), "the batch of exactly that time");
-        let behind = first_offset(client, Poll::timestamp(this.base_timestamp + 1));
-        assert_eq!(behind, Some(next.base_offset), "the first one at or after it");
+        let after = first_offset(client, Poll::timestamp(this.base_timestamp + 1));
+        assert_eq!(after, Some(next.base_offset), "the first one at or after it");
     }
     assert_eq!(first_offset(client, Poll::timestamp(0)), Some(0));
     assert_eq!(first_offset(client, Poll::timestamp(last.base_timestamp + 1)), None);
@@ -63,44 +63,44 @@ fn assert_strategies(client: &Client, sent: &[Sent]) {
 }
 
 #[test]
-fn everything_comes_back_by_every_strategy_before_and_after_a_reopen() {
+fn every_poll_strategy_works_before_and_after_a_restart() {
     let dir = fresh_dir("log");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
-    let mut sent = append_some(&client);
-    assert_strategies(&client, &sent);
-    assert_same(P, &sent, &poll_all(&client, P, 0, 200_000));
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let mut sent = append_mixed_batches(&client);
+    assert_poll_strategies(&client, &sent);
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 200_000));
     client.flush_blocking(P, Ack::Durable).expect("the disk works");
     let marks = client.watermarks_blocking(P).expect("it is open");
     assert_eq!(marks.durable(), marks.appended());
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopened(&dir, 1);
-    assert_strategies(&client, &sent);
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
-    sent.extend(append_again(&client, &sent));
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1));
+    let (engine, client) = reopen_clean(&dir, 1);
+    assert_poll_strategies(&client, &sent);
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    sent.extend(append_one_more(&client, &sent));
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1));
     engine.close_blocking().expect("nothing is wrong");
 }
 
-fn append_again(client: &Client, before: &[Sent]) -> Vec<Sent> {
+fn append_one_more(client: &Client, before: &[SentBatch]) -> Vec<SentBatch> {
     let last = before.last().expect("there is one").appended;
     let bytes = batch(1_000, 2, 10);
     let appended = client.append_blocking(P, bytes.clone(), Ack::Written).expect("it fits");
     assert_eq!(appended.base_offset, last.base_offset + u64::from(last.message_count));
     assert!(appended.base_timestamp > last.base_timestamp);
-    vec![Sent { bytes, appended }]
+    vec![SentBatch { bytes, appended }]
 }
 
 /// What the reference server's files look like: names of 20 digits, batches back to back and
 /// nothing else, index entries of 24 bytes that point to the starts of batches.
 #[test]
-fn closed_files_keep_the_rules_of_the_format() {
+fn closed_files_follow_the_reference_format() {
     let dir = fresh_dir("format_rules");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
-    let sent = append_some(&client);
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let sent = append_mixed_batches(&client);
     engine.close_blocking().expect("nothing is wrong");
     let dir = partition_dir(&dir, P);
-    let logs = names(&dir, ".log");
+    let logs = file_names(&dir, ".log");
     assert!(logs.len() >= 3, "{logs:?}");
     let (mut number, mut entries) = (0, 0);
     for log in &logs {
@@ -110,13 +110,13 @@ fn closed_files_keep_the_rules_of_the_format() {
         let (mut rest, mut starts) = (&bytes[..], Vec::new());
         while !rest.is_empty() {
             let position = (bytes.len() - rest.len()) as u64;
-            let (batch, behind) = UnverifiedBatch::split_first(rest).expect("batches only");
+            let (batch, remainder) = UnverifiedBatch::split_first(rest).expect("batches only");
             let batch = batch.verify().expect("whole batches only");
             let (base_offset, base_timestamp) =
                 (batch.header().base_offset, batch.header().base_timestamp);
             assert_eq!(base_offset, sent[number].appended.base_offset);
             starts.push(IndexEntry { base_offset, base_timestamp, position });
-            (rest, number) = (behind, number + 1);
+            (rest, number) = (remainder, number + 1);
         }
         let index = std::fs::read(dir.join(index_file_name(first))).expect("it can be read");
         assert_eq!(index.len() % INDEX_ENTRY_LEN, 0, "{log}");
@@ -131,10 +131,10 @@ fn closed_files_keep_the_rules_of_the_format() {
 }
 
 #[test]
-fn a_topic_that_enforces_fsync_answers_only_what_is_durable() {
+fn a_topic_that_enforces_fsync_acknowledges_only_durable_appends() {
     let dir = fresh_dir("enforce_fsync");
     let config = TopicConfig { enforce_fsync: true, ..small_segments() };
-    let (engine, client) = with_topic(&dir, 1, config);
+    let (engine, client) = open_with_topic(&dir, 1, config);
     for tag in 0..40 {
         let bytes = batch(tag, 3, 12_000);
         let appended = client.append_blocking(P, bytes, Ack::Appended).expect("it fits");
@@ -148,18 +148,18 @@ fn a_topic_that_enforces_fsync_answers_only_what_is_durable() {
 
 /// The largest batch there is goes in, comes out of memory and off the disk.
 #[test]
-fn the_largest_batch_comes_back() {
+fn the_largest_batch_is_read_back_before_and_after_a_restart() {
     let dir = fresh_dir("largest");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let frame = (64 << 20) - 256 - 48;
     let largest = batch(1, 1, frame);
     assert_eq!(largest.len(), 64 << 20);
     let appended = client.append_blocking(P, largest.clone(), Ack::Written).expect("it fits");
-    let mut sent = vec![Sent { bytes: largest, appended }];
-    sent.extend(append_again(&client, &sent));
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    let mut sent = vec![SentBatch { bytes: largest, appended }];
+    sent.extend(append_one_more(&client, &sent));
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopened(&dir, 1);
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    let (engine, client) = reopen_clean(&dir, 1);
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -15,7 +15,7 @@ use crate::support::fresh_dir;
 
 const PARTITIONS: [PartitionId; 2] = [PartitionId::new(0, 0, 0), PartitionId::new(0, 0, 1)];
 
-const EPOLL_WAITS: &[libc::c_long] = &[
+const EPOLL_WAIT_SYSCALLS: &[libc::c_long] = &[
     #[cfg(target_arch = "x86_64")]
     libc::SYS_epoll_wait,
     libc::SYS_epoll_pwait,
@@ -32,12 +32,12 @@ fn batch(tag: u64) -> Vec<u8> {
     batch.finish().expect("there is a message")
 }
 
-fn written(client: &Client, id: PartitionId, tag: u64) {
+fn append_written(client: &Client, id: PartitionId, tag: u64) {
     client.append_blocking(id, batch(tag), Ack::Written).expect("it fits");
 }
 
 /// Payloads of a partition, by their first byte.
-fn stored(client: &Client, id: PartitionId) -> Vec<u8> {
+fn stored_tags(client: &Client, id: PartitionId) -> Vec<u8> {
     let records = client.poll_blocking(id, Poll::first()).expect("it is served");
     tags(&records)
 }
@@ -49,32 +49,32 @@ fn tags(records: &Records) -> Vec<u8> {
     records.batches().flat_map(|batch| tag(batch.expect("whole"))).collect()
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("the target is writable");
     for entry in fs::read_dir(from).expect("it is there").flatten() {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         match entry.file_type().expect("it is known").is_dir() {
-            true => copy(&from, &to),
+            true => copy_dir(&from, &to),
             false => drop(fs::copy(&from, &to).expect("it can be read")),
         }
     }
 }
 
-async fn dies_there() {
+async fn panicking_task() {
     panic!("past the engine")
 }
 
 /// Ends the executor of this thread, in its next turn.
-fn kill(runtime: Runtime) {
+fn kill_executor(runtime: Runtime) {
     match runtime {
         Runtime::Glommio => {
-            let queued = glommio::spawn_local_into(dies_there(), TaskQueueHandle::default());
+            let queued = glommio::spawn_local_into(panicking_task(), TaskQueueHandle::default());
             queued.expect("the default queue is there").detach();
         }
         Runtime::Ring => {
             corelog_testkit::deny_on_this_thread(&[libc::SYS_io_uring_enter], libc::EBADF)
         }
-        _ => corelog_testkit::deny_on_this_thread(EPOLL_WAITS, libc::EBADF),
+        _ => corelog_testkit::deny_on_this_thread(EPOLL_WAIT_SYSCALLS, libc::EBADF),
     }
 }
 
@@ -83,13 +83,15 @@ fn kill(runtime: Runtime) {
 /// the dead executor holds is leaked, its segments' locks with it: nobody writes where the kernel may
 /// still write for it.
 #[test]
-fn an_executor_that_dies_takes_down_nobody_else() {
-    dies_alone(Runtime::Glommio);
-    dies_alone(Runtime::Ring);
-    corelog_testkit::without_io_uring(libc::EPERM, || dies_alone(Runtime::Epoll));
+fn a_dying_executor_does_not_affect_other_shards() {
+    assert_executor_death_is_isolated(Runtime::Glommio);
+    assert_executor_death_is_isolated(Runtime::Ring);
+    corelog_testkit::without_io_uring(libc::EPERM, || {
+        assert_executor_death_is_isolated(Runtime::Epoll)
+    });
 }
 
-fn dies_alone(runtime: Runtime) {
+fn assert_executor_death_is_isolated(runtime: Runtime) {
     let dir = fresh_dir(&format!("executor_lost_{runtime}"));
     let data = dir.join("data");
     let engine = builder(runtime, &data).open().expect("a fresh directory opens");
@@ -98,27 +100,27 @@ fn dies_alone(runtime: Runtime) {
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     client.catalog().create_topic(0, "t", config).wait().expect("it is new");
     for id in PARTITIONS {
-        (0..10).for_each(|tag| written(&client, id, tag));
+        (0..10).for_each(|tag| append_written(&client, id, tag));
     }
     let [lost, alive] = PARTITIONS;
     let held = client.poll_blocking(lost, Poll::first()).expect("it is served");
     let at_the_end = || Poll::offset(1_000).max_wait(Duration::from_secs(3_600));
     let waiting = client.poll(lost, at_the_end());
-    let dies = lost.owner(2);
-    assert_ne!(alive.owner(2), dies);
-    let (asks, has_asked) = std::sync::mpsc::channel();
+    let dying_shard = lost.owner(2);
+    assert_ne!(alive.owner(2), dying_shard);
+    let (poll_started, has_started) = std::sync::mpsc::channel();
     let of_other_shard = engine.run_on_shard(alive.owner(2), move |shard| async move {
         let waiting = shard.poll(lost, at_the_end());
-        asks.send(()).expect("the test listens");
+        poll_started.send(()).expect("the test listens");
         waiting.await
     });
-    has_asked.recv().expect("it has begun");
-    let ran = engine.run_on_shard(dies, move |shard| async move {
+    has_started.recv().expect("it has begun");
+    let ran = engine.run_on_shard(dying_shard, move |shard| async move {
         // Writes are on their way when it happens.
         let _calls: Vec<_> =
             (10..30).map(|tag| shard.append(lost, batch(tag), Ack::Durable)).collect();
         shard.yield_now().await;
-        kill(runtime);
+        kill_executor(runtime);
         std::future::pending::<()>().await;
     });
     let tokio = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
@@ -130,13 +132,13 @@ fn dies_alone(runtime: Runtime) {
     assert!(matches!(waited, Err(PollError::Closed)), "{waited:?}");
     let late = client.append_blocking(lost, batch(99), Ack::Written);
     assert!(matches!(late, Err(AppendError::Closed)), "{late:?}");
-    written(&client, alive, 10);
-    assert_eq!(stored(&client, alive), (0..11).collect::<Vec<_>>());
+    append_written(&client, alive, 10);
+    assert_eq!(stored_tags(&client, alive), (0..11).collect::<Vec<_>>());
     assert_eq!(tags(&held), (0..10).collect::<Vec<_>>());
     match engine.close_blocking() {
         Err(CloseError::Incomplete { partitions, shards, clock: None }) => {
             assert!(partitions.is_empty(), "the other one's are in order: {partitions:?}");
-            assert!(shards.iter().all(|(shard, _)| *shard == dies), "{shards:?}");
+            assert!(shards.iter().all(|(shard, _)| *shard == dying_shard), "{shards:?}");
             let text = shards.iter().map(|(_, why)| why.as_str()).collect::<String>();
             let why = match runtime {
                 Runtime::Glommio => "past the engine",
@@ -150,12 +152,12 @@ fn dies_alone(runtime: Runtime) {
     assert_eq!(tags(&held), (0..10).collect::<Vec<_>>(), "for ever");
 
     // As another process would find it: one whose locks are its own.
-    copy(&data, &dir.join("copy"));
+    copy_dir(&data, &dir.join("copy"));
     let engine = builder(runtime, &dir.join("copy")).open().expect("it opens");
     let client = engine.client();
-    let found = stored(&client, lost);
+    let found = stored_tags(&client, lost);
     assert!(found.len() >= 10, "{found:?}");
     assert_eq!(found, (0..found.len() as u8).collect::<Vec<_>>());
-    assert_eq!(stored(&client, alive), (0..11).collect::<Vec<_>>());
+    assert_eq!(stored_tags(&client, alive), (0..11).collect::<Vec<_>>());
     engine.close_blocking().expect("nothing is wrong");
 }

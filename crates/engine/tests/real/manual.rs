@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{child, child_dir, fresh_dir};
+use crate::support::{child_command, child_dir, fresh_dir};
 
 #[rustfmt::skip]
 mod readme {
@@ -103,7 +103,7 @@ fn the_programs_run_twice() {
         "hello\nrent has offset 0\nwater has offset 1\nthe last batch has offset 3000\n",
         "hello\nhello\nrent was stored before\nwater was stored before\nthe last batch has offset 7000\n",
     ] {
-        let output = child("manual::the_programs_run_twice", &[], &dir).output().unwrap();
+        let output = child_command("manual::the_programs_run_twice", &[], &dir).output().unwrap();
         assert!(
             output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
             "{output:?}"

@@ -9,10 +9,10 @@ use corelog::{
     Ack, BatchBuilder, Client, HeaderValue, Message, PartitionId, Poll, Record, TopicConfig,
 };
 
-use crate::support::{P, batch, fresh_dir, partition_dir, reopened, with_topic};
+use crate::support::{P, batch, fresh_dir, open_with_topic, partition_dir, reopen_clean};
 
 /// Message `n` has id `100 + n`, origin timestamp `5000 - n`, payload `[n; len]` and header `n`.
-fn numbered(numbers: std::ops::Range<u8>, len: usize) -> Vec<u8> {
+fn numbered_batch(numbers: std::ops::Range<u8>, len: usize) -> Vec<u8> {
     let mut batch = BatchBuilder::new();
     for n in numbers {
         let (payload, headers) = (vec![n; len], [("n", HeaderValue::Uint8(n))]);
@@ -49,8 +49,9 @@ fn read_to_end(client: &Client, mut next: u64, count: u32) -> Vec<Record> {
 fn every_range_yields_its_messages_from_memory_and_from_disk() {
     const LEN: usize = 150_000;
     let dir = fresh_dir("messages_ranges");
-    let (mut engine, mut client) = with_topic(&dir, 1, TopicConfig::default());
-    let append = |range| client.append_blocking(P, numbered(range, LEN), Ack::Written).unwrap();
+    let (mut engine, mut client) = open_with_topic(&dir, 1, TopicConfig::default());
+    let append =
+        |range| client.append_blocking(P, numbered_batch(range, LEN), Ack::Written).unwrap();
     let times = [0..4, 4..8, 8..12].map(|range| append(range).base_timestamp);
     for _ in ["memory", "disk"] {
         for (start, count) in (0..12_u8).flat_map(|start| [1, 3, 12].map(|count| (start, count))) {
@@ -64,14 +65,15 @@ fn every_range_yields_its_messages_from_memory_and_from_disk() {
             }
         }
         engine.close_blocking().unwrap();
-        (engine, client) = reopened(&dir, 1);
+        (engine, client) = reopen_clean(&dir, 1);
     }
 }
 
 #[test]
 fn payloads_are_views_of_the_polled_slices() {
-    let (_engine, client) = with_topic(&fresh_dir("messages_views"), 1, TopicConfig::default());
-    client.append_blocking(P, numbered(0..5, 100), Ack::Durable).unwrap();
+    let (_engine, client) =
+        open_with_topic(&fresh_dir("messages_views"), 1, TopicConfig::default());
+    client.append_blocking(P, numbered_batch(0..5, 100), Ack::Durable).unwrap();
     let records = client.poll_blocking(P, Poll::offset(2)).unwrap();
     let payloads: Vec<_> = records.iter().map(|record| record.unwrap().into_payload()).collect();
     assert_eq!(payloads.len(), 3);
@@ -82,7 +84,7 @@ fn payloads_are_views_of_the_polled_slices() {
 }
 
 /// The reference server stores whatever `offset_delta` a producer sent; here, 7 in every frame.
-fn with_odd_deltas(mut bytes: Vec<u8>) -> Vec<u8> {
+fn with_wrong_offset_deltas(mut bytes: Vec<u8>) -> Vec<u8> {
     let batch = UnverifiedBatch::new(&bytes).unwrap().verify().unwrap();
     let lengths: Vec<_> = batch.frames().map(|frame| frame.bytes().len()).collect();
     let mut header = BatchHeader { base_timestamp: 1, ..*batch.header() };
@@ -102,13 +104,13 @@ fn with_odd_deltas(mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn an_adopted_batch_is_numbered_as_polls_number_it() {
+fn messages_of_an_adopted_batch_get_consecutive_offsets_despite_wrong_deltas() {
     let dir = fresh_dir("messages_adopted");
     let partition = partition_dir(&dir, P);
     fs::create_dir_all(&partition).unwrap();
-    let segment = with_odd_deltas(numbered(0..4, 10));
+    let segment = with_wrong_offset_deltas(numbered_batch(0..4, 10));
     fs::write(partition.join("00000000000000000000.log"), segment).unwrap();
-    let (_engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (_engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let adopted = client.poll_blocking(P, Poll::first()).unwrap();
     let again = adopted.batches().next().unwrap().unwrap().to_appendable().unwrap();
     client.append_blocking(P, again, Ack::Appended).unwrap();
@@ -122,7 +124,7 @@ fn an_adopted_batch_is_numbered_as_polls_number_it() {
 
 #[test]
 fn the_lag_does_not_underflow() {
-    let (_engine, client) = with_topic(&fresh_dir("messages_lag"), 1, TopicConfig::default());
+    let (_engine, client) = open_with_topic(&fresh_dir("messages_lag"), 1, TopicConfig::default());
     client.append_blocking(P, batch(0, 5, 10), Ack::Appended).unwrap();
     let poll = |offset| client.poll_blocking(P, Poll::offset(offset).max_messages(2)).unwrap();
     assert_eq!([0, 3, 5, 1_000_000].map(|offset| poll(offset).lag()), [3, 0, 0, 0]);
@@ -134,9 +136,9 @@ fn the_lag_does_not_underflow() {
 #[test]
 fn a_batch_polled_from_its_middle_can_be_appended_again() {
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
-    let (_engine, client) = with_topic(&fresh_dir("messages_again"), 1, config);
+    let (_engine, client) = open_with_topic(&fresh_dir("messages_again"), 1, config);
     let copy = PartitionId { partition: 1, ..P };
-    client.append_blocking(P, numbered(0..6, 20), Ack::Appended).unwrap();
+    client.append_blocking(P, numbered_batch(0..6, 20), Ack::Appended).unwrap();
     let records = client.poll_blocking(P, Poll::offset(2).max_messages(3)).unwrap();
     let sliced = records.batches().next().unwrap().unwrap();
     let verbatim = client.append_blocking(copy, sliced.bytes().to_vec(), Ack::Appended);
@@ -156,11 +158,11 @@ fn a_batch_polled_from_its_middle_can_be_appended_again() {
 
 #[test]
 fn making_a_batch_appendable_does_not_hide_damage() {
-    let mut damaged = with_odd_deltas(numbered(0..2, 10));
+    let mut damaged = with_wrong_offset_deltas(numbered_batch(0..2, 10));
     let appendable = |bytes: &[u8]| {
         UnverifiedBatch::new(bytes).unwrap().verify_layout().unwrap().to_appendable()
     };
-    assert_eq!(appendable(&damaged), numbered(0..2, 10));
+    assert_eq!(appendable(&damaged), numbered_batch(0..2, 10));
     damaged[256 + 48] ^= 1;
     assert_eq!(corelog::format::admit(&appendable(&damaged)).unwrap_err().at, 256);
 }

@@ -8,40 +8,41 @@ use corelog::error::AppendError;
 use corelog::{Ack, Appended, Poll, TopicConfig};
 
 use crate::support::{
-    P, Sent, assert_same, batch, builder, fresh_dir, poll_all, small, small_segments, with_topic,
+    P, SentBatch, assert_same_batches, batch, builder, fresh_dir, open_with_topic, poll_all,
+    small_limits, small_segments,
 };
 
 /// Many appends on their way at a time, without waiting for one: offsets follow the calls.
 #[test]
 fn pipelined_appends_keep_their_order() {
     let dir = fresh_dir("pipelined");
-    let (engine, client) = with_topic(&dir, 2, small_segments());
+    let (engine, client) = open_with_topic(&dir, 2, small_segments());
     let bytes: Vec<_> = (0..1_000).map(|tag| batch(tag, 2, 1_000)).collect();
     let call = |bytes: &bytes::Bytes| client.append(P, bytes.clone(), Ack::Written);
     let calls: Vec<_> = bytes.iter().map(call).collect();
-    let answer = |(bytes, call): (&bytes::Bytes, Call<Appended, AppendError>)| Sent {
+    let await_ack = |(bytes, call): (&bytes::Bytes, Call<Appended, AppendError>)| SentBatch {
         bytes: bytes.clone(),
         appended: call.wait().expect("it fits"),
     };
-    let sent: Vec<_> = bytes.iter().zip(calls).map(answer).collect();
+    let sent: Vec<_> = bytes.iter().zip(calls).map(await_ack).collect();
     for (number, sent) in sent.iter().enumerate() {
         assert_eq!(sent.appended.base_offset, 2 * number as u64);
     }
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
 }
 
 /// With hardly any room the engine answers `Busy` often; a producer keeps its order all the same.
 #[test]
-fn a_producer_keeps_its_order_across_busy() {
+fn a_producer_keeps_its_order_across_busy_errors() {
     let dir = fresh_dir("across_busy");
-    let mut limits = small();
+    let mut limits = small_limits();
     limits.appends_in_flight = 4;
     let engine = builder(&dir, 1).limits(limits).open().expect("a fresh directory opens");
     let client = engine.client();
     crate::support::create_topic(&client, TopicConfig::default());
     let mut producer = client.producer(P);
-    let mut flying: VecDeque<Call<Appended, AppendError>> = VecDeque::new();
+    let mut in_flight: VecDeque<Call<Appended, AppendError>> = VecDeque::new();
     let (mut busy, mut offsets) = (0, Vec::new());
     for tag in 0..500 {
         let mut call = producer.append(batch(tag, 1, 300), Ack::Written);
@@ -49,14 +50,14 @@ fn a_producer_keeps_its_order_across_busy() {
             busy += 1;
             let out_of_turn = producer.append(batch(9_999, 1, 10), Ack::Written);
             assert!(matches!(out_of_turn.refusal(), Some(AppendError::OutOfTurn)));
-            if let Some(oldest) = flying.pop_front() {
+            if let Some(oldest) = in_flight.pop_front() {
                 offsets.push(oldest.wait().expect("it fits").base_offset);
             }
             call = producer.retry().expect("the refused batch is kept");
         }
-        flying.push_back(call);
+        in_flight.push_back(call);
     }
-    offsets.extend(flying.into_iter().map(|call| call.wait().expect("it fits").base_offset));
+    offsets.extend(in_flight.into_iter().map(|call| call.wait().expect("it fits").base_offset));
     assert!(busy > 0, "the limit was never met");
     assert_eq!(offsets, (0..500).collect::<Vec<_>>());
     let stored = poll_all(&client, P, 0, 1 << 20);
@@ -69,32 +70,32 @@ fn a_producer_keeps_its_order_across_busy() {
 /// Sixteen threads append a thousand batches each to one partition, with some on their way at a
 /// time: each offset is given once, and the files hold what was answered, end to end.
 #[test]
-fn sixteen_appenders_get_each_offset_once() {
+fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
     const THREADS: u64 = 16;
     const EACH: u64 = 1_000;
     let dir = fresh_dir("sixteen");
-    let (engine, client) = with_topic(&dir, 2, small_segments());
-    let mut answers: Vec<(u64, u32, u64)> = std::thread::scope(|scope| {
+    let (engine, client) = open_with_topic(&dir, 2, small_segments());
+    let mut acks: Vec<(u64, u32, u64)> = std::thread::scope(|scope| {
         let append_all = |thread: u64, client: corelog::Client| {
-            let mut flying = VecDeque::new();
-            let mut answers = Vec::new();
+            let mut in_flight = VecDeque::new();
+            let mut acks = Vec::new();
             for nth in 0..EACH {
                 let tag = thread * EACH + nth;
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][(tag % 3) as usize];
                 let bytes = batch(tag, 1 + (tag % 4) as u32, 100 + tag as usize % 900);
-                flying.push_back((tag, client.append(P, bytes, ack)));
-                while flying.len() > (tag % 5) as usize {
-                    let (tag, call) = flying.pop_front().expect("there is one");
+                in_flight.push_back((tag, client.append(P, bytes, ack)));
+                while in_flight.len() > (tag % 5) as usize {
+                    let (tag, call) = in_flight.pop_front().expect("there is one");
                     let Appended { base_offset, message_count, .. } = call.wait().expect("it fits");
-                    answers.push((base_offset, message_count, tag));
+                    acks.push((base_offset, message_count, tag));
                 }
             }
-            for (tag, call) in flying {
+            for (tag, call) in in_flight {
                 let Appended { base_offset, message_count, .. } = call.wait().expect("it fits");
-                answers.push((base_offset, message_count, tag));
+                acks.push((base_offset, message_count, tag));
             }
-            assert!(answers.is_sorted(), "thread {thread}: in the order of its calls");
-            answers
+            assert!(acks.is_sorted(), "thread {thread}: in the order of its calls");
+            acks
         };
         let threads: Vec<_> = (0..THREADS)
             .map(|thread| {
@@ -104,20 +105,20 @@ fn sixteen_appenders_get_each_offset_once() {
             .collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("no panic")).collect()
     });
-    answers.sort_unstable();
+    acks.sort_unstable();
     let mut next = 0;
-    for (base_offset, message_count, tag) in &answers {
+    for (base_offset, message_count, tag) in &acks {
         assert_eq!(*base_offset, next, "batch {tag}");
         next += u64::from(*message_count);
     }
-    assert_eq!(answers.len() as u64, THREADS * EACH);
+    assert_eq!(acks.len() as u64, THREADS * EACH);
     assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), next);
     engine.close_blocking().expect("nothing is wrong");
 
     // The files, as the tool that inspects them sees them.
     let dir = crate::support::partition_dir(&dir, P);
-    let mut stored = answers.iter();
-    for log in crate::support::names(&dir, ".log") {
+    let mut stored = acks.iter();
+    for log in crate::support::file_names(&dir, ".log") {
         let bytes = std::fs::read(dir.join(&log)).expect("it can be read");
         let mut end = 0;
         for step in corelog_format::scan(&bytes, 0, corelog_format::Expect::default()) {
@@ -144,7 +145,7 @@ fn sixteen_appenders_get_each_offset_once() {
 #[test]
 fn readers_see_no_gap_while_producers_append() {
     let dir = fresh_dir("no_gap");
-    let (engine, client) = with_topic(&dir, 2, small_segments());
+    let (engine, client) = open_with_topic(&dir, 2, small_segments());
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let producers: Vec<_> = (0..2)

@@ -8,16 +8,16 @@ use corelog::error::{LockError, OpenError};
 use corelog::{Ack, TopicConfig};
 
 use crate::support::{
-    P, batch, builder, child, child_dir, fresh_dir, poll_all, reopened, with_topic,
+    P, batch, builder, child_command, child_dir, fresh_dir, open_with_topic, poll_all, reopen_clean,
 };
 
 /// What the other process appends.
 const BATCHES: u64 = 20;
 
 /// A process that is killed with its handle.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -25,8 +25,8 @@ impl Drop for Killed {
 }
 
 /// In the other process: opens, appends, says so, and stays.
-fn hold(dir: &Path) -> ! {
-    let (_engine, client) = with_topic(dir, 1, TopicConfig::default());
+fn hold_directory(dir: &Path) -> ! {
+    let (_engine, client) = open_with_topic(dir, 1, TopicConfig::default());
     for tag in 0..BATCHES {
         client.append_blocking(P, batch(tag, 1, 5_000), Ack::Written).expect("it fits");
     }
@@ -41,14 +41,15 @@ fn hold(dir: &Path) -> ! {
 #[test]
 fn a_second_process_is_kept_out_until_the_first_is_gone() {
     if let Some(dir) = child_dir() {
-        hold(&dir);
+        hold_directory(&dir);
     }
     let dir = fresh_dir("two_processes");
     let name = "processes::a_second_process_is_kept_out_until_the_first_is_gone";
-    let started = child(name, &[], &dir).stderr(Stdio::piped()).stdout(Stdio::null()).spawn();
-    let mut holder = Killed(started.expect("it can be started"));
-    let said = BufReader::new(holder.0.stderr.take().expect("it is piped"));
-    assert!(said.lines().map_while(Result::ok).any(|line| line == "holding"), "it holds");
+    let started =
+        child_command(name, &[], &dir).stderr(Stdio::piped()).stdout(Stdio::null()).spawn();
+    let mut holder = KillOnDrop(started.expect("it can be started"));
+    let child_stderr = BufReader::new(holder.0.stderr.take().expect("it is piped"));
+    assert!(child_stderr.lines().map_while(Result::ok).any(|line| line == "holding"), "it holds");
     let other = holder.0.id();
     let error = builder(&dir, 1).open().map(drop).expect_err("another process has it");
     assert!(
@@ -67,13 +68,13 @@ fn a_second_process_is_kept_out_until_the_first_is_gone() {
 /// A program that the host starts gets none of the engine's descriptors, and keeps nobody out when
 /// the engine is closed.
 #[test]
-fn a_program_that_was_started_inherits_nothing() {
+fn a_child_process_inherits_no_engine_descriptors() {
     let dir = fresh_dir("inherited");
-    let (engine, client) = with_topic(&dir, 2, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 2, TopicConfig::default());
     client.append_blocking(P, batch(1, 1, 5_000), Ack::Written).expect("it fits");
     let mut command = Command::new("sh");
     command.args(["-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut program = Killed(command.spawn().expect("it can be started"));
+    let mut program = KillOnDrop(command.spawn().expect("it can be started"));
     // `spawn` may return before the kernel has closed the close-on-exec descriptors.
     let output = BufReader::new(program.0.stdout.take().expect("it is piped"));
     output.lines().next().expect("it runs").expect("it can be read");
@@ -84,6 +85,6 @@ fn a_program_that_was_started_inherits_nothing() {
         .collect();
     assert!(ours.is_empty(), "{ours:?}");
     engine.close_blocking().expect("nothing is wrong");
-    reopened(&dir, 1).0.close_blocking().expect("nothing is wrong");
+    reopen_clean(&dir, 1).0.close_blocking().expect("nothing is wrong");
     drop(program);
 }

@@ -4,10 +4,10 @@ use corelog::error::{AppendError, CatalogItem, ChangeError, FormatError, PollErr
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 use corelog_format::checksum::xxh3;
 
-use crate::support::{P, batch, fresh_dir, poll_all, with_topic};
+use crate::support::{P, batch, fresh_dir, open_with_topic, poll_all};
 
 /// Recomputes a batch's checksums, so that what is behind them is reached.
-fn reseal(bytes: &mut [u8]) {
+fn recompute_checksums(bytes: &mut [u8]) {
     let mut covered = [&bytes[..40], &bytes[48..52]].concat();
     let mut at = 256;
     while at + 48 <= bytes.len() {
@@ -25,10 +25,10 @@ fn reseal(bytes: &mut [u8]) {
     bytes[40..48].copy_from_slice(&sum);
 }
 
-type Break = fn(&mut Vec<u8>);
+type Corruption = fn(&mut Vec<u8>);
 
 /// What is broken, how, and the field and byte that the refusal names.
-const BROKEN: [(&str, Break, &str, u64); 16] = [
+const MALFORMED_BATCHES: [(&str, Corruption, &str, u64); 16] = [
     ("nothing at all", |b| b.clear(), "batch_header", 0),
     ("half a header", |b| b.truncate(100), "batch_header", 0),
     ("a header without its frames", |b| b.truncate(256), "batch_length", 32),
@@ -58,15 +58,15 @@ const BROKEN: [(&str, Break, &str, u64); 16] = [
 ];
 
 #[test]
-fn broken_batches_are_refused_by_field_and_byte() {
+fn a_malformed_batch_is_refused_with_its_field_and_byte_position() {
     let dir = fresh_dir("broken_batches");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let mut wrong = Vec::new();
-    for (what, broken, field, at) in BROKEN {
+    for (what, broken, field, at) in MALFORMED_BATCHES {
         let mut bytes = batch(1, 3, 50).to_vec();
         broken(&mut bytes);
         if !field.ends_with("checksum") && bytes.len() > 256 {
-            reseal(&mut bytes);
+            recompute_checksums(&mut bytes);
         }
         match client.append_blocking(P, bytes, Ack::Written) {
             Err(AppendError::Refused(FormatError { at: found, field: named, .. }))
@@ -82,9 +82,9 @@ fn broken_batches_are_refused_by_field_and_byte() {
 }
 
 #[test]
-fn a_batch_over_64_mib_is_refused_before_its_bytes_are_walked() {
+fn a_batch_over_64_mib_is_refused_before_its_frames_are_parsed() {
     let dir = fresh_dir("oversize");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let mut bytes = vec![0; (64 << 20) + 1];
     let length = bytes.len() as u64;
     bytes[32..40].copy_from_slice(&length.to_le_bytes());
@@ -97,9 +97,10 @@ fn a_batch_over_64_mib_is_refused_before_its_bytes_are_walked() {
 }
 
 #[test]
-fn unknown_places_are_named() {
+fn errors_for_unknown_partitions_name_the_partition() {
     let dir = fresh_dir("unknown_places");
-    let (engine, client) = with_topic(&dir, 2, TopicConfig { partitions: 2, ..Default::default() });
+    let (engine, client) =
+        open_with_topic(&dir, 2, TopicConfig { partitions: 2, ..Default::default() });
     for unknown in [
         PartitionId::new(0, 0, 2),
         PartitionId::new(0, 1, 0),
@@ -119,9 +120,9 @@ fn unknown_places_are_named() {
 }
 
 #[test]
-fn topics_that_cannot_be_are_refused_and_leave_nothing() {
+fn invalid_topics_are_refused_and_create_no_directory() {
     let dir = fresh_dir("impossible_topics");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let config = TopicConfig::default;
     let catalog = client.catalog();
     let impossible = [
@@ -143,7 +144,7 @@ fn topics_that_cannot_be_are_refused_and_leave_nothing() {
     let error = catalog.create_topic(1, "t", config()).wait().unwrap_err();
     assert!(matches!(error, ChangeError::Unknown { what: CatalogItem::Stream, .. }), "{error}");
     engine.close_blocking().expect("nothing is wrong");
-    let topics = crate::support::names(&dir.join("streams/0/topics"), "");
+    let topics = crate::support::file_names(&dir.join("streams/0/topics"), "");
     assert_eq!(topics, ["0"]);
-    assert_eq!(crate::support::names(&dir.join("streams"), ""), ["0"]);
+    assert_eq!(crate::support::file_names(&dir.join("streams"), ""), ["0"]);
 }

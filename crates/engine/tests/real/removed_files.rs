@@ -10,25 +10,29 @@ use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::ledger::{Ledger, crash_image, journaled, journals, open, open_with, part, parts};
+use crate::ledger::{
+    Ledger, crash_image, first_partitions, journal_total, journaled_builder, nth_partition, open,
+    open_with_partitions,
+};
 use crate::support::{
-    P, Sent, assert_same, batch, builder, create_topic, fresh_dir, in_child, names, partition_dir,
-    poll_all, reopened, small, small_segments, with_topic,
+    P, SentBatch, assert_same_batches, batch, builder, create_topic, file_names, fresh_dir,
+    open_with_topic, partition_dir, poll_all, reopen_clean, rerun_in_child, small_limits,
+    small_segments,
 };
 
-fn append(client: &Client, id: PartitionId, tag: u64) -> Sent {
+fn append(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
     let bytes = batch(tag, 1, 60_000);
     let appended = client.append_blocking(id, bytes.clone(), Ack::Durable).expect("it fits");
-    Sent { bytes, appended }
+    SentBatch { bytes, appended }
 }
 
 /// The files of one segment, and of its index, are removed while the engine has some of them open
 /// and some not: no panic, and no end of anything but the polls that need them.
 #[test]
-fn a_segment_removed_under_the_engine_is_an_error_and_no_more() {
+fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let dir = fresh_dir("removed_under_it");
     // Few handles and hardly a cache: what is polled is opened and read.
-    let mut limits = small();
+    let mut limits = small_limits();
     (limits.open_files, limits.cache_bytes) = (1, 1 << 20);
     let open = || builder(&dir, 1).limits(limits.clone()).open().expect("it opens");
     let engine = open();
@@ -37,10 +41,10 @@ fn a_segment_removed_under_the_engine_is_an_error_and_no_more() {
     let neighbour = PartitionId { partition: 1, ..P };
     let mut sent: Vec<_> = (0..100).map(|tag| append(&client, P, tag)).collect();
     let beside: Vec<_> = (0..40).map(|tag| append(&client, neighbour, tag)).collect();
-    let files = names(&partition_dir(&dir, P), ".log");
+    let files = file_names(&partition_dir(&dir, P), ".log");
     assert!(files.len() >= 5);
     let first_of = |file: &str| file[..20].parse::<u64>().expect("twenty digits");
-    let (gone, behind) = (first_of(&files[1]), first_of(&files[2]));
+    let (gone, resume_at) = (first_of(&files[1]), first_of(&files[2]));
     for ending in ["log", "index"] {
         let file = partition_dir(&dir, P).join(&files[1]).with_extension(ending);
         fs::remove_file(file).expect("it is there");
@@ -55,18 +59,18 @@ fn a_segment_removed_under_the_engine_is_an_error_and_no_more() {
                 served += 1;
             }
             Err(PollError::Storage(error)) => {
-                assert!((gone..behind).contains(&offset), "{offset}: {error}");
+                assert!((gone..resume_at).contains(&offset), "{offset}: {error}");
                 assert!(error.to_string().contains(&files[1]), "{error}");
                 refused += 1;
             }
             Err(error) => panic!("{error}"),
         }
     }
-    let missing = behind - gone;
+    let missing = resume_at - gone;
     // A handle that is still open serves its file once.
     assert!(refused >= missing && served >= 2 * (100 - missing), "{served} and {refused}");
     sent.extend((100..140).map(|tag| append(&client, P, tag)));
-    assert_same(neighbour, &beside, &poll_all(&client, neighbour, 0, 1 << 20));
+    assert_same_batches(neighbour, &beside, &poll_all(&client, neighbour, 0, 1 << 20));
     client.delete_segments(P, 1).wait().expect("the oldest one is there");
     let closed = engine.close_blocking();
     closed.expect("a sealed segment is not needed to close");
@@ -78,14 +82,14 @@ fn a_segment_removed_under_the_engine_is_an_error_and_no_more() {
     let PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }) = error else {
         panic!("{error}")
     };
-    assert_eq!(resume_offset, Some(behind));
-    assert_same(P, &sent[behind as usize..], &poll_all(&client, P, behind, 1 << 20));
+    assert_eq!(resume_offset, Some(resume_at));
+    assert_same_batches(P, &sent[resume_at as usize..], &poll_all(&client, P, resume_at, 1 << 20));
     // And retention passes over it.
     client.delete_segments(P, 2).wait().expect("nothing is wrong");
     let first = client.poll_blocking(P, Poll::first()).expect("it is served").first_offset();
-    assert!(first >= Some(behind), "{first:?}");
+    assert!(first >= Some(resume_at), "{first:?}");
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopened(&dir, 1);
+    let (engine, client) = reopen_clean(&dir, 1);
     assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), 140);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -93,7 +97,7 @@ fn a_segment_removed_under_the_engine_is_an_error_and_no_more() {
 /// A partition whose directory is beyond repair is told with the reason; it is purged or deleted
 /// like any other, and what takes its place works.
 #[test]
-fn a_partition_beyond_repair_is_told_deleted_and_made_again() {
+fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
     for how in ["purge", "delete"] {
         let dir = fresh_dir(&format!("beyond_repair_{how}"));
         let engine = builder(&dir, 1).open().expect("a fresh directory opens");
@@ -120,7 +124,7 @@ fn a_partition_beyond_repair_is_told_deleted_and_made_again() {
         let refused = client.append_blocking(P, batch(1, 1, 10), Ack::Written);
         assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
         assert_eq!(client.catalog().partition(0, 0, 0), Some(P), "the catalog still has it");
-        assert_same(whole, &sent, &poll_all(&client, whole, 0, 1 << 20));
+        assert_same_batches(whole, &sent, &poll_all(&client, whole, 0, 1 << 20));
 
         match how {
             "purge" => client.catalog().purge_topic(0, 0).wait().map(drop),
@@ -133,9 +137,9 @@ fn a_partition_beyond_repair_is_told_deleted_and_made_again() {
         let mut sent = vec![append(&client, P, 3)];
         assert_eq!(sent[0].appended.base_offset, 0);
         engine.close_blocking().expect("nothing is wrong");
-        let (engine, client) = reopened(&dir, 1);
+        let (engine, client) = reopen_clean(&dir, 1);
         sent.push(append(&client, P, 4));
-        assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -144,12 +148,12 @@ fn a_partition_beyond_repair_is_told_deleted_and_made_again() {
 #[test]
 fn a_lookup_by_time_reports_the_first_of_two_emptied_segments() {
     let dir = fresh_dir("emptied_segments");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let sent = Vec::from_iter((0..60).map(|tag| append(&client, P, tag)));
     engine.close_blocking().unwrap();
     let files = partition_dir(&dir, P);
     fs::remove_file(files.join("manifest")).unwrap();
-    names(&files, ".log")[..2].iter().for_each(|log| fs::write(files.join(log), []).unwrap());
+    file_names(&files, ".log")[..2].iter().for_each(|log| fs::write(files.join(log), []).unwrap());
     let engine = builder(&dir, 1).open().unwrap();
     let poll = Poll::timestamp(sent[0].appended.base_timestamp);
     let error = engine.client().poll_blocking(P, poll).map(drop).unwrap_err();
@@ -158,14 +162,14 @@ fn a_lookup_by_time_reports_the_first_of_two_emptied_segments() {
     assert!(is_first, "{error}");
 }
 
-const REMEDY: &str = "move the original back";
+const REMEDY_TEXT: &str = "move the original back";
 
 fn first_segment(dir: &Path, id: PartitionId) -> PathBuf {
     partition_dir(dir, id).join(format!("{:020}.log", 0))
 }
 
 /// Waits until exactly the `expected` partitions of a single shard report removed files.
-fn await_removed(client: &Client, expected: &[PartitionId]) {
+fn until_removal_reported(client: &Client, expected: &[PartitionId]) {
     let removed = || {
         let all = client.stats_blocking().unwrap().shards.remove(0).partitions.into_iter();
         Vec::from_iter(all.filter(|it| it.1.condition == Condition::FilesRemoved).map(|it| it.0))
@@ -175,7 +179,7 @@ fn await_removed(client: &Client, expected: &[PartitionId]) {
 
 fn assert_refused<T>(result: Result<T, impl ToString>) {
     let error = result.err().expect("it is refused").to_string();
-    assert!(error.contains(REMEDY), "{error}");
+    assert!(error.contains(REMEDY_TEXT), "{error}");
 }
 
 /// Replaces a file with a copy, which may get the same inode number if the file is closed.
@@ -193,54 +197,54 @@ fn replace_with_copy(path: &Path) {
 #[test]
 fn only_partitions_whose_active_segment_is_gone_refuse_appends() {
     let dir = fresh_dir("active_removed").join("data");
-    let (_engine, client) = open_with(builder(&dir, 1), 4);
-    Ledger::default().append(&client, &parts(4), 1, 100);
-    fs::remove_file(first_segment(&dir, part(0))).unwrap();
-    replace_with_copy(&first_segment(&dir, part(1)));
-    fs::rename(partition_dir(&dir, part(2)), dir.with_file_name("away")).unwrap();
-    await_removed(&client, &parts(3));
-    for id in parts(3) {
+    let (_engine, client) = open_with_partitions(builder(&dir, 1), 4);
+    Ledger::default().append(&client, &first_partitions(4), 1, 100);
+    fs::remove_file(first_segment(&dir, nth_partition(0))).unwrap();
+    replace_with_copy(&first_segment(&dir, nth_partition(1)));
+    fs::rename(partition_dir(&dir, nth_partition(2)), dir.with_file_name("away")).unwrap();
+    until_removal_reported(&client, &first_partitions(3));
+    for id in first_partitions(3) {
         assert_refused(client.append_blocking(id, batch(0, 1, 1), Ack::Appended));
     }
     assert_refused(client.backup(dir.with_file_name("backup")).wait());
-    append(&client, part(3), 0);
+    append(&client, nth_partition(3), 0);
     client.catalog().purge_topic(0, 0).wait().unwrap();
-    Ledger::default().append(&client, &parts(4), 1, 100);
+    Ledger::default().append(&client, &first_partitions(4), 1, 100);
 }
 
 #[test]
 fn a_data_directory_that_is_moved_back_loses_nothing() {
     let dir = fresh_dir("data_moved").join("data");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let mut sent = Vec::from_iter((0..20).map(|tag| append(&client, P, tag)));
     fs::rename(&dir, dir.with_file_name("away")).unwrap();
-    await_removed(&client, &[P]);
+    until_removal_reported(&client, &[P]);
     assert_refused(client.delete_segments(P, 1).wait());
     fs::rename(dir.with_file_name("away"), &dir).unwrap();
-    await_removed(&client, &[]);
+    until_removal_reported(&client, &[]);
     sent.extend((20..40).map(|tag| append(&client, P, tag)));
     engine.close_blocking().unwrap();
-    let (_engine, client) = reopened(&dir, 1);
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    let (_engine, client) = reopen_clean(&dir, 1);
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
 }
 
 #[test]
 fn a_roll_does_not_hide_the_removal_of_the_active_segment() {
     let dir = fresh_dir("removed_before_roll");
-    let (_engine, client) = with_topic(&dir, 1, small_segments());
+    let (_engine, client) = open_with_topic(&dir, 1, small_segments());
     fs::remove_file(first_segment(&dir, P)).unwrap();
     let send = |tag| client.append_blocking(P, batch(tag, 1, 600_000), Ack::Written).map(drop);
     assert_refused((0..3).try_for_each(send));
-    assert!(names(&partition_dir(&dir, P), ".log").is_empty());
+    assert!(file_names(&partition_dir(&dir, P), ".log").is_empty());
 }
 
 #[test]
-fn a_parked_partition_does_not_append_to_a_replaced_segment() {
+fn an_idle_partition_does_not_append_to_a_replaced_segment() {
     let dir = fresh_dir("replaced_while_parked");
-    let limits = Limits { active_files: 1, ..small() };
-    let (_engine, client) = open_with(builder(&dir, 1).limits(limits), 2);
+    let limits = Limits { active_files: 1, ..small_limits() };
+    let (_engine, client) = open_with_partitions(builder(&dir, 1).limits(limits), 2);
     append(&client, P, 0);
-    append(&client, part(1), 0);
+    append(&client, nth_partition(1), 0);
     let is_unlocked = || fs::File::open(first_segment(&dir, P)).unwrap().try_lock().is_ok();
     until("a parked segment", is_unlocked, |it| *it);
     replace_with_copy(&first_segment(&dir, P));
@@ -250,24 +254,25 @@ fn a_parked_partition_does_not_append_to_a_replaced_segment() {
 #[test]
 fn the_batches_of_a_removed_journal_are_drained() {
     let (dir, mut ledger) = (fresh_dir("journal_removed").join("data"), Ledger::default());
-    let (_engine, client) = open_with(journaled(&dir, 1), 2);
-    ledger.append(&client, &parts(2), 3, 100);
+    let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
+    ledger.append(&client, &first_partitions(2), 3, 100);
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
-    await_removed(&client, &parts(2));
+    until_removal_reported(&client, &first_partitions(2));
     assert_refused(client.append_blocking(P, batch(0, 1, 1), Ack::Durable));
-    until("a drain", || journals(&client, |stats| stats.backlog_bytes), |bytes| *bytes == 0);
-    let (_engine, client) = open(journaled(&crash_image(&client, &dir, "crashed"), 1));
-    ledger.check(&client);
+    until("a drain", || journal_total(&client, |stats| stats.backlog_bytes), |bytes| *bytes == 0);
+    let (_engine, client) = open(journaled_builder(&crash_image(&client, &dir, "crashed"), 1));
+    ledger.assert_stored(&client);
 }
 
 #[test]
-fn a_reopening_does_not_replace_a_removed_log_with_an_empty_one() {
-    let name = "removed_files::a_reopening_does_not_replace_a_removed_log_with_an_empty_one";
-    let Some(dir) = in_child(name, &["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"]) else {
+fn reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one() {
+    let name =
+        "removed_files::reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one";
+    let Some(dir) = rerun_in_child(name, &["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"]) else {
         return;
     };
     let (data, away) = (dir.join("data"), dir.join("away"));
-    let (_engine, client) = with_topic(&data, 1, TopicConfig::default());
+    let (_engine, client) = open_with_topic(&data, 1, TopicConfig::default());
     let sent = [append(&client, P, 0)];
     // A write beyond the limit on file sizes poisons the partition. The catalog must be idle by then.
     client.catalog().create_stream("barrier").wait().unwrap();
@@ -283,5 +288,5 @@ fn a_reopening_does_not_replace_a_removed_log_with_an_empty_one() {
     client.reopen_partition_blocking(P).unwrap();
     // The append that failed may have been stored too.
     assert!(append(&client, P, 2).appended.base_offset > 0);
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20)[..1]);
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20)[..1]);
 }

@@ -16,10 +16,10 @@ use corelog_storage::{RepairSource, SourceError};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, batch, fresh_dir, partition_dir, poll_all, reopened, small_segments, with_topic,
+    P, batch, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean, small_segments,
 };
 
-fn fill(client: &Client) -> Vec<Vec<u8>> {
+fn append_and_read_back(client: &Client) -> Vec<Vec<u8>> {
     for tag in 0..30 {
         client.append_blocking(P, batch(tag, 1, 300_000), Ack::Written).unwrap();
     }
@@ -27,15 +27,15 @@ fn fill(client: &Client) -> Vec<Vec<u8>> {
 }
 
 #[track_caller]
-fn status_when(client: &Client, is_reached: impl Fn(&ScrubStatus) -> bool) -> ScrubStatus {
+fn until_scrub_status(client: &Client, is_reached: impl Fn(&ScrubStatus) -> bool) -> ScrubStatus {
     until("the scrubber's progress", || client.stats_blocking().unwrap().scrub.unwrap(), is_reached)
 }
 
 #[test]
 fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
     let dirs = ["repair-a", "repair-b"].map(fresh_dir);
-    let engines = dirs.each_ref().map(|dir| with_topic(dir, 1, small_segments()));
-    let stored = fill(&engines[0].1);
+    let engines = dirs.each_ref().map(|dir| open_with_topic(dir, 1, small_segments()));
+    let stored = append_and_read_back(&engines[0].1);
     for batch in &stored {
         engines[1].1.log(P).append_stamped(batch.clone(), Ack::Written).wait().unwrap();
     }
@@ -51,7 +51,7 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
             .write_all_at(b"damage", at)
             .unwrap();
     }
-    let engines = dirs.each_ref().map(|dir| reopened(dir, 1));
+    let engines = dirs.each_ref().map(|dir| reopen_clean(dir, 1));
     for (copy, (_, client)) in engines.iter().enumerate() {
         let other = Arc::new(engines[1 - copy].1.log(P));
         client.log(P).set_repair_source(Some(other)).wait().unwrap();
@@ -69,31 +69,31 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
 #[test]
 fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
     let dir = fresh_dir("scrub-resumes");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
-    let bytes = fill(&client).concat().len() as u64;
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
+    let bytes = append_and_read_back(&client).concat().len() as u64;
     assert_eq!(client.stats_blocking().unwrap().scrub, None);
     let mut options = ScrubOptions::default();
     (options.every, options.bytes_per_second) = (Some(Duration::from_millis(1)), 1 << 20);
     let scrubber = Scrubber::start(&client, options).unwrap();
     assert!(Scrubber::start(&client, options).is_err());
-    let before = status_when(&client, |status| status.total.bytes > 0).total.bytes;
+    let before = until_scrub_status(&client, |status| status.total.bytes > 0).total.bytes;
     drop((scrubber, engine));
 
-    let (_engine, client) = reopened(&dir, 1);
+    let (_engine, client) = reopen_clean(&dir, 1);
     let scrubber = Scrubber::start(&client, ScrubOptions::default()).unwrap();
-    let after = status_when(&client, |status| status.completed_us > 0).total.bytes;
+    let after = until_scrub_status(&client, |status| status.completed_us > 0).total.bytes;
     assert!(after > 0 && before + after <= bytes, "{before} and {after} of {bytes}");
     assert_eq!(scrubber.scrub_now().unwrap().bytes, bytes);
 }
 
 /// A source that reports each read, and blocks it until the catalog differs from `before`.
-struct AwaitsDeletion {
+struct BlockingRepairSource {
     reads: mpsc::Sender<()>,
     catalog: Catalog,
     before: Vec<u8>,
 }
 
-impl RepairSource for AwaitsDeletion {
+impl RepairSource for BlockingRepairSource {
     fn read(&self, _: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
         let _ = self.reads.send(());
         until("the deletion", || self.catalog.export(), |it| *it != self.before);
@@ -105,13 +105,13 @@ impl RepairSource for AwaitsDeletion {
 fn a_topic_that_is_deleted_or_purged_during_a_check_has_no_findings() {
     for (purges, scrubs) in [(true, false), (true, true), (false, false), (false, true)] {
         let dir = fresh_dir(&format!("check-deleted-{purges}-{scrubs}"));
-        let (_engine, client) = with_topic(&dir, 1, small_segments());
+        let (_engine, client) = open_with_topic(&dir, 1, small_segments());
         client.append_blocking(P, batch(0, 1, 300_000), Ack::Durable).unwrap();
         let path = partition_dir(&dir, P).join(segment_file_name(0));
         File::options().write(true).open(path).unwrap().write_all_at(b"damage", 1_000).unwrap();
         let ((reads, read), catalog) = (mpsc::channel(), client.catalog());
         let before = catalog.export();
-        let source = AwaitsDeletion { reads, catalog: client.catalog(), before };
+        let source = BlockingRepairSource { reads, catalog: client.catalog(), before };
         client.log(P).set_repair_source(Some(Arc::new(source))).wait().unwrap();
         let deletion = thread::spawn(move || {
             read.recv().unwrap();

@@ -15,37 +15,37 @@ use crate::support::*;
 mod mirror;
 
 /// The batch of one message that leader `term` has at `offset`. Four fill a segment.
-pub(crate) fn stamped(term: u64, offset: u64) -> Vec<u8> {
+pub(crate) fn stamped_batch(term: u64, offset: u64) -> Vec<u8> {
     let mut bytes = batch(term << 32 | offset, 1, 300_000).to_vec();
     stamp(&mut bytes, P, offset, 1_000 * (offset + 1) - term).unwrap();
     bytes
 }
 
 /// A replica with the batches of term 0 up to `end`.
-pub(crate) fn replica(dir: &Path, end: u64) -> (Engine, Client) {
+pub(crate) fn open_replica(dir: &Path, end: u64) -> (Engine, Client) {
     let engine = builder(dir, 1).replica(true).open().unwrap();
     let client = engine.client();
     create_topic(&client, small_segments());
     for offset in 0..end {
-        client.log(P).append_stamped(stamped(0, offset), Ack::Durable).wait().unwrap();
+        client.log(P).append_stamped(stamped_batch(0, offset), Ack::Durable).wait().unwrap();
     }
     (engine, client)
 }
 
 /// The names and bytes of the segments of partition `P`.
-pub(crate) fn segments(dir: &Path) -> Vec<(String, Vec<u8>)> {
+pub(crate) fn segment_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let dir = partition_dir(dir, P);
     let read = |name: String| (name.clone(), fs::read(dir.join(name)).unwrap());
-    names(&dir, ".log").into_iter().map(read).collect()
+    file_names(&dir, ".log").into_iter().map(read).collect()
 }
 
 #[test]
 fn the_mirror_example_makes_equal_files_and_follows_retention() {
     let (source, copy) = (fresh_dir("mirror_source"), fresh_dir("mirror_copy"));
     assert_eq!(mirror::run(&source, &copy).unwrap(), 100);
-    assert_eq!(segments(&copy).len(), 2);
-    assert!(segments(&source) == segments(&copy));
-    let (engine, client) = reopened(&source, 1);
+    assert_eq!(segment_files(&copy).len(), 2);
+    assert!(segment_files(&source) == segment_files(&copy));
+    let (engine, client) = reopen_clean(&source, 1);
     for tag in 0..12 {
         client.append_blocking(P, batch(tag, 1, 300_000), Ack::Written).unwrap();
     }
@@ -53,18 +53,18 @@ fn the_mirror_example_makes_equal_files_and_follows_retention() {
     assert!((101..=110).contains(&start), "{start}");
     engine.close_blocking().unwrap();
     assert_eq!(mirror::run(&source, &copy).unwrap(), 212);
-    assert!(segments(&source) == segments(&copy));
+    assert!(segment_files(&source) == segment_files(&copy));
 }
 
 #[test]
 fn requests_keep_their_order_across_a_truncation() {
-    let (_engine, client) = replica(&fresh_dir("truncation_order"), 6);
+    let (_engine, client) = open_replica(&fresh_dir("truncation_order"), 6);
     let log = client.log(P);
     log.set_visible(2).wait().unwrap();
     let tailing = client.poll(P, Poll::offset(2).max_wait(Duration::from_secs(60)));
-    let before = log.append_stamped(stamped(0, 6), Ack::Durable);
+    let before = log.append_stamped(stamped_batch(0, 6), Ack::Durable);
     let (refused, truncated) = (log.truncate_to(1), log.truncate_to(2));
-    let after = log.append_stamped(stamped(1, 2), Ack::Durable);
+    let after = log.append_stamped(stamped_batch(1, 2), Ack::Durable);
     let shown = log.set_visible(3);
     assert_eq!(before.wait().unwrap().base_offset, 6);
     let refused = refused.wait().unwrap_err();
@@ -74,13 +74,16 @@ fn requests_keep_their_order_across_a_truncation() {
     assert_eq!(after.wait().unwrap().base_offset, 2);
     shown.wait().unwrap();
     // It ends empty or continues in the new log, and never fails.
-    assert!(batches(&tailing.wait().unwrap()).iter().all(|batch| *batch == stamped(1, 2)));
-    assert!(poll_all(&client, P, 0, 1) == [stamped(0, 0), stamped(0, 1), stamped(1, 2)]);
+    assert!(batches(&tailing.wait().unwrap()).iter().all(|batch| *batch == stamped_batch(1, 2)));
+    assert!(
+        poll_all(&client, P, 0, 1)
+            == [stamped_batch(0, 0), stamped_batch(0, 1), stamped_batch(1, 2)]
+    );
 }
 
 #[test]
 fn an_ordinary_engine_never_replaces_its_messages() {
-    let (_engine, client) = with_topic(&fresh_dir("ordinary_cut"), 1, small_segments());
+    let (_engine, client) = open_with_topic(&fresh_dir("ordinary_cut"), 1, small_segments());
     for tag in 0..2 {
         client.append_blocking(P, batch(tag, 1, 10), Ack::Written).unwrap();
     }

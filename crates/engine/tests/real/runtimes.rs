@@ -3,15 +3,17 @@
 use corelog::machine::Runtime;
 use corelog::{Ack, PartitionId, TopicConfig};
 
-use crate::support::{Sent, assert_same, batch, builder, create_topic, fresh_dir, poll_all};
+use crate::support::{
+    SentBatch, assert_same_batches, batch, builder, create_topic, fresh_dir, poll_all,
+};
 
 /// What one has written the other serves, byte for byte, appends to and closes, and the other way
 /// round; and each says which it is.
 #[test]
-fn both_open_the_same_directory_one_after_the_other() {
+fn all_runtimes_can_open_the_same_directory_in_turn() {
     let dir = fresh_dir("both_runtimes");
     let ids: Vec<_> = (0..4).map(|partition| PartitionId::new(0, 0, partition)).collect();
-    let mut sent: Vec<Vec<Sent>> = vec![Vec::new(); ids.len()];
+    let mut sent: Vec<Vec<SentBatch>> = vec![Vec::new(); ids.len()];
     let turns = [Runtime::Glommio, Runtime::Ring, Runtime::Glommio, Runtime::Epoll, Runtime::Ring];
     for (turn, runtime) in (0..).zip(turns) {
         let engine = builder(&dir, 2).runtime(runtime).open().expect("whoever had it closed it");
@@ -29,17 +31,17 @@ fn both_open_the_same_directory_one_after_the_other() {
             create_topic(&client, config);
         }
         for (id, sent) in ids.iter().zip(&mut sent) {
-            assert_same(*id, sent, &poll_all(&client, *id, 0, 300_000));
+            assert_same_batches(*id, sent, &poll_all(&client, *id, 0, 300_000));
             for number in 0..30 {
                 // From less than a block to many.
                 let bytes =
                     batch(turn * 1_000 + number, 1 + number as u32 % 5, 100 << (number % 9));
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][number as usize % 3];
                 let appended = client.append_blocking(*id, bytes.clone(), ack).expect("it fits");
-                sent.push(Sent { bytes, appended });
+                sent.push(SentBatch { bytes, appended });
             }
             // Out of the tail's memory, and of files.
-            assert_same(*id, sent, &poll_all(&client, *id, 0, 300_000));
+            assert_same_batches(*id, sent, &poll_all(&client, *id, 0, 300_000));
         }
         engine.close_blocking().expect("nothing is wrong");
     }

@@ -7,7 +7,7 @@ use corelog::error::{AppendError, RunError};
 use corelog::{Ack, Engine, Limits, PartitionId, TopicConfig};
 use futures_lite::future::{block_on, poll_once, zip};
 
-use crate::support::{P, batch, builder, create_topic, fresh_dir, small, small_segments};
+use crate::support::{P, batch, builder, create_topic, fresh_dir, small_limits, small_segments};
 
 fn open(name: &str, limits: Limits) -> Engine {
     let engine = builder(&fresh_dir(name), 2).limits(limits).open().unwrap();
@@ -18,9 +18,9 @@ fn open(name: &str, limits: Limits) -> Engine {
 #[test]
 fn sends_keep_their_order_at_every_limit() {
     for (name, limits) in [
-        ("send_mailbox", Limits { mailbox_requests: 1, ..small() }),
-        ("send_shard", Limits { appends_in_flight: 1, ..small() }),
-        ("send_client", Limits { client_requests_in_flight: 1, ..small() }),
+        ("send_mailbox", Limits { mailbox_requests: 1, ..small_limits() }),
+        ("send_shard", Limits { appends_in_flight: 1, ..small_limits() }),
+        ("send_client", Limits { client_requests_in_flight: 1, ..small_limits() }),
     ] {
         let engine = open(name, limits);
         let clients = [engine.client(), engine.client()];
@@ -40,8 +40,8 @@ fn sends_keep_their_order_at_every_limit() {
 }
 
 #[test]
-fn waiting_sends_take_turns_and_a_dropped_one_stores_nothing() {
-    let engine = open("send_turns", Limits { appends_in_flight: 1, ..small() });
+fn waiting_sends_proceed_in_order_and_a_dropped_one_stores_nothing() {
+    let engine = open("send_turns", Limits { appends_in_flight: 1, ..small_limits() });
     let offsets = engine.run_on_shard(P.owner(2), |shard| async move {
         let send = || Box::pin(async { shard.send(P, batch(0, 1, 9), Ack::Written).await?.await });
         let [mut first, mut dropped, mut second, third] = [(); 4].map(|()| send());
@@ -58,7 +58,7 @@ fn waiting_sends_take_turns_and_a_dropped_one_stores_nothing() {
 
 #[test]
 fn an_unpolled_send_does_not_block_another_client() {
-    let engine = open("send_parked", Limits { appends_in_flight: 1, ..small() });
+    let engine = open("send_parked", Limits { appends_in_flight: 1, ..small_limits() });
     let [mut producer, mut other] = [(); 2].map(|()| engine.client().producer(P));
     let mut parked =
         Box::pin(async move { producer.send(batch(0, 1, 9), Ack::Written).await?.await });
@@ -77,7 +77,7 @@ fn an_unpolled_send_does_not_block_another_client() {
 
 #[test]
 fn a_send_fails_for_an_invalid_batch_and_when_the_engine_closes() {
-    let engine = open("send_closed", Limits { appends_in_flight: 1, ..small() });
+    let engine = open("send_closed", Limits { appends_in_flight: 1, ..small_limits() });
     let mut producer = engine.client().producer(P);
     assert!(matches!(
         producer.send_blocking(vec![1; 9], Ack::Written),
@@ -97,8 +97,8 @@ fn a_send_fails_for_an_invalid_batch_and_when_the_engine_closes() {
 }
 
 #[test]
-fn a_joinable_task_gives_its_value_or_its_panic() {
-    let engine = open("joinable", small());
+fn a_joinable_task_returns_its_value_or_its_panic() {
+    let engine = open("joinable", small_limits());
     let results = engine.run_on_shard(0, |shard| async move {
         let panicked = shard.spawn_joinable(async { None::<u8>.into_iter().max().unwrap() });
         let local = shard.spawn_joinable(async { Rc::new(7) });

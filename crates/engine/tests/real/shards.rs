@@ -7,14 +7,14 @@ use corelog::{Ack, Client, PartitionId, TopicConfig};
 
 use crate::chosen;
 use crate::support::{
-    P, Sent, assert_same, batch, builder, fresh_dir, names, partition_dir, poll_all, reopened,
-    small, small_segments, with_topic,
+    P, SentBatch, assert_same_batches, batch, builder, file_names, fresh_dir, open_with_topic,
+    partition_dir, poll_all, reopen_clean, small_limits, small_segments,
 };
 
-type All = HashMap<PartitionId, Vec<Sent>>;
+type SentByPartition = HashMap<PartitionId, Vec<SentBatch>>;
 
 /// Three rounds of appends to every partition, several on their way at a time.
-fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut All) {
+fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut SentByPartition) {
     for round in 0..3 {
         let calls: Vec<_> = ids
             .iter()
@@ -26,14 +26,14 @@ fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut All) {
             .collect();
         for (id, bytes, call) in calls {
             let appended = call.wait().expect("it fits");
-            all.entry(id).or_default().push(Sent { bytes, appended });
+            all.entry(id).or_default().push(SentBatch { bytes, appended });
         }
     }
 }
 
-fn assert_all(client: &Client, all: &All) {
+fn assert_all_stored(client: &Client, all: &SentByPartition) {
     for (id, sent) in all {
-        assert_same(*id, sent, &poll_all(client, *id, 0, 1 << 20));
+        assert_same_batches(*id, sent, &poll_all(client, *id, 0, 1 << 20));
     }
 }
 
@@ -41,18 +41,18 @@ fn assert_all(client: &Client, all: &All) {
 fn partitions_are_independent_and_any_number_of_shards_opens_them() {
     // In a process of its own, because 16 shards need many descriptors.
     let name = "shards::partitions_are_independent_and_any_number_of_shards_opens_them";
-    let Some(dir) = crate::support::in_child(name, &[]) else { return };
+    let Some(dir) = crate::support::rerun_in_child(name, &[]) else { return };
     let (engine, client) =
-        with_topic(&dir, 3, TopicConfig { partitions: 40, ..Default::default() });
+        open_with_topic(&dir, 3, TopicConfig { partitions: 40, ..Default::default() });
     let more = TopicConfig { partitions: 5, enforce_fsync: true, ..TopicConfig::default() };
     crate::support::create_topic(&client, more);
     let ids: Vec<_> = (0..40)
         .map(|partition| PartitionId { partition, ..P })
         .chain((0..5).map(|partition| PartitionId::new(0, 1, partition)))
         .collect();
-    let mut all = All::new();
+    let mut all = SentByPartition::new();
     append_to_all(&client, &ids, &mut all);
-    assert_all(&client, &all);
+    assert_all_stored(&client, &all);
     let stats = client.stats_blocking().expect("it is open");
     let owned: Vec<_> = stats.shards.iter().map(|shard| shard.partitions.len()).collect();
     assert_eq!(owned.iter().sum::<usize>(), 45);
@@ -60,11 +60,11 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
     engine.close_blocking().expect("nothing is wrong");
 
     for shards in [1, 2, 5, 16] {
-        let (engine, client) = reopened(&dir, shards);
+        let (engine, client) = reopen_clean(&dir, shards);
         assert_eq!((engine.shards(), engine.opened().partitions), (shards, 45));
-        assert_all(&client, &all);
+        assert_all_stored(&client, &all);
         append_to_all(&client, &ids, &mut all);
-        assert_all(&client, &all);
+        assert_all_stored(&client, &all);
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -72,11 +72,11 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
 /// Eight partitions of one shard under load from eight threads, each with segments that roll: every
 /// file holds its own partition's batches, end to end, and nothing of another's.
 #[test]
-fn partitions_under_load_on_one_shard_verify() {
+fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
     const PARTITIONS: u32 = 8;
     let dir = fresh_dir("eight_under_load");
     let config = TopicConfig { partitions: PARTITIONS, ..small_segments() };
-    let (engine, client) = with_topic(&dir, 1, config);
+    let (engine, client) = open_with_topic(&dir, 1, config);
     let append_all = |id: PartitionId| {
         let append = |tag: u64| {
             let bytes = batch(u64::from(id.partition) << 32 | tag, 1, 3_000 + tag as usize * 61);
@@ -86,21 +86,21 @@ fn partitions_under_load_on_one_shard_verify() {
         for tags in (0..600).collect::<Vec<u64>>().chunks(20) {
             let calls: Vec<_> = tags.iter().map(|tag| append(*tag)).collect();
             for (bytes, call) in calls {
-                sent.push(Sent { bytes, appended: call.wait().expect("it fits") });
+                sent.push(SentBatch { bytes, appended: call.wait().expect("it fits") });
             }
         }
         (id, sent)
     };
     let ids = (0..PARTITIONS).map(|partition| PartitionId { partition, ..P });
-    let all: All = std::thread::scope(|scope| {
+    let all: SentByPartition = std::thread::scope(|scope| {
         let threads: Vec<_> = ids.map(|id| scope.spawn(move || append_all(id))).collect();
         threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
     });
-    assert_all(&client, &all);
+    assert_all_stored(&client, &all);
     engine.close_blocking().expect("nothing is wrong");
     for (id, sent) in &all {
         let partition = partition_dir(&dir, *id);
-        let logs = names(&partition, ".log");
+        let logs = file_names(&partition, ".log");
         assert!(logs.len() > 5, "{logs:?}");
         let mut found = Vec::new();
         for log in logs {
@@ -118,7 +118,7 @@ fn partitions_under_load_on_one_shard_verify() {
                 }
             }
         }
-        assert_same(*id, sent, &found);
+        assert_same_batches(*id, sent, &found);
     }
 }
 
@@ -144,10 +144,10 @@ fn one_cpu_is_enough_for_one_shard_and_for_more() {
     on_one_cpu(|| {
         let dir = fresh_dir("one_cpu");
         let ids: Vec<_> = (0..4).map(|partition| PartitionId { partition, ..P }).collect();
-        let mut all = All::new();
+        let mut all = SentByPartition::new();
         for (number, shards) in [Some(1), Some(2), None].into_iter().enumerate() {
             let builder = corelog::Engine::builder(&dir).runtime(chosen::runtime());
-            let mut builder = builder.limits(small());
+            let mut builder = builder.limits(small_limits());
             if let Some(shards) = shards {
                 builder = builder.shards(shards);
             }
@@ -160,16 +160,16 @@ fn one_cpu_is_enough_for_one_shard_and_for_more() {
                 crate::support::create_topic(&client, config);
             }
             append_to_all(&client, &ids, &mut all);
-            assert_all(&client, &all);
+            assert_all_stored(&client, &all);
             engine.close_blocking().expect("nothing is wrong");
         }
     });
 }
 
 #[test]
-fn cpus_and_shards_that_cannot_be_are_refused_before_anything_is_touched() {
+fn invalid_cpu_and_shard_settings_are_refused_before_anything_is_created() {
     let dir = fresh_dir("impossible_shards");
-    let mut limits = small();
+    let mut limits = small_limits();
     limits.mailbox_requests = 0;
     let refusals = [
         (builder(&dir, 0).open().map(drop), "shards = 0"),
@@ -211,7 +211,7 @@ fn by_default_shards_are_pinned_only_to_all_cpus_or_to_selected_ones() {
     let default = |shards| {
         corelog::Engine::builder(&dir)
             .runtime(crate::chosen::runtime())
-            .limits(crate::support::small())
+            .limits(crate::support::small_limits())
             .shards(shards)
     };
     let last = [all[all.len() - 1]];
@@ -224,11 +224,11 @@ fn by_default_shards_are_pinned_only_to_all_cpus_or_to_selected_ones() {
 }
 
 #[test]
-fn the_default_limit_of_a_client_grows_with_the_shards() {
+fn the_default_in_flight_limit_of_a_client_grows_with_the_shard_count() {
     let limits = corelog::Limits {
         mailbox_requests: 1 << 14,
         polls_in_flight: 1 << 14,
-        ..crate::support::small()
+        ..crate::support::small_limits()
     };
     let engine = builder(&fresh_dir("client_default"), 2).limits(limits).open().unwrap();
     let client = engine.client();

@@ -4,11 +4,12 @@ use corelog::error::{AppendError, PollError};
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 
 use crate::callers::block_on;
-use crate::support::{P, batch, create_topic, fresh_dir, with_topic};
+use crate::support::{P, batch, create_topic, fresh_dir, open_with_topic};
 
 #[test]
 fn a_producer_survives_a_purge_and_fails_after_a_deletion() {
-    let (_engine, client) = with_topic(&fresh_dir("stale_producer"), 2, TopicConfig::default());
+    let (_engine, client) =
+        open_with_topic(&fresh_dir("stale_producer"), 2, TopicConfig::default());
     let (mut producer, pinned) = (client.producer(P), client.pinned());
     let mut early = client.producer(PartitionId::new(0, 1, 0));
     client.catalog().purge_topic(0, 0).wait().unwrap();
@@ -28,7 +29,7 @@ fn a_producer_survives_a_purge_and_fails_after_a_deletion() {
 
 #[test]
 fn a_request_routed_before_a_deletion_fails_from_any_shard() {
-    let (engine, client) = with_topic(&fresh_dir("stale_request"), 2, TopicConfig::default());
+    let (engine, client) = open_with_topic(&fresh_dir("stale_request"), 2, TopicConfig::default());
     for index in 0..2 {
         let catalog = client.catalog();
         let refused = block_on(engine.run_on_shard(index, |shard| async move {
@@ -43,10 +44,10 @@ fn a_request_routed_before_a_deletion_fails_from_any_shard() {
 }
 
 #[test]
-fn a_conditional_change_reaches_only_what_was_resolved() {
+fn a_conditional_change_does_not_affect_a_topic_that_reuses_the_id() {
     use corelog::format::Identifier::Numeric;
     let (_engine, client) =
-        crate::support::with_topic(&fresh_dir("only_if"), 1, TopicConfig::default());
+        crate::support::open_with_topic(&fresh_dir("only_if"), 1, TopicConfig::default());
     let (catalog, router) = (client.catalog(), client.catalog().router());
     let resolve = || router.resolve(Numeric(0), Some(Numeric(0)));
     let first = resolve().unwrap();
@@ -68,7 +69,7 @@ fn a_conditional_change_reaches_only_what_was_resolved() {
 fn a_router_follows_the_catalog() {
     use corelog::format::{Identifier::Numeric, Partitioning};
     let (_engine, client) =
-        crate::support::with_topic(&fresh_dir("router"), 1, TopicConfig::default());
+        crate::support::open_with_topic(&fresh_dir("router"), 1, TopicConfig::default());
     let catalog = client.catalog();
     let router = catalog.router();
     let route = |how| router.route(Numeric(0), Numeric(0), &how).map(|id| id.partition);

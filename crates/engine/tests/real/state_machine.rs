@@ -10,28 +10,28 @@ use corelog::{Ack, Client, Engine, Poll, TopicConfig};
 use crate::ledger::*;
 use crate::support::*;
 
-fn planned<T>(client: &Client, change: impl FnOnce(&Catalog) -> T) -> (T, Option<Planned>) {
+fn plan_change<T>(client: &Client, change: impl FnOnce(&Catalog) -> T) -> (T, Option<Planned>) {
     let (proposer, proposals) = mpsc::channel();
-    let answer = change(&client.catalog().proposing(move |it| proposer.send(it).unwrap()));
-    (answer, proposals.recv().unwrap().plan())
+    let reply = change(&client.catalog().proposing(move |it| proposer.send(it).unwrap()));
+    (reply, proposals.recv().unwrap().plan())
 }
 
 /// Plans a change on the first of `nodes`, and applies it on all.
 fn replicate<T>(nodes: &[&Client], change: impl FnOnce(&Catalog) -> T) {
     let (index, planned) =
-        (nodes[0].catalog().applied().unwrap() + 1, planned(nodes[0], change).1.unwrap());
+        (nodes[0].catalog().applied().unwrap() + 1, plan_change(nodes[0], change).1.unwrap());
     for node in nodes {
         node.catalog().apply(index, planned.rows().to_vec()).wait().unwrap();
     }
 }
 
-fn node(name: &str) -> (Engine, Client) {
+fn open_node(name: &str) -> (Engine, Client) {
     open(builder(&fresh_dir(name), 2).strict_directories(true))
 }
 
 #[test]
 fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
-    let (_one, leader) = node("catalog_leader");
+    let (_one, leader) = open_node("catalog_leader");
     let dir = fresh_dir("catalog_follower");
     let (engine, follower) = open(builder(&dir, 1).strict_directories(true));
     create_topic(&leader, TopicConfig::default());
@@ -58,10 +58,13 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     assert_eq!(follower.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap().base_offset, 0);
     replicate(&both, |catalog| catalog.remove_partitions(0, 0, 1));
     replicate(&both, |catalog| catalog.rename_stream(0, "other"));
-    assert!(partition_dir(&dir, part(1)).exists() && !partition_dir(&dir, part(2)).exists());
+    assert!(
+        partition_dir(&dir, nth_partition(1)).exists()
+            && !partition_dir(&dir, nth_partition(2)).exists()
+    );
     engine.close_blocking().unwrap();
     assert_eq!(catalog_version(&dir), 5);
-    let (_engine, follower) = reopened(&dir, 1);
+    let (_engine, follower) = reopen_clean(&dir, 1);
     let seen = |it: &Catalog| (it.applied(), it.streams(), it.topics(0), it.incarnations());
     assert_eq!(seen(&follower.catalog()), seen(&leader.catalog()));
     let backup = fresh_dir("catalog_backup");
@@ -71,11 +74,11 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
 
 #[test]
 fn a_proposal_changes_nothing_until_it_is_applied_and_applies_once() {
-    let (_engine, client) = node("catalog_proposals");
+    let (_engine, client) = open_node("catalog_proposals");
     let catalog = client.catalog();
     catalog.import(catalog.export()).wait().unwrap();
-    let (answer, first) = planned(&client, |catalog| catalog.create_stream("first"));
-    let (lost, late) = planned(&client, |catalog| catalog.create_stream("late"));
+    let (reply, first) = plan_change(&client, |catalog| catalog.create_stream("first"));
+    let (lost, late) = plan_change(&client, |catalog| catalog.create_stream("late"));
     let (first, late) = (first.unwrap(), late.unwrap());
     assert_eq!(catalog.streams(), []);
     for _ in 0..2 {
@@ -85,15 +88,16 @@ fn a_proposal_changes_nothing_until_it_is_applied_and_applies_once() {
     assert!(matches!(catalog.apply(8, vec![3]).wait(), Err(ChangeError::Catalog(_))));
     first.finish(Ok(()));
     drop(late);
-    assert_eq!((vec![answer.wait().unwrap()], Some(7)), (catalog.streams(), catalog.applied()));
+    assert_eq!((vec![reply.wait().unwrap()], Some(7)), (catalog.streams(), catalog.applied()));
     assert!(matches!(lost.wait(), Err(ChangeError::Closed)));
-    let (taken, none) = planned(&client, |catalog| catalog.create_stream("first"));
+    let (taken, none) = plan_change(&client, |catalog| catalog.create_stream("first"));
     assert!(none.is_none() && matches!(taken.wait(), Err(ChangeError::NameTaken { .. })));
 }
 
 #[test]
-fn an_import_keeps_the_partitions_that_remain_even_if_names_have_changed_places() {
-    let ((_one, leader), (_other, follower)) = (node("import_leader"), node("import_follower"));
+fn an_import_keeps_remaining_partitions_even_if_stream_names_were_swapped() {
+    let ((_one, leader), (_other, follower)) =
+        (open_node("import_leader"), open_node("import_follower"));
     let catalog = leader.catalog();
     for name in ["a", "b"] {
         catalog.create_stream(name).wait().unwrap();
@@ -116,7 +120,7 @@ fn an_import_keeps_the_partitions_that_remain_even_if_names_have_changed_places(
 #[test]
 fn only_visible_batches_use_the_journal_so_a_replay_undoes_no_truncation() {
     let dir = fresh_dir("state_machine_journal").join("data");
-    let (_engine, client) = open_with(journaled(&dir, 1).state_machine(true), 1);
+    let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1).state_machine(true), 1);
     let stamped = |tag, offset| {
         let mut bytes = batch(tag, 1, 100).to_vec();
         stamp(&mut bytes, P, offset, 1 + offset).unwrap();
@@ -128,13 +132,13 @@ fn only_visible_batches_use_the_journal_so_a_replay_undoes_no_truncation() {
     for offset in 0..4 {
         log.append_stamped(stamped(0, offset), Ack::Durable).wait().unwrap();
     }
-    assert_eq!(journals(&client, |stats| stats.batches), 2);
+    assert_eq!(journal_total(&client, |stats| stats.batches), 2);
     log.truncate_to(2).wait().unwrap();
     log.set_visible(3).wait().unwrap();
     log.append_stamped(stamped(1, 2), Ack::Durable).wait().unwrap();
-    assert_eq!(journals(&client, |stats| stats.batches), 3);
+    assert_eq!(journal_total(&client, |stats| stats.batches), 3);
     let (_engine, client) =
-        open(journaled(&crash_image(&client, &dir, "crashed"), 1).state_machine(true));
+        open(journaled_builder(&crash_image(&client, &dir, "crashed"), 1).state_machine(true));
     let records = client.log(P).read_batches(Poll::first()).wait().unwrap();
     let found: Vec<_> = records.batches().map(|batch| batch.unwrap().bytes().to_vec()).collect();
     assert!(found == [stamped(0, 0), stamped(0, 1), stamped(1, 2)]);

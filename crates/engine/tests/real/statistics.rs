@@ -6,7 +6,8 @@ use corelog::stats::{Counts, EngineStats, Timed};
 use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::support::{
-    P, batch, builder, create_topic, fresh_dir, reopened, small, small_segments, with_topic,
+    P, batch, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_limits,
+    small_segments,
 };
 
 fn stats(client: &Client) -> EngineStats {
@@ -14,7 +15,7 @@ fn stats(client: &Client) -> EngineStats {
 }
 
 /// Keeps this thread below 50,000 requests a second, above which only a sample is timed.
-fn be_slow() {
+fn throttle() {
     std::thread::sleep(Duration::from_micros(50));
 }
 
@@ -23,16 +24,16 @@ fn counts(client: &Client) -> Counts {
 }
 
 #[test]
-fn appends_and_polls_are_counted_exactly_and_all_of_a_slow_caller_are_timed() {
+fn appends_and_polls_are_counted_exactly_and_all_timed_at_a_low_rate() {
     let dir = fresh_dir("statistics");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let before = stats(&client);
     let mut bytes = 0;
     for tag in 0..7 {
         let batch = batch(tag, 3, 1000);
         bytes += batch.len() as u64;
         client.append_blocking(P, batch, Ack::Durable).expect("it fits");
-        be_slow();
+        throttle();
     }
     assert!(client.append_blocking(P, vec![0; 300], Ack::Written).is_err());
     let records = client.poll_blocking(P, Poll::first()).expect("it is there");
@@ -82,14 +83,14 @@ fn appends_and_polls_are_counted_exactly_and_all_of_a_slow_caller_are_timed() {
 }
 
 #[test]
-fn an_append_is_timed_by_what_was_asked_for() {
+fn append_latency_is_recorded_by_acknowledgement_level() {
     let dir = fresh_dir("statistics_acks");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let kinds = [Timed::AppendAppended, Timed::AppendWritten, Timed::AppendDurable];
     let timed = || kinds.map(|kind| stats(&client).latencies[0][kind].count());
     for (tag, ack) in [(0, Ack::Appended), (1, Ack::Written), (2, Ack::Durable)] {
         let before = timed();
-        be_slow();
+        throttle();
         client.append_blocking(P, batch(tag, 1, 10), ack).expect("it fits");
         let mut wanted = before;
         wanted[tag as usize] += 1;
@@ -99,9 +100,9 @@ fn an_append_is_timed_by_what_was_asked_for() {
 }
 
 #[test]
-fn segments_and_reads_of_files() {
+fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     let dir = fresh_dir("statistics_files");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..5 {
         client.append_blocking(P, batch(tag, 1, 600_000), Ack::Written).expect("it fits");
     }
@@ -109,7 +110,7 @@ fn segments_and_reads_of_files() {
     assert_eq!(counts(&client).sealed_segments, 2);
     engine.close_blocking().expect("nothing is wrong");
 
-    let (engine, client) = reopened(&dir, 1);
+    let (engine, client) = reopen_clean(&dir, 1);
     assert_eq!(counts(&client), Counts::default(), "an engine counts from its opening");
     let records = client.poll_blocking(P, Poll::first().max_messages(1)).expect("it is there");
     assert_eq!(records.messages(), 1);
@@ -128,9 +129,9 @@ fn segments_and_reads_of_files() {
 
 /// Topics that come and go: sums never go back, and what is not there any more is in them.
 #[test]
-fn sums_outlive_what_they_are_of() {
+fn shard_totals_include_purged_and_deleted_partitions() {
     let dir = fresh_dir("statistics_sums");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     create_topic(&client, TopicConfig { partitions: 70, ..TopicConfig::default() });
     let mut bytes = 0;
     for partition in 0..70 {
@@ -157,9 +158,9 @@ fn sums_outlive_what_they_are_of() {
 }
 
 #[test]
-fn what_is_refused_for_want_of_room_is_counted() {
+fn requests_refused_for_lack_of_capacity_are_counted() {
     let dir = fresh_dir("statistics_refused");
-    let limits = Limits { polls_in_flight: 1, ..small() };
+    let limits = Limits { polls_in_flight: 1, ..small_limits() };
     let engine = builder(&dir, 1).limits(limits).open().expect("a fresh directory opens");
     let client = engine.client();
     create_topic(&client, TopicConfig::default());

@@ -21,49 +21,49 @@ use crate::chosen;
 /// The partition that most tests use.
 pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
 /// The producers' time in all batches here.
-const ORIGIN_US: u64 = 1_700_000_000_000_000;
+const ORIGIN_TIMESTAMP_US: u64 = 1_700_000_000_000_000;
 
 /// A directory of the test's own, still to be made, on the file system of the build.
 pub(crate) fn fresh_dir(name: &str) -> PathBuf {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("engine");
-    let dir = corelog_testkit::own_dir::of_this_run(&base).join(name);
+    let dir = corelog_testkit::own_dir::process_dir(&base).join(name);
     assert!(!dir.exists(), "two tests share the name {name}");
     dir
 }
 
 /// Set in a [`child`], to its directory.
-const CHILD: &str = "CORELOG_TEST_CHILD_DIR";
+const CHILD_DIR_VARIABLE: &str = "CORELOG_TEST_CHILD_DIR";
 
 /// The directory of the test, where this is a process of its own.
 pub(crate) fn child_dir() -> Option<PathBuf> {
-    std::env::var_os(CHILD).map(PathBuf::from)
+    std::env::var_os(CHILD_DIR_VARIABLE).map(PathBuf::from)
 }
 
 /// The test `name` (module and function) as a process of its own on `dir`, behind these words.
-pub(crate) fn child(name: &str, before: &[&str], dir: &Path) -> Command {
+pub(crate) fn child_command(name: &str, wrapper: &[&str], dir: &Path) -> Command {
     let binary = std::env::current_exe().expect("it runs");
     let binary = binary.to_str().expect("UTF-8");
-    let words = [before, &[binary, name, "--exact", "--nocapture"]].concat();
+    let words = [wrapper, &[binary, name, "--exact", "--nocapture"]].concat();
     let mut command = Command::new(words[0]);
-    command.args(&words[1..]).env(CHILD, dir);
+    command.args(&words[1..]).env(CHILD_DIR_VARIABLE, dir);
     command
 }
 
 /// Runs the test `name` again as a [`child`]; its directory where this is that process.
-pub(crate) fn in_child(name: &str, before: &[&str]) -> Option<PathBuf> {
+pub(crate) fn rerun_in_child(name: &str, wrapper: &[&str]) -> Option<PathBuf> {
     if let Some(dir) = child_dir() {
         return Some(dir);
     }
     let (_, test) = name.split_once("::").expect("the module, then the function");
-    let child = child(name, before, &fresh_dir(test)).output().expect("it can be started");
-    let said = String::from_utf8_lossy(&child.stderr);
-    assert!(child.status.success(), "{said}");
-    assert!(String::from_utf8_lossy(&child.stdout).contains("1 passed"), "it ran: {said}");
+    let child = child_command(name, wrapper, &fresh_dir(test)).output().expect("it can be started");
+    let stderr = String::from_utf8_lossy(&child.stderr);
+    assert!(child.status.success(), "{stderr}");
+    assert!(String::from_utf8_lossy(&child.stdout).contains("1 passed"), "it ran: {stderr}");
     None
 }
 
 /// Small limits: several engines run at once in a test binary.
-pub(crate) fn small() -> Limits {
+pub(crate) fn small_limits() -> Limits {
     Limits {
         registered_bytes: 1 << 20,
         write_bytes: 16 << 20,
@@ -80,11 +80,11 @@ pub(crate) fn small() -> Limits {
 
 pub(crate) fn builder(dir: &Path, shards: usize) -> EngineBuilder {
     let builder = Engine::builder(dir).runtime(chosen::runtime());
-    builder.shards(shards).pin(false).limits(small())
+    builder.shards(shards).pin(false).limits(small_limits())
 }
 
 /// An engine on a fresh directory with one topic, 0 of stream 0.
-pub(crate) fn with_topic(dir: &Path, shards: usize, config: TopicConfig) -> (Engine, Client) {
+pub(crate) fn open_with_topic(dir: &Path, shards: usize, config: TopicConfig) -> (Engine, Client) {
     let engine = builder(dir, shards).open().expect("a fresh directory opens");
     let client = engine.client();
     create_topic(&client, config);
@@ -102,7 +102,7 @@ pub(crate) fn create_topic(client: &Client, config: TopicConfig) {
 }
 
 /// An engine on what an earlier one has closed cleanly.
-pub(crate) fn reopened(dir: &Path, shards: usize) -> (Engine, Client) {
+pub(crate) fn reopen_clean(dir: &Path, shards: usize) -> (Engine, Client) {
     let engine = builder(dir, shards).open().expect("what was closed opens");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
     let client = engine.client();
@@ -121,7 +121,7 @@ pub(crate) fn batch(tag: u64, count: u32, len: usize) -> Bytes {
         let mut payload = format!("{tag}/{number}/").into_bytes();
         payload.resize(len.max(payload.len()), b'.');
         let id = u128::from(tag) << 32 | u128::from(number);
-        let message = Message::new(&payload).id(id).origin_timestamp(ORIGIN_US);
+        let message = Message::new(&payload).id(id).origin_timestamp(ORIGIN_TIMESTAMP_US);
         builder.push(message).expect("small messages fit");
     }
     builder.finish().expect("there is a message").into()
@@ -129,7 +129,7 @@ pub(crate) fn batch(tag: u64, count: u32, len: usize) -> Bytes {
 
 /// A batch that was sent, and the answer to it.
 #[derive(Debug, Clone)]
-pub(crate) struct Sent {
+pub(crate) struct SentBatch {
     pub(crate) bytes: Bytes,
     pub(crate) appended: Appended,
 }
@@ -160,12 +160,12 @@ pub(crate) fn batches(records: &Records) -> Vec<Vec<u8>> {
 }
 
 /// `stored` is exactly `sent`: every byte but what the owner stamps, and that as it was answered.
-pub(crate) fn assert_same(id: PartitionId, sent: &[Sent], stored: &[Vec<u8>]) {
+pub(crate) fn assert_same_batches(id: PartitionId, sent: &[SentBatch], stored: &[Vec<u8>]) {
     assert_eq!(stored.len(), sent.len(), "batches");
     for (number, (sent, stored)) in sent.iter().zip(stored).enumerate() {
         assert!(sent.bytes[BATCH_HEADER_LEN..] == stored[BATCH_HEADER_LEN..], "batch {number}");
         let header = BatchHeader::parse(stored).expect("it was verified");
-        let asked = BatchHeader::parse(&sent.bytes).expect("it was admitted");
+        let sent_header = BatchHeader::parse(&sent.bytes).expect("it was admitted");
         let Appended { base_offset, base_timestamp, message_count } = sent.appended;
         let want = BatchHeader {
             partition_id: u64::from(id.partition),
@@ -173,14 +173,14 @@ pub(crate) fn assert_same(id: PartitionId, sent: &[Sent], stored: &[Vec<u8>]) {
             base_timestamp,
             message_count,
             batch_checksum: header.batch_checksum,
-            ..asked
+            ..sent_header
         };
         assert_eq!(header, want, "batch {number}");
     }
 }
 
 /// The names in `dir` that end with `ending`, in order.
-pub(crate) fn names(dir: &Path, ending: &str) -> Vec<String> {
+pub(crate) fn file_names(dir: &Path, ending: &str) -> Vec<String> {
     let entries = std::fs::read_dir(dir).expect("the directory is there");
     let name = |entry: std::io::Result<std::fs::DirEntry>| {
         entry.expect("an entry").file_name().into_string().expect("our names are ASCII")
@@ -200,14 +200,14 @@ pub(crate) fn partition_dir(dir: &Path, id: PartitionId) -> PathBuf {
 #[track_caller]
 pub(crate) fn until_trash_has(dir: &Path, left: usize) {
     let trash = dir.join("trash");
-    let entries = || if trash.exists() { names(&trash, "") } else { Vec::new() };
+    let entries = || if trash.exists() { file_names(&trash, "") } else { Vec::new() };
     until("the trash is emptied", entries, |entries| entries.len() <= left);
 }
 
 /// Waits until `accept` holds for the number of segments of `id`.
 #[track_caller]
 pub(crate) fn until_segments(dir: &Path, id: PartitionId, accept: impl Fn(usize) -> bool) {
-    let logs = || names(&partition_dir(dir, id), ".log");
+    let logs = || file_names(&partition_dir(dir, id), ".log");
     until("a number of segments", logs, |logs| accept(logs.len()));
 }
 
@@ -216,10 +216,12 @@ pub(crate) fn until_segments(dir: &Path, id: PartitionId, accept: impl Fn(usize)
 pub(crate) fn until_idle(client: &Client, panics: u64) -> EngineStats {
     let is_idle = |stats: &Result<EngineStats, ControlError>| match stats {
         Ok(stats) => {
-            let works = stats.shards.iter().any(|shard| {
+            let is_busy = stats.shards.iter().any(|shard| {
                 shard.appends_in_flight + shard.polls_in_flight + shard.tasks + shard.mailbox > 0
             });
-            !works && stats.memory.iter().all(|memory| memory.leases == 0) && stats.panics >= panics
+            !is_busy
+                && stats.memory.iter().all(|memory| memory.leases == 0)
+                && stats.panics >= panics
         }
         Err(ControlError::Unavailable(Unavailable::Busy)) => false,
         Err(error) => panic!("the shards live: {error}"),

@@ -14,13 +14,13 @@ use corelog_testkit::wait::until;
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, batch, builder, create_topic, fresh_dir, partition_dir, small, with_topic,
+    P, batch, builder, create_topic, fresh_dir, open_with_topic, partition_dir, small_limits,
 };
 
-type Items = Vec<Result<u64, TailError>>;
+type TailItems = Vec<Result<u64, TailError>>;
 
 fn open(name: &str) -> (Engine, Client) {
-    let (engine, client) = with_topic(&fresh_dir(name), 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&fresh_dir(name), 1, TopicConfig::default());
     append(&client, 5);
     (engine, client)
 }
@@ -29,24 +29,24 @@ fn append(client: &Client, count: u32) -> u64 {
     client.append_blocking(P, batch(0, count, 10), Ack::Appended).unwrap().base_timestamp
 }
 
-fn shard(client: &Client) -> ShardStats {
+fn shard_stats(client: &Client) -> ShardStats {
     client.totals_blocking().unwrap().shards.remove(0)
 }
 
-fn offsets(tail: &mut BlockingTail, count: usize) -> Vec<u64> {
+fn take_offsets(tail: &mut BlockingTail, count: usize) -> Vec<u64> {
     tail.take(count).map(|record| record.unwrap().offset()).collect()
 }
 
-fn rest(tail: BlockingTail) -> Items {
+fn remaining_items(tail: BlockingTail) -> TailItems {
     tail.map(|record| record.map(|record| record.offset())).collect()
 }
 
 /// A tail at the end of the partition, in its long poll on another thread.
-fn waiting(client: &Client) -> JoinHandle<Items> {
+fn spawn_waiting_tail(client: &Client) -> JoinHandle<TailItems> {
     let mut tail = client.tail_blocking(P, Poll::last(1));
-    assert_eq!(offsets(&mut tail, 1), [4]);
-    let thread = thread::spawn(move || rest(tail));
-    until("the tail waits", || shard(client).polls_in_flight, |polls| *polls == 1);
+    assert_eq!(take_offsets(&mut tail, 1), [4]);
+    let thread = thread::spawn(move || remaining_items(tail));
+    until("the tail waits", || shard_stats(client).polls_in_flight, |polls| *polls == 1);
     thread
 }
 
@@ -55,13 +55,13 @@ fn is_pending(tail: &mut Tail) -> bool {
 }
 
 #[test]
-fn a_tail_starts_where_its_poll_says_and_continues() {
+fn a_tail_starts_at_the_requested_position_and_follows_appends() {
     let (_engine, client) = open("tail_starts");
     let starts = [Poll::first(), Poll::offset(3), Poll::last(1), Poll::last(0), Poll::offset(7)];
     let tails = starts.map(|start| client.tail_blocking(P, start.max_messages(2)));
     append(&client, 4);
     for (mut tail, first) in tails.into_iter().zip([0, 3, 4, 5, 7]) {
-        assert_eq!(offsets(&mut tail, 9 - first as usize), Vec::from_iter(first..9));
+        assert_eq!(take_offsets(&mut tail, 9 - first as usize), Vec::from_iter(first..9));
     }
 }
 
@@ -73,7 +73,7 @@ fn a_tail_from_the_end_sees_the_very_next_append() {
         let mut tail = client.tail_blocking(P, Poll::last(0));
         drop(client.append(P, first, Ack::Appended));
         client.append_blocking(P, second, Ack::Appended).unwrap();
-        assert_eq!(offsets(&mut tail, 1), [offset]);
+        assert_eq!(take_offsets(&mut tail, 1), [offset]);
     }
 }
 
@@ -93,31 +93,31 @@ fn a_tail_polls_only_on_demand_and_waits_in_one_long_poll() {
     let mut tail = client.tail(P, Poll::first().max_messages(2));
     block_on(tail.next()).unwrap().unwrap();
     // The shard handles this request after any poll that the tail has sent.
-    let now = shard(&client);
+    let now = shard_stats(&client);
     assert_eq!((now.counts.polled_messages, now.polls_in_flight), (2, 0));
     (1..5).for_each(|offset| assert_eq!(block_on(tail.next()).unwrap().unwrap().offset(), offset));
 
-    let polls = shard(&client).counts.polls;
+    let polls = shard_stats(&client).counts.polls;
     for _ in 0..20 {
         assert!(is_pending(&mut tail));
-        until("a poll waits", || shard(&client).polls_in_flight, |polls| *polls == 1);
+        until("a poll waits", || shard_stats(&client).polls_in_flight, |polls| *polls == 1);
     }
-    until("one poll has begun", || shard(&client).counts.polls, |now| *now == polls + 1);
+    until("one poll has begun", || shard_stats(&client).counts.polls, |now| *now == polls + 1);
     drop(tail);
-    until("the long poll ends", || shard(&client).polls_in_flight, |polls| *polls == 0);
+    until("the long poll ends", || shard_stats(&client).polls_in_flight, |polls| *polls == 0);
 }
 
 #[test]
 fn a_busy_tail_backs_off_and_recovers() {
-    let limits = Limits { polls_in_flight: 1, ..small() };
+    let limits = Limits { polls_in_flight: 1, ..small_limits() };
     let engine = builder(&fresh_dir("tail_busy"), 1).limits(limits).open().unwrap();
     let client = engine.client();
     create_topic(&client, TopicConfig::default());
     append(&client, 2);
     let blocker = client.poll(P, Poll::offset(99).max_wait(Duration::from_secs(600)));
     let (start, mut tail) = (Instant::now(), client.tail_blocking(P, Poll::first()));
-    let reader = thread::spawn(move || offsets(&mut tail, 2));
-    until("it was refused repeatedly", || shard(&client).refused, |refused| *refused >= 9);
+    let reader = thread::spawn(move || take_offsets(&mut tail, 2));
+    until("it was refused repeatedly", || shard_stats(&client).refused, |refused| *refused >= 9);
     assert!(start.elapsed() >= Duration::from_millis(200), "eight pauses take 227 ms");
     drop(blocker);
     assert_eq!(reader.join().unwrap(), [0, 1]);
@@ -126,7 +126,7 @@ fn a_busy_tail_backs_off_and_recovers() {
 #[test]
 fn closing_the_engine_ends_a_tail_without_an_error() {
     let (engine, client) = open("tail_close");
-    let tail = waiting(&client);
+    let tail = spawn_waiting_tail(&client);
     engine.close_blocking().unwrap();
     assert!(matches!(tail.join().unwrap()[..], []));
     assert!(client.tail_blocking(P, Poll::first()).next().is_none());
@@ -135,10 +135,10 @@ fn closing_the_engine_ends_a_tail_without_an_error() {
 #[test]
 fn deletion_ends_a_tail_with_one_error() {
     let (_engine, client) = open("tail_delete");
-    let tail = waiting(&client);
+    let tail = spawn_waiting_tail(&client);
     client.catalog().delete_topic(0, 0).wait().unwrap();
     assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Deleted(P))]));
-    let unknown = rest(client.tail_blocking(PartitionId::new(3, 3, 3), Poll::first()));
+    let unknown = remaining_items(client.tail_blocking(PartitionId::new(3, 3, 3), Poll::first()));
     assert!(matches!(unknown[..], [Err(TailError::Poll(PollError::UnknownPartition(_)))]));
 }
 
@@ -146,18 +146,18 @@ fn deletion_ends_a_tail_with_one_error() {
 fn a_tail_never_continues_in_a_purged_partition() {
     let (_engine, client) = open("tail_purge");
     let mut idle = client.tail_blocking(P, Poll::first());
-    assert_eq!(offsets(&mut idle, 5).len(), 5);
-    let tail = waiting(&client);
+    assert_eq!(take_offsets(&mut idle, 5).len(), 5);
+    let tail = spawn_waiting_tail(&client);
     client.catalog().purge_topic(0, 0).wait().unwrap();
     append(&client, 10);
     assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Purged(P))]));
-    assert!(matches!(rest(idle)[..], [Err(TailError::Purged(P))]));
+    assert!(matches!(remaining_items(idle)[..], [Err(TailError::Purged(P))]));
 }
 
 #[test]
 fn damage_ends_a_tail_with_the_offset_to_resume_at() {
     let dir = fresh_dir("tail_damage");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..10 {
         client.append_blocking(P, batch(tag, 1, 5_000), Ack::Written).unwrap();
     }
@@ -167,7 +167,7 @@ fn damage_ends_a_tail_with_the_offset_to_resume_at() {
     log.write_all_at(&[0xEE; 64], 8_000).unwrap();
     let engine = builder(&dir, 1).open().unwrap();
     let client = engine.client();
-    let items = rest(client.tail_blocking(P, Poll::first()));
+    let items = remaining_items(client.tail_blocking(P, Poll::first()));
     let [Ok(0), Err(TailError::Poll(PollError::Storage(error)))] = &items[..] else {
         panic!("{items:?}")
     };
@@ -178,7 +178,7 @@ fn damage_ends_a_tail_with_the_offset_to_resume_at() {
 fn a_tail_runs_on_a_shard_but_does_not_block_there() {
     let (engine, client) = open("tail_on_shard");
     let task = engine.run_on_shard(0, move |_| async move {
-        let blocked = rest(client.tail_blocking(P, Poll::first()));
+        let blocked = remaining_items(client.tail_blocking(P, Poll::first()));
         let first = client.tail(P, Poll::offset(2)).next().await;
         (blocked, first.unwrap().unwrap().offset())
     });

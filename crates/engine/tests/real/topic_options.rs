@@ -12,14 +12,19 @@ use corelog_testkit::campaign_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, batch, builder, create_topic, fresh_dir, names, partition_dir, reopened, until_segments,
+    P, batch, builder, create_topic, file_names, fresh_dir, partition_dir, reopen_clean,
+    until_segments,
 };
 
 /// The topic with the default, and the one beside it.
-const PLAIN: PartitionId = P;
-const OTHER: PartitionId = PartitionId::new(0, 1, 0);
+const BASELINE: PartitionId = P;
+const WITH_OPTION: PartitionId = PartitionId::new(0, 1, 0);
 
-fn both(name: &str, plain: TopicConfig, other: TopicConfig) -> (Engine, Client, PathBuf) {
+fn open_with_two_topics(
+    name: &str,
+    plain: TopicConfig,
+    other: TopicConfig,
+) -> (Engine, Client, PathBuf) {
     let dir = fresh_dir(&format!("option_{name}"));
     // A timed sync would write the buffers that are expected to wait.
     let engine = builder(&dir, 1).sync_interval(None).open().expect("a fresh directory opens");
@@ -33,12 +38,12 @@ fn append(client: &Client, id: PartitionId, tag: u64, len: usize, ack: Ack) -> u
     client.append_blocking(id, batch(tag, 1, len), ack).expect("it fits").base_offset
 }
 
-fn segments(dir: &Path, id: PartitionId) -> usize {
-    names(&partition_dir(dir, id), ".log").len()
+fn segment_count(dir: &Path, id: PartitionId) -> usize {
+    file_names(&partition_dir(dir, id), ".log").len()
 }
 
 /// A topic that rolls soon and whose buffers wait for long: what is seen is what an option does.
-fn calm() -> TopicConfig {
+fn base_config() -> TopicConfig {
     TopicConfig {
         segment_bytes: 1 << 20,
         flush_after: Duration::from_secs(60),
@@ -47,7 +52,7 @@ fn calm() -> TopicConfig {
 }
 
 #[test]
-fn every_option_does_what_it_says() {
+fn every_topic_option_has_its_documented_effect() {
     // An option that is added here needs a check below.
     let TopicConfig {
         partitions: _,
@@ -63,172 +68,176 @@ fn every_option_does_what_it_says() {
         index_step: _,
         verify_reads: _,
     } = TopicConfig::default();
-    partitions_and_compression_are_told();
-    what_is_too_old_or_too_much_goes();
-    segments_end_and_are_reserved();
-    buffers_leave();
-    answers_wait_for_the_device();
-    indexes_are_dense();
-    reads_are_verified();
+    check_partitions_and_compression();
+    check_expiry_and_size_limit();
+    check_segment_size_and_preallocation();
+    check_flush_thresholds();
+    check_enforce_fsync();
+    check_index_step();
+    check_verify_reads();
 }
 
-fn partitions_and_compression_are_told() {
-    let other = TopicConfig { partitions: 3, compression_algorithm: Compression::Gzip, ..calm() };
-    let (engine, client, _) = both("told", calm(), other);
-    let told = |topic: u32| client.catalog().topic(0, topic).expect("it is there");
-    let config = |topic| told(topic).options.config().clone();
+fn check_partitions_and_compression() {
+    let other =
+        TopicConfig { partitions: 3, compression_algorithm: Compression::Gzip, ..base_config() };
+    let (engine, client, _) = open_with_two_topics("told", base_config(), other);
+    let topic_info = |topic: u32| client.catalog().topic(0, topic).expect("it is there");
+    let config = |topic| topic_info(topic).options.config().clone();
     assert_eq!((config(0).partitions, config(1).partitions), (1, 3));
     assert_eq!(config(0).compression_algorithm, Compression::None);
     assert_eq!(config(1).compression_algorithm, Compression::Gzip);
-    let last = PartitionId { partition: 2, ..OTHER };
+    let last = PartitionId { partition: 2, ..WITH_OPTION };
     assert_eq!(append(&client, last, 1, 10, Ack::Written), 0);
-    let unknown = PartitionId { partition: 1, ..PLAIN };
+    let unknown = PartitionId { partition: 1, ..BASELINE };
     assert!(client.append_blocking(unknown, batch(1, 1, 10), Ack::Written).is_err());
     engine.close_blocking().expect("nothing is wrong");
 }
 
-fn what_is_too_old_or_too_much_goes() {
-    let old = TopicConfig { message_expiry: Some(Duration::from_micros(1)), ..calm() };
-    let (engine, client, dir) = both("expiry", calm(), old);
+fn check_expiry_and_size_limit() {
+    let old = TopicConfig { message_expiry: Some(Duration::from_micros(1)), ..base_config() };
+    let (engine, client, dir) = open_with_two_topics("expiry", base_config(), old);
     for tag in 0..60 {
-        append(&client, PLAIN, tag, 60_000, Ack::Appended);
-        append(&client, OTHER, tag, 60_000, Ack::Appended);
+        append(&client, BASELINE, tag, 60_000, Ack::Appended);
+        append(&client, WITH_OPTION, tag, 60_000, Ack::Appended);
     }
-    until_segments(&dir, OTHER, |count| count == 1);
-    assert_eq!(segments(&dir, PLAIN), 4);
+    until_segments(&dir, WITH_OPTION, |count| count == 1);
+    assert_eq!(segment_count(&dir, BASELINE), 4);
     engine.close_blocking().expect("nothing is wrong");
 
     // The newest sealed segment stays even if it exceeds the limit.
-    let large = TopicConfig { max_topic_size: Some(1 << 20), ..calm() };
-    let (engine, client, dir) = both("max_size", calm(), large);
+    let large = TopicConfig { max_topic_size: Some(1 << 20), ..base_config() };
+    let (engine, client, dir) = open_with_two_topics("max_size", base_config(), large);
     for tag in 0..20 {
-        append(&client, PLAIN, tag, 1 << 20, Ack::Appended);
-        append(&client, OTHER, tag, 1 << 20, Ack::Appended);
+        append(&client, BASELINE, tag, 1 << 20, Ack::Appended);
+        append(&client, WITH_OPTION, tag, 1 << 20, Ack::Appended);
     }
-    until_segments(&dir, OTHER, |count| count <= 2);
-    assert_eq!(segments(&dir, OTHER), 2, "and no others");
-    assert_eq!(segments(&dir, PLAIN), 20);
+    until_segments(&dir, WITH_OPTION, |count| count <= 2);
+    assert_eq!(segment_count(&dir, WITH_OPTION), 2, "and no others");
+    assert_eq!(segment_count(&dir, BASELINE), 20);
     engine.close_blocking().expect("nothing is wrong");
     let _ = fs::remove_dir_all(dir);
 }
 
-fn segments_end_and_are_reserved() {
-    let larger = TopicConfig { segment_bytes: 2 << 20, ..calm() };
-    let (engine, client, dir) = both("segment_size", calm(), larger);
+fn check_segment_size_and_preallocation() {
+    let larger = TopicConfig { segment_bytes: 2 << 20, ..base_config() };
+    let (engine, client, dir) = open_with_two_topics("segment_size", base_config(), larger);
     for tag in 0..60 {
-        append(&client, PLAIN, tag, 60_000, Ack::Written);
-        append(&client, OTHER, tag, 60_000, Ack::Written);
+        append(&client, BASELINE, tag, 60_000, Ack::Written);
+        append(&client, WITH_OPTION, tag, 60_000, Ack::Written);
     }
-    assert_eq!((segments(&dir, PLAIN), segments(&dir, OTHER)), (4, 2));
+    assert_eq!((segment_count(&dir, BASELINE), segment_count(&dir, WITH_OPTION)), (4, 2));
     engine.close_blocking().expect("nothing is wrong");
 
-    let whole = TopicConfig { preallocate_segments: true, ..calm() };
-    let (engine, client, dir) = both("preallocate", calm(), whole);
+    let whole = TopicConfig { preallocate_segments: true, ..base_config() };
+    let (engine, client, dir) = open_with_two_topics("preallocate", base_config(), whole);
     let len = |id| {
         append(&client, id, 1, 100, Ack::Written);
         let log = partition_dir(&dir, id).join("00000000000000000000.log");
         fs::metadata(log).expect("it is there").len()
     };
-    let (plain, whole) = (len(PLAIN), len(OTHER));
+    let (plain, whole) = (len(BASELINE), len(WITH_OPTION));
     assert!(plain < 1 << 20, "{plain} bytes");
     assert_eq!(whole, 1 << 20);
     engine.close_blocking().expect("nothing is wrong");
 }
 
-fn written(client: &Client, id: PartitionId) -> u64 {
+fn written_offset(client: &Client, id: PartitionId) -> u64 {
     client.watermarks_blocking(id).expect("it is open").written()
 }
 
 /// What nobody waits for goes to the device by one of three thresholds; without it, it waits.
-fn buffers_leave() {
+fn check_flush_thresholds() {
     for (name, other) in [
-        ("messages", TopicConfig { messages_required_to_save: 10, ..calm() }),
-        ("size", TopicConfig { size_of_messages_required_to_save: 1_000, ..calm() }),
-        ("flush_after", TopicConfig { flush_after: Duration::from_millis(1), ..calm() }),
+        ("messages", TopicConfig { messages_required_to_save: 10, ..base_config() }),
+        ("size", TopicConfig { size_of_messages_required_to_save: 1_000, ..base_config() }),
+        ("flush_after", TopicConfig { flush_after: Duration::from_millis(1), ..base_config() }),
     ] {
-        let (engine, client, _) = both(name, calm(), other);
+        let (engine, client, _) = open_with_two_topics(name, base_config(), other);
         for tag in 0..10 {
-            append(&client, PLAIN, tag, 100, Ack::Appended);
-            append(&client, OTHER, tag, 100, Ack::Appended);
+            append(&client, BASELINE, tag, 100, Ack::Appended);
+            append(&client, WITH_OPTION, tag, 100, Ack::Appended);
         }
-        until(name, || written(&client, OTHER), |written| *written > 0);
-        assert_eq!(written(&client, PLAIN), 0, "{name}");
+        until(name, || written_offset(&client, WITH_OPTION), |written| *written > 0);
+        assert_eq!(written_offset(&client, BASELINE), 0, "{name}");
         engine.close_blocking().expect("nothing is wrong");
     }
 }
 
-fn answers_wait_for_the_device() {
-    let synced = TopicConfig { enforce_fsync: true, ..calm() };
-    let (engine, client, _) = both("enforce_fsync", calm(), synced);
+fn check_enforce_fsync() {
+    let synced = TopicConfig { enforce_fsync: true, ..base_config() };
+    let (engine, client, _) = open_with_two_topics("enforce_fsync", base_config(), synced);
     let durable = |id| {
         append(&client, id, 1, 100, Ack::Appended);
         client.watermarks_blocking(id).expect("it is open").durable()
     };
-    assert_eq!((durable(PLAIN), durable(OTHER)), (0, 1));
+    assert_eq!((durable(BASELINE), durable(WITH_OPTION)), (0, 1));
     engine.close_blocking().expect("nothing is wrong");
 }
 
-fn indexes_are_dense() {
-    let dense = TopicConfig { index_step: 4096, ..calm() };
-    let (engine, client, dir) = both("index_step", calm(), dense);
+fn check_index_step() {
+    let dense = TopicConfig { index_step: 4096, ..base_config() };
+    let (engine, client, dir) = open_with_two_topics("index_step", base_config(), dense);
     for tag in 0..100 {
-        append(&client, PLAIN, tag, 5_000, Ack::Appended);
-        append(&client, OTHER, tag, 5_000, Ack::Appended);
+        append(&client, BASELINE, tag, 5_000, Ack::Appended);
+        append(&client, WITH_OPTION, tag, 5_000, Ack::Appended);
     }
     engine.close_blocking().expect("nothing is wrong");
     let entries = |id| {
         let index = partition_dir(&dir, id).join("00000000000000000000.index");
         fs::read(index).expect("it is there").len() / INDEX_ENTRY_LEN
     };
-    assert_eq!((entries(PLAIN), entries(OTHER)), (9, 100));
+    assert_eq!((entries(BASELINE), entries(WITH_OPTION)), (9, 100));
 }
 
 /// A payload is damaged on the disk: it is found, or served as it stands where that was asked for.
-fn reads_are_verified() {
-    let (engine, client, dir) =
-        both("verify_reads", calm(), TopicConfig { verify_reads: false, ..calm() });
-    for id in [PLAIN, OTHER] {
+fn check_verify_reads() {
+    let (engine, client, dir) = open_with_two_topics(
+        "verify_reads",
+        base_config(),
+        TopicConfig { verify_reads: false, ..base_config() },
+    );
+    for id in [BASELINE, WITH_OPTION] {
         // So many that an opening looks at the last ones only.
         for tag in 0..40 {
             append(&client, id, tag, 5_000, Ack::Appended);
         }
     }
     engine.close_blocking().expect("nothing is wrong");
-    for id in [PLAIN, OTHER] {
+    for id in [BASELINE, WITH_OPTION] {
         let log = partition_dir(&dir, id).join("00000000000000000000.log");
         let log = fs::OpenOptions::new().write(true).open(log).expect("it is there");
         log.write_all_at(&[0xEE; 4], 3_000).expect("it can be written");
     }
-    let (engine, client) = reopened(&dir, 1);
+    let (engine, client) = reopen_clean(&dir, 1);
     let first = Poll::first().max_messages(2);
-    assert!(client.poll_blocking(PLAIN, first).is_err());
-    assert_eq!(client.poll_blocking(OTHER, first).expect("nobody looked").messages(), 2);
+    assert!(client.poll_blocking(BASELINE, first).is_err());
+    assert_eq!(client.poll_blocking(WITH_OPTION, first).expect("nobody looked").messages(), 2);
     engine.close_blocking().expect("nothing is wrong");
 }
 
 /// Blocks that the files of a partition take, in bytes.
-fn taken(dir: &Path) -> u64 {
-    let files = names(dir, "").into_iter().map(|name| fs::metadata(dir.join(name)));
+fn allocated_bytes(dir: &Path) -> u64 {
+    let files = file_names(dir, "").into_iter().map(|name| fs::metadata(dir.join(name)));
     files.map(|file| file.expect("it is there").blocks() * 512).sum()
 }
 
 /// What is reserved ahead stays within the segment, what is sealed holds its batches alone, and a
 /// partition that writes nothing takes next to nothing.
 #[test]
-fn a_file_takes_its_segment_and_an_idle_partition_next_to_nothing() {
+fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
     // It needs more descriptors than the other tests' glommio shards may have left.
-    let name = "topic_options::a_file_takes_its_segment_and_an_idle_partition_next_to_nothing";
-    let Some(_) = crate::support::in_child(name, &[]) else { return };
+    let name = "topic_options::disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions";
+    let Some(_) = crate::support::rerun_in_child(name, &[]) else { return };
     for enforce_fsync in [false, true] {
         for preallocate_segments in [false, true] {
             let name = format!("space_{enforce_fsync}_{preallocate_segments}");
-            let busy = TopicConfig { enforce_fsync, preallocate_segments, ..calm() };
+            let busy = TopicConfig { enforce_fsync, preallocate_segments, ..base_config() };
             let idle = TopicConfig { partitions: campaign_size(100, 1_000), ..busy.clone() };
-            let (engine, client, dir) = both(&name, busy, idle);
-            let log = partition_dir(&dir, PLAIN);
+            let (engine, client, dir) = open_with_two_topics(&name, busy, idle);
+            let log = partition_dir(&dir, BASELINE);
             for tag in 0..60 {
-                append(&client, PLAIN, tag, 60_000, Ack::Written);
-                let logs = names(&log, ".log");
+                append(&client, BASELINE, tag, 60_000, Ack::Written);
+                let logs = file_names(&log, ".log");
                 let (active, sealed) = logs.split_last().expect("there is always one");
                 let blocks = |file: &String| {
                     let file = fs::metadata(log.join(file)).expect("it is there");
@@ -245,7 +254,8 @@ fn a_file_takes_its_segment_and_an_idle_partition_next_to_nothing() {
                 }
             }
             for partition in [0, 1, 50, 99] {
-                let taken = taken(&partition_dir(&dir, PartitionId { partition, ..OTHER }));
+                let taken =
+                    allocated_bytes(&partition_dir(&dir, PartitionId { partition, ..WITH_OPTION }));
                 // The manifest's two slots.
                 assert!(taken <= 8_192, "{name}: {taken} bytes of an idle partition");
             }

@@ -6,11 +6,11 @@ use corelog::error::{ChangeError, OptionError};
 use corelog::streams::Compression;
 use corelog::{Client, TopicConfig, TopicUpdate};
 
-use crate::support::{fresh_dir, reopened, small_segments, with_topic};
+use crate::support::{fresh_dir, open_with_topic, reopen_clean, small_segments};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn topic(client: &Client) -> (String, TopicConfig) {
+fn name_and_config(client: &Client) -> (String, TopicConfig) {
     let topic = client.catalog().topic(0, 0).unwrap();
     (topic.name.to_string(), topic.options.config().clone())
 }
@@ -22,29 +22,29 @@ fn alter(client: &Client, update: TopicUpdate) -> Result<(u32, u32), ChangeError
 #[test]
 fn an_update_changes_only_what_it_sets_and_is_durable() {
     let dir = fresh_dir("alter_topic");
-    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let (engine, client) = open_with_topic(&dir, 1, small_segments());
     alter(&client, TopicUpdate::new().message_expiry(HOUR).max_topic_size(4 << 20)).unwrap();
     let mut config = TopicConfig {
         message_expiry: Some(HOUR),
         max_topic_size: Some(4 << 20),
         ..small_segments()
     };
-    assert_eq!(topic(&client), ("0".into(), config.clone()));
+    assert_eq!(name_and_config(&client), ("0".into(), config.clone()));
 
     let update = TopicUpdate::new().name("orders").compression_algorithm(Compression::Gzip);
     alter(&client, update.message_expiry(None)).unwrap();
     alter(&client, TopicUpdate::new()).unwrap();
     engine.close_blocking().unwrap();
-    let (_engine, client) = reopened(&dir, 1);
+    let (_engine, client) = reopen_clean(&dir, 1);
     (config.message_expiry, config.compression_algorithm) = (None, Compression::Gzip);
-    assert_eq!(topic(&client), ("orders".into(), config));
+    assert_eq!(name_and_config(&client), ("orders".into(), config));
     alter(&client, TopicUpdate::new().max_topic_size(None)).unwrap();
-    assert_eq!(topic(&client).1.max_topic_size, None);
+    assert_eq!(name_and_config(&client).1.max_topic_size, None);
 }
 
 #[test]
 fn an_invalid_update_changes_nothing() {
-    let (_engine, client) = with_topic(&fresh_dir("alter_invalid"), 1, small_segments());
+    let (_engine, client) = open_with_topic(&fresh_dir("alter_invalid"), 1, small_segments());
     let renamed = || TopicUpdate::new().name("other");
     for expiry in [Duration::ZERO, Duration::from_nanos(1_500), Duration::MAX] {
         let error = alter(&client, renamed().message_expiry(expiry)).unwrap_err();
@@ -56,5 +56,5 @@ fn an_invalid_update_changes_nothing() {
     }
     let missing = client.catalog().alter_topic(0, "missing", renamed()).wait();
     assert!(matches!(missing, Err(ChangeError::Unknown { .. })));
-    assert_eq!(topic(&client), ("0".into(), small_segments()));
+    assert_eq!(name_and_config(&client), ("0".into(), small_segments()));
 }

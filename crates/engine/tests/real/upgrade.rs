@@ -8,15 +8,15 @@ use corelog::format::{HeaderValue, Identifier, OptionsBuilder};
 use corelog::{Ack, Client, PartitionId};
 use corelog_testkit::wait::until;
 
-use crate::ledger::{catalog_version, journaled, open, replayed};
+use crate::ledger::{catalog_version, journaled_builder, open, replayed_batches};
 use crate::support::{
     P, batch, builder, fresh_dir, partition_dir, poll_all, until_retention_has_run,
 };
 
-const EXPIRING: PartitionId = PartitionId::new(0, 1, 0);
-const CAPPED: PartitionId = PartitionId::new(0, 2, 0);
+const EXPIRING_PARTITION: PartitionId = PartitionId::new(0, 1, 0);
+const SIZE_LIMITED_PARTITION: PartitionId = PartitionId::new(0, 2, 0);
 
-fn unpack(format: u32, test: &str) -> PathBuf {
+fn unpack_fixture(format: u32, test: &str) -> PathBuf {
     let dir = fresh_dir(&format!("upgrade_{test}_{format}"));
     std::fs::create_dir_all(&dir).unwrap();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -25,14 +25,14 @@ fn unpack(format: u32, test: &str) -> PathBuf {
     dir
 }
 
-fn start(client: &Client, id: PartitionId) -> u64 {
+fn start_offset(client: &Client, id: PartitionId) -> u64 {
     client.watermarks_blocking(id).unwrap().start()
 }
 
 #[test]
-fn every_format_opens_whole_after_a_close_and_after_a_kill() {
+fn every_released_format_opens_intact_after_a_close_and_after_a_kill() {
     for format in 1..=3 {
-        let dir = unpack(format, "whole");
+        let dir = unpack_fixture(format, "whole");
         for (ending, appended) in [("closed", 0), ("closed", 1), ("killed", 0), ("killed", 1)] {
             let engine = builder(&dir.join(ending), 2).strict_directories(true).open().unwrap();
             let (client, opened) = (engine.client(), engine.opened());
@@ -59,12 +59,12 @@ fn every_format_opens_whole_after_a_close_and_after_a_kill() {
 
 #[test]
 fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() {
-    let (dir, idle) = (unpack(3, "journal"), PartitionId::new(0, 1, 0));
+    let (dir, idle) = (unpack_fixture(3, "journal"), PartitionId::new(0, 1, 0));
     for (ending, batches) in [("closed", 0), ("killed", 12)] {
         let dir = dir.join(ending);
         assert_eq!(catalog_version(&dir), 4);
-        let (engine, client) = open(journaled(&dir, 3).strict_directories(true));
-        assert_eq!((replayed(&engine), engine.opened().deferred), (batches, 2));
+        let (engine, client) = open(journaled_builder(&dir, 3).strict_directories(true));
+        assert_eq!((replayed_batches(&engine), engine.opened().deferred), (batches, 2));
         assert!(!partition_dir(&dir, idle).exists() && !dir.join("journal/quarantine").exists());
         assert_eq!(
             client.append_blocking(idle, batch(1, 1, 1), Ack::Durable).unwrap().base_offset,
@@ -75,7 +75,7 @@ fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() 
 
 #[test]
 fn old_retention_options_delete_nothing_new_until_each_is_updated() {
-    let dir = unpack(1, "retention").join("closed");
+    let dir = unpack_fixture(1, "retention").join("closed");
     let update = |client: &Client, topic, key, value| {
         let mut patch = OptionsBuilder::new();
         patch.push(key, HeaderValue::String(value)).unwrap();
@@ -88,9 +88,14 @@ fn old_retention_options_delete_nothing_new_until_each_is_updated() {
     let engine = builder(&dir, 1).open().unwrap();
     let client = engine.client();
     until_retention_has_run(&client);
-    assert_eq!([EXPIRING, CAPPED].map(|id| poll_all(&client, id, 0, 1 << 20).len()), [10, 40]);
+    assert_eq!(
+        [EXPIRING_PARTITION, SIZE_LIMITED_PARTITION]
+            .map(|id| poll_all(&client, id, 0, 1 << 20).len()),
+        [10, 40]
+    );
     update(&client, "expiring", "message_expiry", "1s");
     update(&client, "capped", "max_topic_size", "1MiB");
-    let starts = || [EXPIRING, CAPPED].map(|id| start(&client, id));
+    let starts =
+        || [EXPIRING_PARTITION, SIZE_LIMITED_PARTITION].map(|id| start_offset(&client, id));
     until("the updates take effect", starts, |starts| *starts == [10, 22]);
 }

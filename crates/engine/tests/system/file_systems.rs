@@ -14,14 +14,14 @@ use crate::support::{
     small_segments,
 };
 
-fn engine(dir: &Path) -> Engine {
+fn open_engine(dir: &Path) -> Engine {
     // Where O_DIRECT is refused the page cache will do: that is what is shown then.
     builder(dir, 1).direct_io(DirectIo::Preferred).open().expect("it opens")
 }
 
 /// A life: appends of all lengths and levels over some segments, read back while it runs, after a
 /// close, and after an engine that was dropped without one.
-fn live(disk: &Path, what: &str) {
+fn run_workload(disk: &Path, what: &str) {
     for enforce_fsync in [false, true] {
         let dir = disk.join(format!("data-{enforce_fsync}"));
         let mut sent = Vec::new();
@@ -53,7 +53,10 @@ fn live(disk: &Path, what: &str) {
 }
 
 /// Makes a file system below a directory of its own, lives on it, and takes it away.
-fn try_on(what: &str, make: impl Fn(&Path) -> (std::path::PathBuf, small_disk::Mounted)) {
+fn test_on_file_system(
+    what: &str,
+    make: impl Fn(&Path) -> (std::path::PathBuf, small_disk::Mounted),
+) {
     let dir = fresh_dir(&format!("file_systems_{}", what.replace(' ', "_")));
     let (disk, mounted) = make(&dir);
     live(&disk, what);
@@ -62,7 +65,7 @@ fn try_on(what: &str, make: impl Fn(&Path) -> (std::path::PathBuf, small_disk::M
 }
 
 #[test]
-fn ext4_on_both_sector_sizes_will_do() {
+fn the_engine_works_on_ext4_with_both_sector_sizes() {
     for sector in [512, 4096] {
         let make = |dir: &Path| small_disk::on_sectors(dir, "ext4", &[], 400, sector);
         try_on(&format!("ext4 {sector}"), make);
@@ -70,7 +73,7 @@ fn ext4_on_both_sector_sizes_will_do() {
 }
 
 #[test]
-fn xfs_on_both_sector_sizes_will_do() {
+fn the_engine_works_on_xfs_with_both_sector_sizes() {
     for sector in [512, 4096] {
         let make = |dir: &Path| small_disk::on_sectors(dir, "xfs", &[], 400, sector);
         try_on(&format!("xfs {sector}"), make);
@@ -78,7 +81,7 @@ fn xfs_on_both_sector_sizes_will_do() {
 }
 
 #[test]
-fn btrfs_tmpfs_and_overlay_will_do() {
+fn the_engine_works_on_btrfs_tmpfs_and_overlay() {
     try_on("btrfs", |dir| small_disk::on_sectors(dir, "btrfs", &[], 400, 4096));
     try_on("tmpfs", |dir| small_disk::tmpfs(dir, 64));
     try_on("overlay", |dir| small_disk::overlay(dir, 400));
@@ -88,9 +91,9 @@ fn btrfs_tmpfs_and_overlay_will_do() {
 /// thing for every sync to store. What is reserved keeps within the segment and a batch, and goes
 /// when the segment is sealed.
 #[test]
-fn reserved_space_is_part_of_the_length_and_goes_with_the_seal() {
-    const SEGMENT: u64 = 1 << 20;
-    const BATCH: u64 = 60_000 + 304;
+fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
+    const SEGMENT_BYTES: u64 = 1 << 20;
+    const BATCH_BYTES: u64 = 60_000 + 304;
     for preallocate_segments in [false, true] {
         let dir = fresh_dir(&format!("reserved_{preallocate_segments}"));
         let running = builder(&dir, 1).open().expect("a fresh directory opens");

@@ -17,8 +17,8 @@ fn fsfreeze(flag: &str, disk: &Path) {
 }
 
 #[test]
-fn partitions_on_a_frozen_file_system_stop_no_others() {
-    const FROZEN: u32 = 150;
+fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
+    const FROZEN_PARTITIONS: u32 = 150;
     let dir = fresh_dir("frozen");
     let ((disk, _mounted), data) = (small_disk::ext4(&dir, 64), dir.join("data"));
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();

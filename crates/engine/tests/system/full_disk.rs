@@ -33,7 +33,7 @@ fn append_until_refused(client: &Client, sent: &mut Vec<Sent>, ack: Ack) -> stor
 
 /// The disk fills up while segments are begun and grown, for both ways to be durable.
 #[test]
-fn a_full_disk_refuses_and_takes_appends_again_without_reopening() {
+fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
     for enforce_fsync in [false, true] {
         let dir = fresh_dir(&format!("full_disk_{enforce_fsync}"));
         let (disk, _mounted) = small_disk::ext4(&dir, 24);
@@ -71,7 +71,7 @@ fn a_full_disk_refuses_and_takes_appends_again_without_reopening() {
 /// The kernel refuses writes to the active segment, whose space is reserved: nothing may fail there
 /// any more.
 #[test]
-fn a_write_that_fails_poisons_and_the_partition_is_reopened_in_place() {
+fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
     for enforce_fsync in [false, true] {
         let dir = fresh_dir(&format!("refused_writes_{enforce_fsync}"));
         let (disk, _mounted) = small_disk::ext4(&dir, 24);

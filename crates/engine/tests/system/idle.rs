@@ -10,7 +10,7 @@ use corelog_testkit::wait::until;
 use crate::support::{P, batch, fresh_dir, with_topic};
 
 /// Longer than every periodic task of a shard.
-const IDLE: Duration = Duration::from_secs(3);
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
 #[test]
 fn an_idle_engine_does_no_io() {

@@ -18,7 +18,7 @@ use crate::support::{
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
 
 /// A read-only mount of a directory, until it is dropped.
-struct ReadOnly {
+struct ReadOnlyMount {
     dir: PathBuf,
 }
 
@@ -52,7 +52,7 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
     // A backup has no lock file either.
     fs::remove_file(dir.join("LOCK")).unwrap();
     fs::create_dir(dir.join("empty")).unwrap();
-    let _mounted = ReadOnly::mount(dir.clone());
+    let _mounted = ReadOnlyMount::mount(dir.clone());
     for refused in [builder(&dir.join("empty"), 1), builder(&dir, 1).state_machine(true)] {
         let text = refused.open().map(drop).unwrap_err().to_string();
         assert!(text.contains(dir.to_str().unwrap()), "{text}");
@@ -146,7 +146,7 @@ fn an_aborted_ext4_is_polled_and_backed_up_after_a_reopening_and_a_restart() {
 /// A purge that is in the catalog and fails at the directory says so; nothing of the old log is
 /// served, and the next opening ends it.
 #[test]
-fn a_purge_that_fails_half_way_is_told_and_ended_later() {
+fn a_partly_failed_purge_is_reported_and_completed_later() {
     let dir = fresh_dir("emptying_fails");
     let (disk, _mounted) = small_disk::ext4(&dir, 24);
     let data = disk.join("data");

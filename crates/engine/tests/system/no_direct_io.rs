@@ -27,7 +27,7 @@ fn direct_writes_that_are_buffered_are_reported() {
 }
 
 #[test]
-fn it_is_refused_by_name_or_goes_on_aloud() {
+fn missing_direct_io_is_an_error_or_a_reported_fallback() {
     let base = fresh_dir("no_direct_io");
     let [backing, mount_point] = ["backing", "point"].map(|name| base.join(name));
     fs::create_dir_all(&backing).expect("the target is writable");

@@ -14,20 +14,20 @@ use crate::support::{P, batch, batches, fresh_dir, small_segments, until_trash_h
 const BATCHES: u64 = 180;
 const BATCH_BYTES: usize = 60_000;
 /// Ten segments.
-const MUCH: u64 = 10 << 20;
+const TEN_SEGMENTS: u64 = 10 << 20;
 
-struct Disk {
+struct TestDisk {
     data: PathBuf,
-    point: PathBuf,
+    mount_point: PathBuf,
     _mounted: Mounted,
 }
 
-fn disk(name: &str) -> Disk {
+fn mount_disk(name: &str) -> Disk {
     let (point, mounted) = small_disk::ext4(&fresh_dir(name), 128);
     Disk { data: point.join("data"), point, _mounted: mounted }
 }
 
-fn free(point: &Path) -> u64 {
+fn free_bytes(point: &Path) -> u64 {
     let stat = rustix::fs::statvfs(point).expect("it is mounted");
     stat.f_bfree * stat.f_frsize
 }
@@ -46,7 +46,7 @@ fn fill(client: &Client, id: PartitionId) {
 }
 
 /// An engine with a topic of `partitions`, each filled, and each read once, so that files are open.
-fn filled(disk: &Disk, partitions: u32) -> (Engine, Client) {
+fn open_filled(disk: &Disk, partitions: u32) -> (Engine, Client) {
     let config = TopicConfig { partitions, ..small_segments() };
     let (engine, client) = with_topic(&disk.data, 1, config);
     for partition in 0..partitions {
@@ -61,7 +61,7 @@ fn filled(disk: &Disk, partitions: u32) -> (Engine, Client) {
 }
 
 /// The first messages of a partition, read from the disk and lent out.
-fn lent(client: &Client) -> (Records, Vec<Vec<u8>>) {
+fn lease_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
     let records = client.poll_blocking(P, Poll::first().max_bytes(600_000)).expect("it is there");
     let bytes = batches(&records);
     assert!(!bytes.is_empty());
@@ -69,7 +69,7 @@ fn lent(client: &Client) -> (Records, Vec<Vec<u8>>) {
 }
 
 #[test]
-fn deleted_segments_and_those_that_are_old() {
+fn deleted_and_expired_segments_free_their_space() {
     let disk = disk("space_segments");
     let (engine, client) = filled(&disk, 1);
     let before = free(&disk.point);
@@ -89,7 +89,7 @@ fn deleted_segments_and_those_that_are_old() {
 }
 
 #[test]
-fn emptied_topics_and_those_that_are_deleted() {
+fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
     let disk = disk("space_topics");
     let (engine, client) = filled(&disk, 3);
     let catalog = client.catalog();

@@ -14,10 +14,15 @@ use crate::support::{P, Sent, assert_same, batch, builder, create_topic, fresh_d
 /// Enough for the engine's own choice to complete a trial of all methods.
 const APPENDS: u64 = 400;
 const ONE_FLUSH_EACH: Range<u64> = APPENDS..APPENDS * 5 / 4;
-const ANY_FLUSHES_EACH: Range<u64> = APPENDS..u64::MAX;
+const AT_LEAST_ONE_FLUSH_EACH: Range<u64> = APPENDS..u64::MAX;
 
 /// Checks the `flushes` that durable appends to `data(case)` cause on `disk`, and that all appends survive `crash`.
-fn check(disk: &Mounted, flushes: Range<u64>, crash: fn(&Mounted), data: impl Fn(&str) -> PathBuf) {
+fn check_all_sync_methods(
+    disk: &Mounted,
+    flushes: Range<u64>,
+    crash: fn(&Mounted),
+    data: impl Fn(&str) -> PathBuf,
+) {
     for runtime in [Runtime::Ring, Runtime::Glommio, Runtime::Epoll] {
         for method in [None].into_iter().chain(SyncMethod::ALL.iter().copied().map(Some)) {
             let case = format!("{runtime}-{}", method.map_or("measured", SyncMethod::name));
@@ -51,14 +56,14 @@ fn check(disk: &Mounted, flushes: Range<u64>, crash: fn(&Mounted), data: impl Fn
     }
 }
 
-fn check_journalled(kind: &str, options: &[&str]) {
+fn check_journalling_file_system(kind: &str, options: &[&str]) {
     let dir = fresh_dir(&format!("sync_methods_{kind}"));
     let (point, disk) = small_disk::on_sectors(&dir, kind, options, 400, 512);
     assert_eq!(SyncMethod::safe_at(&point), SyncMethod::ALL);
     check(&disk, ONE_FLUSH_EACH, Mounted::cut_power, |case| point.join(case));
 }
 
-fn check_stacked(name: &str, mount: fn(&Path, u64) -> (PathBuf, Mounted)) {
+fn check_stacked_file_system(name: &str, mount: fn(&Path, u64) -> (PathBuf, Mounted)) {
     let (point, disk) = mount(&fresh_dir(name), 400);
     check(&disk, ANY_FLUSHES_EACH, Mounted::cut_power, |case| point.join(case));
     assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);

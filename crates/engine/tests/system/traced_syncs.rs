@@ -23,7 +23,7 @@ const EVENTS: [&str; 4] = [
 const SMALL_APPENDS: usize = 100;
 
 #[derive(Debug)]
-enum Call {
+enum TracedCall {
     Write {
         inode: u64,
         blocks: Range<u64>,
@@ -76,14 +76,15 @@ impl Trace {
             let has_flag = |flag| field("flags").split('|').any(|it| it == flag);
             let thread = line.split_once(" [").unwrap().0;
             if line.contains("tracing_mark_write") {
-                calls.push(Call::Acknowledged);
+                calls.push(TracedCall::Acknowledged);
             } else if line.contains("ext4_sync_file_exit") {
                 last_sync_by_thread.insert(thread, calls.len());
-                calls.push(Call::Fdatasync { inode: field("ino").parse().unwrap() });
+                calls.push(TracedCall::Fdatasync { inode: field("ino").parse().unwrap() });
             } else if line.contains("iomap_dio_rw_begin") {
                 last_sync_by_thread.remove(thread);
                 let blocks = hex("offset") / 4096..(hex("offset") + hex("length")) / 4096;
-                let write = Call::Write { inode: hex("ino"), blocks, has_dsync: has_flag("DSYNC") };
+                let write =
+                    TracedCall::Write { inode: hex("ino"), blocks, has_dsync: has_flag("DSYNC") };
                 transfer_by_thread.insert(thread, write);
             } else if line.contains("iomap_iter") {
                 // Only this event tells a blocking write from a read.
@@ -92,7 +93,7 @@ impl Trace {
                 && has_flag("DSYNC")
                 && let Some(index) = last_sync_by_thread.remove(thread)
             {
-                calls[index] = Call::ImplicitSync;
+                calls[index] = TracedCall::ImplicitSync;
             }
         }
         calls
@@ -107,13 +108,13 @@ impl Drop for Trace {
 }
 
 /// Panics if a call breaks the rule. Returns the number of acknowledgements that needed no fdatasync.
-fn check(calls: &[Call], runtime: Runtime) -> usize {
+fn check_dsync_rule(calls: &[Call], runtime: Runtime) -> usize {
     let (mut unsynced, mut synced) = (HashSet::new(), HashSet::new());
     let (mut has_overwritten, mut has_synced, mut fast) = (false, false, 0);
     for (index, call) in calls.iter().enumerate() {
         let recent = &calls[index.saturating_sub(8)..=index];
         match call {
-            Call::Write { inode, blocks, has_dsync } => {
+            TracedCall::Write { inode, blocks, has_dsync } => {
                 let blocks = blocks.clone().map(|block| (*inode, block));
                 if *has_dsync && blocks.clone().all(|block| synced.contains(&block)) {
                     has_overwritten = true;
@@ -123,12 +124,12 @@ fn check(calls: &[Call], runtime: Runtime) -> usize {
                     unsynced.extend(blocks);
                 }
             }
-            Call::Fdatasync { inode } => {
+            TracedCall::Fdatasync { inode } => {
                 has_synced |= unsynced.iter().any(|block| block.0 == *inode);
                 synced.extend(unsynced.extract_if(|block| block.0 == *inode));
             }
-            Call::ImplicitSync => {}
-            Call::Acknowledged => {
+            TracedCall::ImplicitSync => {}
+            TracedCall::Acknowledged => {
                 assert!(has_overwritten || has_synced, "no fdatasync: {recent:?}");
                 fast += usize::from(!has_synced);
                 (has_overwritten, has_synced) = (false, false);

@@ -16,7 +16,7 @@ pub(crate) struct Case<'a> {
 }
 
 /// What a case took.
-pub(crate) struct Timed {
+pub(crate) struct Measurement {
     pub(crate) name: String,
     pub(crate) bytes: usize,
     /// Nanoseconds a call, median of the rounds.
@@ -25,9 +25,9 @@ pub(crate) struct Timed {
     high_ns: f64,
 }
 
-impl Timed {
+impl Measurement {
     /// Median with quartiles, and 10^9 bytes a second by the median.
-    pub(crate) fn cell(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let gb_per_s = self.bytes as f64 / self.median_ns;
         let (median, low, high) = (self.median_ns, self.low_ns, self.high_ns);
         format!("{median:>9.1} ns ({low:.1} .. {high:.1}) {gb_per_s:>6.2} GB/s")
@@ -35,12 +35,12 @@ impl Timed {
 }
 
 /// Measures the cases in turns; `low` and `high` are the quartiles of the rounds.
-pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Timed> {
-    let calls: Vec<u32> = cases.iter_mut().map(|case| calls_for(case, round)).collect();
+pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Measurement> {
+    let calls: Vec<u32> = cases.iter_mut().map(|case| calls_per_round(case, round)).collect();
     let mut samples = vec![Vec::with_capacity(ROUNDS); cases.len()];
     for _ in 0..ROUNDS {
         for (index, case) in cases.iter_mut().enumerate() {
-            samples[index].push(time(case, calls[index]));
+            samples[index].push(nanos_per_call(case, calls[index]));
         }
     }
     cases
@@ -48,7 +48,7 @@ pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Timed> {
         .zip(samples)
         .map(|(case, mut samples)| {
             samples.sort_by(f64::total_cmp);
-            Timed {
+            Measurement {
                 name: case.name,
                 bytes: case.bytes,
                 median_ns: samples[ROUNDS / 2],
@@ -60,10 +60,10 @@ pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Timed> {
 }
 
 /// How many calls fill a round; also warms the caches.
-fn calls_for(case: &mut Case<'_>, round: Duration) -> u32 {
+fn calls_per_round(case: &mut Case<'_>, round: Duration) -> u32 {
     let mut calls = 1;
     loop {
-        let took = time(case, calls) * f64::from(calls);
+        let took = nanos_per_call(case, calls) * f64::from(calls);
         if took * 8.0 >= round.as_nanos() as f64 || calls >= 1 << 24 {
             return ((f64::from(calls) * round.as_nanos() as f64 / took.max(1.0)) as u32).max(1);
         }
@@ -71,7 +71,7 @@ fn calls_for(case: &mut Case<'_>, round: Duration) -> u32 {
     }
 }
 
-fn time(case: &mut Case<'_>, calls: u32) -> f64 {
+fn nanos_per_call(case: &mut Case<'_>, calls: u32) -> f64 {
     let start = Instant::now();
     for _ in 0..calls {
         (case.run)();

@@ -8,8 +8,8 @@ use corelog_format::layout::{Field, batch_header, frame_header};
 /// The whole pattern.
 pub(crate) fn pattern() -> String {
     let mut text = String::from(include_str!("head.hexpat"));
-    record(&mut text, "BatchHeader", &batch_header::FIELDS);
-    record(&mut text, "FrameHeader", &frame_header::FIELDS);
+    write_struct(&mut text, "BatchHeader", &batch_header::FIELDS);
+    write_struct(&mut text, "FrameHeader", &frame_header::FIELDS);
     text.push_str("enum Kind : u8 {\n");
     for kind in HeaderKind::ALL {
         writeln!(text, "    {:?} = {},", kind, kind.code()).expect("a String grows");
@@ -20,7 +20,7 @@ pub(crate) fn pattern() -> String {
 }
 
 /// One record as a struct.
-fn record(text: &mut String, name: &str, fields: &[Field]) {
+fn write_struct(text: &mut String, name: &str, fields: &[Field]) {
     writeln!(text, "struct {name} {{").expect("a String grows");
     for Field { at, size, name, kind, meaning } in fields {
         let (kind, array) = match *kind {

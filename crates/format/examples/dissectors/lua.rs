@@ -8,8 +8,8 @@ use corelog_format::layout::{Field, batch_header, frame_header};
 /// The whole script.
 pub(crate) fn dissector() -> String {
     let mut script = String::from(include_str!("head.lua"));
-    table(&mut script, "BATCH", "batch", &batch_header::FIELDS, batch_header::LEN);
-    table(&mut script, "FRAME", "message", &frame_header::FIELDS, frame_header::LEN);
+    write_field_table(&mut script, "BATCH", "batch", &batch_header::FIELDS, batch_header::LEN);
+    write_field_table(&mut script, "FRAME", "message", &frame_header::FIELDS, frame_header::LEN);
     script.push_str("\nlocal KINDS = {\n");
     for kind in HeaderKind::ALL {
         writeln!(script, "  [{}] = \"{}\",", kind.code(), kind.name()).expect("a String grows");
@@ -20,7 +20,7 @@ pub(crate) fn dissector() -> String {
 }
 
 /// One record's fields: offset, size, name, and what Wireshark calls their type.
-fn table(script: &mut String, name: &str, prefix: &str, fields: &[Field], len: usize) {
+fn write_field_table(script: &mut String, name: &str, prefix: &str, fields: &[Field], len: usize) {
     writeln!(script, "\nlocal {name}_LEN = {len}\nlocal {name} = {{").expect("a String grows");
     for Field { at, size, name, kind, meaning } in fields {
         let make = match (*kind, name.ends_with("checksum")) {

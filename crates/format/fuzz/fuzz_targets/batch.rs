@@ -7,22 +7,22 @@ use corelog_format_fuzz::{Repair, repair};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
-    judge(input, 0, 0);
+    check_batch(input, 0, 0);
     if let Some((&[flags, delta, from, to], batch)) = input.split_first_chunk::<4>() {
         let mut batch = batch.to_vec();
         repair(&mut batch, Repair::from([flags, delta]));
-        judge(&batch, u32::from(from), u32::from(to));
+        check_batch(&batch, u32::from(from), u32::from(to));
     }
 });
 
-fn judge(bytes: &[u8], from: u32, to: u32) {
+fn check_batch(bytes: &[u8], from: u32, to: u32) {
     let read = || UnverifiedBatch::new(bytes);
     let strict = read().and_then(UnverifiedBatch::verify);
     let stored = read().and_then(UnverifiedBatch::verify_stored);
     let layout = read().and_then(UnverifiedBatch::verify_layout);
     let admitted = admit(bytes);
     let errors = [strict.err(), stored.err(), layout.err(), admitted.as_ref().err().copied()];
-    errors.into_iter().flatten().for_each(|error| inside(&error, bytes));
+    errors.into_iter().flatten().for_each(|error| assert_error_within_input(&error, bytes));
 
     assert!(strict.is_err() || stored.is_ok(), "stored is weaker than strict");
     assert!(stored.is_err() || layout.is_ok(), "layout is weaker than stored");
@@ -36,10 +36,10 @@ fn judge(bytes: &[u8], from: u32, to: u32) {
         assert_eq!(strict.is_ok(), in_order && batch.user_headers_well_formed());
     }
     if let Ok(batch) = layout {
-        tiles(&batch, bytes);
+        assert_frames_cover_batch(&batch, bytes);
     }
     if let Ok(batch) = strict {
-        slices(&batch, from, to);
+        assert_slice_is_valid(&batch, from, to);
     }
     if let Ok(mut admitted) = admitted {
         assert_eq!(admitted.len(), bytes.len());
@@ -52,7 +52,7 @@ fn judge(bytes: &[u8], from: u32, to: u32) {
     }
 }
 
-fn inside(error: &FormatError, bytes: &[u8]) {
+fn assert_error_within_input(error: &FormatError, bytes: &[u8]) {
     assert!(error.at <= bytes.len() as u64, "{error}");
 }
 
@@ -62,7 +62,7 @@ fn nth_delta(batch: &Batch<'_>, index: usize) -> Option<u32> {
 }
 
 /// Header and frames are the batch, with nothing between them and nothing left.
-fn tiles(batch: &Batch<'_>, bytes: &[u8]) {
+fn assert_frames_cover_batch(batch: &Batch<'_>, bytes: &[u8]) {
     assert_eq!(batch.bytes(), bytes);
     assert_eq!(batch.header().encode(), bytes[..256]);
     assert_eq!(BatchHeader::parse(bytes).as_ref(), Ok(batch.header()));
@@ -82,7 +82,7 @@ fn tiles(batch: &Batch<'_>, bytes: &[u8]) {
 }
 
 /// Any run of frames is a batch of its own, frame for frame.
-fn slices(batch: &Batch<'_>, from: u32, to: u32) {
+fn assert_slice_is_valid(batch: &Batch<'_>, from: u32, to: u32) {
     let count = batch.header().message_count;
     let Some(slice) = batch.slice(from..to) else {
         assert!(from >= to || to > count, "{from}..{to} of {count}");

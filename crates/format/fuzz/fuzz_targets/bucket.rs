@@ -10,23 +10,23 @@ use corelog_format::{BatchHeader, IndexEntry};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
-    records(input);
+    check_records(input);
     if let Some(covered) = input.get(16..) {
-        records(&[&input[..8], &xxh3(covered).to_le_bytes(), covered].concat());
+        check_records(&[&input[..8], &xxh3(covered).to_le_bytes(), covered].concat());
     }
     if let Ok(text) = str::from_utf8(input) {
-        key(text);
+        check_key(text);
     }
-    segment(input);
+    check_segment(input);
 });
 
-fn number(bytes: &[u8], at: usize) -> u64 {
+fn u64_at(bytes: &[u8], at: usize) -> u64 {
     bytes.get(at..at + 8).map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
 }
 
 /// A record that is accepted encodes to the same bytes.
-fn records(object: &[u8]) {
-    let manifest = RemoteManifest::decode(object, number(object, 24));
+fn check_records(object: &[u8]) {
+    let manifest = RemoteManifest::decode(object, u64_at(object, 24));
     if let Ok(manifest) = &manifest {
         for segment in &manifest.segments {
             assert_eq!(manifest.holding(segment.base), Some(segment));
@@ -45,7 +45,7 @@ fn records(object: &[u8]) {
     encoded.into_iter().flatten().for_each(|bytes| assert_eq!(bytes, object));
 }
 
-fn key(text: &str) {
+fn check_key(text: &str) {
     if let Some((segment, kind)) = RemoteSegment::of_key(text) {
         assert_eq!(RemoteSegment::of_key(&segment.key(1, kind)), Some((segment, kind)));
     }
@@ -56,9 +56,9 @@ fn key(text: &str) {
 }
 
 /// Every offset is reported once, in a batch or as lost, however the download is split.
-fn segment(log: &[u8]) {
+fn check_segment(log: &[u8]) {
     let [count, chunk, missing, indexed, ..] = xxh3(log).to_le_bytes();
-    let base = number(log, 8).min(u64::MAX / 2);
+    let base = u64_at(log, 8).min(u64::MAX / 2);
     let offsets = base..base + 1 + u64::from(count % 16);
     let positions = 0..log.len() as u64 + u64::from(missing.saturating_sub(128));
     // An index of the real headers, of arbitrary bytes, or none.
@@ -73,7 +73,7 @@ fn segment(log: &[u8]) {
         _ => Vec::new(),
     };
     let walk = |chunk: usize| {
-        let (partition, mut all) = (number(log, 0) as u32, Vec::new());
+        let (partition, mut all) = (u64_at(log, 0) as u32, Vec::new());
         let mut walk = Walk::new(partition, offsets.clone(), positions.clone(), index.clone());
         let mut note = |found| {
             all.push(match found {

@@ -21,10 +21,11 @@ fn run(input: &mut Unstructured<'_>) -> Result<()> {
     let durable = input.arbitrary::<u16>()?;
     let durable_to = if durable == u16::MAX { u64::MAX } else { u64::from(durable) };
     let mut sizes = input.arbitrary::<u64>()? | 1;
-    let bytes = file(input)?;
+    let bytes = arbitrary_segment(input)?;
 
-    let whole: Vec<String> = scan(&bytes, durable_to, expect).map(|step| told(&step)).collect();
-    check(&bytes, durable_to, expect);
+    let whole: Vec<String> =
+        scan(&bytes, durable_to, expect).map(|step| describe_step(&step)).collect();
+    assert_scan_invariants(&bytes, durable_to, expect);
     let mut windowed = Vec::new();
     let mut scan = Scan::new(0, bytes.len() as u64, durable_to, expect);
     let mut need = 0;
@@ -42,10 +43,14 @@ fn run(input: &mut Unstructured<'_>) -> Result<()> {
             continue;
         }
         need = 0;
-        windowed.push(told(&step));
+        windowed.push(describe_step(&step));
         if !matches!(step, Step::Batch { .. }) {
             let again = &bytes[scan.position() as usize..];
-            assert_eq!(Some(&told(&scan.next(again))), windowed.last(), "the last word repeats");
+            assert_eq!(
+                Some(&describe_step(&scan.next(again))),
+                windowed.last(),
+                "the last word repeats"
+            );
             break;
         }
     }
@@ -54,7 +59,7 @@ fn run(input: &mut Unstructured<'_>) -> Result<()> {
 }
 
 /// A step as text, without the memory that its batch is borrowed from.
-fn told(step: &Step<'_>) -> String {
+fn describe_step(step: &Step<'_>) -> String {
     match step {
         Step::Batch { at, batch, findings } => format!("{at} {:?} {findings:?}", batch.header()),
         other => format!("{other:?}"),
@@ -62,7 +67,7 @@ fn told(step: &Step<'_>) -> String {
 }
 
 /// What has to hold for the story of any file.
-fn check(bytes: &[u8], durable_to: u64, expect: Expect) {
+fn assert_scan_invariants(bytes: &[u8], durable_to: u64, expect: Expect) {
     let (mut next, mut last_time) = (0, None);
     let durable_to = if durable_to == u64::MAX { bytes.len() as u64 } else { durable_to };
     for step in scan(bytes, durable_to, expect) {
@@ -90,7 +95,7 @@ fn check(bytes: &[u8], durable_to: u64, expect: Expect) {
 }
 
 /// Batches that continue one another, and what a crash or a bug leaves between them.
-fn file(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
+fn arbitrary_segment(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let (mut offset, mut time) = (0, 1);
     while !input.is_empty() && bytes.len() < 32 * 1024 {
@@ -110,8 +115,8 @@ fn file(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
             8 => bytes.truncate(bytes.len().saturating_sub(input.int_in_range(0..=400)?)),
             _ if bytes.is_empty() => {}
             _ => {
-                let place = input.choose_index(bytes.len())?;
-                bytes[place] ^= 1 << input.int_in_range(0..=7)?;
+                let position = input.choose_index(bytes.len())?;
+                bytes[position] ^= 1 << input.int_in_range(0..=7)?;
             }
         }
     }

@@ -6,11 +6,11 @@
 use crate::layout::{batch_header, frame_header};
 use crate::{FormatError, FormatErrorKind, checksum};
 
-use super::header::COVERED_LEN;
+use super::header::CHECKSUMMED_HEADER_LEN;
 use super::walk::walk;
 use super::{BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, Message, UnverifiedBatch};
 
-const SUM_LEN: usize = frame_header::CHECKSUM.size;
+const CHECKSUM_LEN: usize = frame_header::CHECKSUM.size;
 
 /// A batch that may be appended: it meets every rule for producers.
 ///
@@ -20,9 +20,9 @@ pub struct Admitted {
     header: BatchHeader,
     /// What the batch checksum is computed over: the header's part, then the frames' checksums.
     /// Empty for a single message.
-    sums: Vec<u8>,
+    checksum_input: Vec<u8>,
     /// The checksum of a single message.
-    only_sum: [u8; SUM_LEN],
+    single_frame_checksum: [u8; CHECKSUM_LEN],
 }
 
 /// Validates `bytes` as exactly one batch from a producer.
@@ -73,12 +73,13 @@ fn validate<const HASH_FRAMES: bool>(
     scratch: Vec<u8>,
 ) -> Result<Admitted, FormatError> {
     let header = *UnverifiedBatch::new(bytes)?.header();
-    let mut sums = scratch;
-    sums.clear();
-    let (is_single, mut only_sum) = (header.message_count == 1, [0; SUM_LEN]);
+    let mut checksum_input = scratch;
+    checksum_input.clear();
+    let (is_single, mut single_frame_checksum) = (header.message_count == 1, [0; CHECKSUM_LEN]);
     if !is_single {
-        sums.reserve_exact(COVERED_LEN + SUM_LEN * header.message_count as usize);
-        sums.resize(COVERED_LEN, 0);
+        checksum_input
+            .reserve_exact(CHECKSUMMED_HEADER_LEN + CHECKSUM_LEN * header.message_count as usize);
+        checksum_input.resize(CHECKSUMMED_HEADER_LEN, 0);
     }
     walk(bytes, header.message_count, |visit| {
         if HASH_FRAMES {
@@ -87,12 +88,12 @@ fn validate<const HASH_FRAMES: bool>(
         visit.frame.check_offset_delta(visit.at, u64::from(visit.index))?;
         visit.frame.check_user_headers(visit.at)?;
         match is_single {
-            true => only_sum.copy_from_slice(visit.frame.checksum_bytes()),
-            false => sums.extend_from_slice(visit.frame.checksum_bytes()),
+            true => single_frame_checksum.copy_from_slice(visit.frame.checksum_bytes()),
+            false => checksum_input.extend_from_slice(visit.frame.checksum_bytes()),
         }
         Ok(())
     })?;
-    let mut admitted = Admitted { header, sums, only_sum };
+    let mut admitted = Admitted { header, checksum_input, single_frame_checksum };
     check_batch_checksum(&header, admitted.checksum())?;
     Ok(admitted)
 }
@@ -143,10 +144,11 @@ impl Admitted {
 
     /// The batch checksum for the current header.
     fn checksum(&mut self) -> u64 {
-        let mut single = [0; COVERED_LEN + SUM_LEN];
-        single[COVERED_LEN..].copy_from_slice(&self.only_sum);
-        let sums = if self.sums.is_empty() { &mut single[..] } else { &mut self.sums };
-        sums[..COVERED_LEN].copy_from_slice(&self.header.covered());
+        let mut single = [0; CHECKSUMMED_HEADER_LEN + CHECKSUM_LEN];
+        single[CHECKSUMMED_HEADER_LEN..].copy_from_slice(&self.single_frame_checksum);
+        let sums =
+            if self.checksum_input.is_empty() { &mut single[..] } else { &mut self.checksum_input };
+        sums[..CHECKSUMMED_HEADER_LEN].copy_from_slice(&self.header.checksummed_bytes());
         checksum::xxh3(sums)
     }
 
@@ -159,6 +161,6 @@ impl Admitted {
 
     /// Gives the memory back for the next [`admit_with`].
     pub fn into_scratch(self) -> Vec<u8> {
-        self.sums
+        self.checksum_input
     }
 }

@@ -1,6 +1,6 @@
 //! Turns a stored or sliced batch back into one that can be appended.
 
-use crate::checksum::{Pieces, xxh3};
+use crate::checksum::{BufferedXxh3, xxh3};
 use crate::layout::frame_header as at;
 
 use super::{BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN};
@@ -14,8 +14,8 @@ impl Batch<'_> {
     pub fn to_appendable(&self) -> Vec<u8> {
         let mut header =
             BatchHeader { partition_id: 0, base_offset: 0, base_timestamp: 0, ..*self.header() };
-        let (mut bytes, mut sums) = (self.bytes().to_vec(), Pieces::new());
-        sums.push(&header.covered());
+        let (mut bytes, mut sums) = (self.bytes().to_vec(), BufferedXxh3::new());
+        sums.push(&header.checksummed_bytes());
         let mut start = BATCH_HEADER_LEN;
         for (index, frame) in (0..).zip(self.frames()) {
             let end = start + frame.bytes().len();

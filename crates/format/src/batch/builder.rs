@@ -5,7 +5,7 @@
 //! checksum's eight bytes hold the message's origin time; finishing goes over the frames once.
 
 use crate::USER_HEADERS_BYTES_MAX;
-use crate::checksum::{self, Pieces};
+use crate::checksum::{self, BufferedXxh3};
 use crate::layout::frame_header as at;
 
 use super::{
@@ -13,7 +13,7 @@ use super::{
 };
 
 /// The most bytes that are allocated for frames on the strength of the first one.
-const ESTIMATE_MAX: usize = 4 << 20;
+const PREALLOCATION_BYTES_MAX: usize = 4 << 20;
 
 /// Encodes messages into a batch, the unit of an append. It can be reused after
 /// [`BatchBuilder::finish`].
@@ -62,8 +62,9 @@ impl BatchBuilder {
         let mut messages = messages.into_iter();
         let first = messages.next().ok_or(BuildError::Empty)?;
         // Messages tend to be alike, so one allocation usually replaces a series of doublings.
-        let frames = first.known_len().saturating_mul(messages.size_hint().0.saturating_add(1));
-        let mut builder = BatchBuilder::with_capacity(BATCH_HEADER_LEN + frames.min(ESTIMATE_MAX));
+        let frames = first.min_frame_len().saturating_mul(messages.size_hint().0.saturating_add(1));
+        let mut builder =
+            BatchBuilder::with_capacity(BATCH_HEADER_LEN + frames.min(PREALLOCATION_BYTES_MAX));
         builder.push(first)?;
         messages.try_for_each(|message| builder.push(message))?;
         let mut batch = builder.finish()?;
@@ -88,9 +89,9 @@ impl BatchBuilder {
     /// `BatchFull` or `SpanTooLong` if the message needs a new batch, and `MessageTooLong` or
     /// `UserHeaders` if it is invalid: see [`BuildError`]. The builder is then unchanged.
     pub fn push(&mut self, message: Message<'_>) -> Result<(), BuildError> {
-        let (earliest, latest) = self.span_with(message.origin_timestamp)?;
+        let (earliest, latest) = self.timestamp_range_with(message.origin_timestamp)?;
         // Before a byte is copied: only the length of typed headers is not known yet.
-        self.check_room(message.payload.len().saturating_add(message.block_len()))?;
+        self.check_frame_fits(message.payload.len().saturating_add(message.encoded_headers_len()))?;
         let before = self.bytes.len();
         if let Err(error) = self.put_frame(&message) {
             self.bytes.truncate(before);
@@ -103,7 +104,7 @@ impl BatchBuilder {
 
     /// Writes a frame whose checksum and time delta are still to come.
     fn put_frame(&mut self, message: &Message<'_>) -> Result<(), BuildError> {
-        let frame_len = message.known_len();
+        let frame_len = message.min_frame_len();
         if self.message_count == 0 {
             // This batch is likely to be as long, so one allocation replaces a series of doublings.
             let expected = std::mem::take(&mut self.previous_len);
@@ -134,13 +135,13 @@ impl BatchBuilder {
     }
 
     /// Refuses a frame of `body` bytes of payload and headers that cannot fit.
-    fn check_room(&self, body: usize) -> Result<(), BuildError> {
+    fn check_frame_fits(&self, body: usize) -> Result<(), BuildError> {
         let start = self.bytes.len().max(BATCH_HEADER_LEN);
         check_length(start, start.saturating_add(FRAME_HEADER_LEN).saturating_add(body))
     }
 
     /// Earliest and latest origin time if a message of time `origin` joins.
-    fn span_with(&self, origin: u64) -> Result<(u64, u64), BuildError> {
+    fn timestamp_range_with(&self, origin: u64) -> Result<(u64, u64), BuildError> {
         if self.message_count == 0 {
             return Ok((origin, origin));
         }
@@ -182,7 +183,7 @@ impl BatchBuilder {
             batch_checksum: 0,
             message_count: self.message_count,
         };
-        header.batch_checksum = self.seal_frames(&header);
+        header.batch_checksum = self.finish_frames(&header);
         self.bytes[..BATCH_HEADER_LEN].copy_from_slice(&header.encode());
         std::mem::swap(&mut self.bytes, out);
         self.clear();
@@ -190,9 +191,9 @@ impl BatchBuilder {
     }
 
     /// Writes each frame's time delta and checksum; returns the batch checksum.
-    fn seal_frames(&mut self, header: &BatchHeader) -> u64 {
-        let mut sums = Pieces::new();
-        sums.push(&header.covered());
+    fn finish_frames(&mut self, header: &BatchHeader) -> u64 {
+        let mut sums = BufferedXxh3::new();
+        sums.push(&header.checksummed_bytes());
         let mut rest = &mut self.bytes[BATCH_HEADER_LEN..];
         while !rest.is_empty() {
             let len = match Frame::split_first(rest, 0) {
@@ -200,7 +201,7 @@ impl BatchBuilder {
                 Err(error) => unreachable!("the builder wrote these frames: {error}"),
             };
             let (frame, after) = rest.split_at_mut(len);
-            sums.push(&seal_frame(frame, self.earliest));
+            sums.push(&finish_frame(frame, self.earliest));
             rest = after;
         }
         sums.finish()
@@ -228,7 +229,7 @@ fn check_length(start: usize, end: usize) -> Result<(), BuildError> {
 }
 
 /// Ends one frame: its origin time moves from the checksum's place into `timestamp_delta`.
-fn seal_frame(frame: &mut [u8], earliest: u64) -> [u8; 8] {
+fn finish_frame(frame: &mut [u8], earliest: u64) -> [u8; 8] {
     if let Some(header) = frame.first_chunk_mut::<FRAME_HEADER_LEN>() {
         let delta = at::CHECKSUM.u64(header) - earliest;
         // `push` let no message in whose distance to the earliest one is more than a u32.

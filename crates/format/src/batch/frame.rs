@@ -26,7 +26,7 @@ impl<'a> Frame<'a> {
         base: usize,
     ) -> Result<(Self, &'a [u8]), FormatError> {
         let Some(header) = rest.first_chunk::<FRAME_HEADER_LEN>() else {
-            return Err(no_header(rest.len(), base));
+            return Err(truncated_header_error(rest.len(), base));
         };
         let payload_length = at::PAYLOAD_LENGTH.u32(header);
         let user_headers_length = at::USER_HEADERS_LENGTH.u32(header);
@@ -34,10 +34,10 @@ impl<'a> Frame<'a> {
         let payload_end = FRAME_HEADER_LEN as u64 + u64::from(payload_length);
         let end = payload_end + u64::from(user_headers_length);
         if end > rest.len() as u64 {
-            return Err(too_long(header, rest.len(), base));
+            return Err(length_overrun_error(header, rest.len(), base));
         }
         if at::RESERVED.u64(header) != 0 {
-            return Err(not_zero(header, base));
+            return Err(reserved_not_zero_error(header, base));
         }
         let (bytes, rest) = rest.split_at(end as usize);
         Ok((Frame { bytes, payload_end: payload_end as usize }, rest))
@@ -84,12 +84,12 @@ impl<'a> Frame<'a> {
 
     /// Compares `offset_delta` with what its place demands.
     #[inline(always)]
-    pub(super) fn check_offset_delta(&self, base: usize, demanded: u64) -> Result<(), FormatError> {
+    pub(super) fn check_offset_delta(&self, base: usize, required: u64) -> Result<(), FormatError> {
         let found = u64::from(self.offset_delta());
-        if found != demanded {
-            let kind = FormatErrorKind::Mismatch { expected: demanded, found };
-            let place = (base + at::OFFSET_DELTA.at) as u64;
-            return Err(FormatError::new(place, at::OFFSET_DELTA.name, kind));
+        if found != required {
+            let kind = FormatErrorKind::Mismatch { expected: required, found };
+            let position = (base + at::OFFSET_DELTA.at) as u64;
+            return Err(FormatError::new(position, at::OFFSET_DELTA.name, kind));
         }
         Ok(())
     }
@@ -159,7 +159,7 @@ impl<'a> Frame<'a> {
 
     /// The user headers, which are decoded on iteration. Empty if the message has none.
     pub fn user_headers(&self) -> UserHeaders<'a> {
-        UserHeaders::checked(self.user_headers_block())
+        UserHeaders::from_verified(self.user_headers_block())
     }
 
     #[inline(always)]
@@ -186,14 +186,14 @@ impl std::fmt::Debug for Frame<'_> {
 }
 
 #[cold]
-fn no_header(have: usize, base: usize) -> FormatError {
+fn truncated_header_error(have: usize, base: usize) -> FormatError {
     let kind = FormatErrorKind::Truncated { needed: FRAME_HEADER_LEN as u64, have: have as u64 };
     FormatError::new(base as u64, "frame_header", kind)
 }
 
 /// Which of the two lengths is the first that does not fit.
 #[cold]
-fn too_long(header: &[u8; FRAME_HEADER_LEN], have: usize, base: usize) -> FormatError {
+fn length_overrun_error(header: &[u8; FRAME_HEADER_LEN], have: usize, base: usize) -> FormatError {
     let left = (have - FRAME_HEADER_LEN) as u64;
     let payload = u64::from(at::PAYLOAD_LENGTH.u32(header));
     let (field, found, max) = if payload > left {
@@ -207,7 +207,7 @@ fn too_long(header: &[u8; FRAME_HEADER_LEN], have: usize, base: usize) -> Format
 }
 
 #[cold]
-fn not_zero(header: &[u8; FRAME_HEADER_LEN], base: usize) -> FormatError {
+fn reserved_not_zero_error(header: &[u8; FRAME_HEADER_LEN], base: usize) -> FormatError {
     let reserved = &header[at::RESERVED.at..at::RESERVED.end()];
     let first = reserved.iter().position(|&byte| byte != 0).unwrap_or(0);
     let kind = FormatErrorKind::NotZero { found: reserved[first] };

@@ -13,10 +13,10 @@ pub const BATCH_HEADER_LEN: usize = at::LEN;
 pub const BATCH_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Header bytes that the batch checksum starts with: bytes 0..40 and the message count.
-pub(crate) const COVERED_LEN: usize = at::BATCH_LENGTH.end() + at::MESSAGE_COUNT.size;
+pub(crate) const CHECKSUMMED_HEADER_LEN: usize = at::BATCH_LENGTH.end() + at::MESSAGE_COUNT.size;
 
 /// First byte of the section that newer producers fill; it announces the rest of it.
-const IDEMPOTENT_FLAG: usize = 52;
+const IDEMPOTENT_FLAG_POSITION: usize = 52;
 
 /// The fields of a batch header; see `docs/format.md` for their bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,12 +78,12 @@ impl BatchHeader {
         if !(min..=BATCH_BYTES_MAX).contains(&self.batch_length) {
             let found = self.batch_length;
             let kind = FormatErrorKind::OutOfRange { found, min, max: BATCH_BYTES_MAX };
-            return Err(out_of(&at::BATCH_LENGTH, kind));
+            return Err(field_error(&at::BATCH_LENGTH, kind));
         }
         let max = (self.batch_length - BATCH_HEADER_LEN as u64) / FRAME_HEADER_LEN as u64;
         let found = u64::from(self.message_count);
         if !(1..=max).contains(&found) {
-            return Err(out_of(
+            return Err(field_error(
                 &at::MESSAGE_COUNT,
                 FormatErrorKind::OutOfRange { found, min: 1, max },
             ));
@@ -111,10 +111,10 @@ impl BatchHeader {
 
     /// What the batch checksum starts with, in the format's order: the five u64 fields
     /// before the checksum stand in that order already, then the message count.
-    pub(crate) fn covered(&self) -> [u8; COVERED_LEN] {
+    pub(crate) fn checksummed_bytes(&self) -> [u8; CHECKSUMMED_HEADER_LEN] {
         let record = self.encode();
         let head = at::BATCH_LENGTH.end();
-        let mut out = [0; COVERED_LEN];
+        let mut out = [0; CHECKSUMMED_HEADER_LEN];
         out[..head].copy_from_slice(&record[..head]);
         out[head..].copy_from_slice(&record[at::MESSAGE_COUNT.at..at::MESSAGE_COUNT.end()]);
         out
@@ -128,12 +128,20 @@ fn check_reserved(record: &[u8; BATCH_HEADER_LEN]) -> Result<(), FormatError> {
     if reserved.iter().fold(0, |all, byte| all | byte) == 0 {
         return Ok(());
     }
-    let place = reserved.iter().position(|&byte| byte != 0).unwrap_or(0) + at::RESERVED.at;
-    let name = if place == IDEMPOTENT_FLAG { "idempotent_producer" } else { at::RESERVED.name };
-    Err(FormatError::new(place as u64, name, FormatErrorKind::NotZero { found: record[place] }))
+    let position = reserved.iter().position(|&byte| byte != 0).unwrap_or(0) + at::RESERVED.at;
+    let name = if position == IDEMPOTENT_FLAG_POSITION {
+        "idempotent_producer"
+    } else {
+        at::RESERVED.name
+    };
+    Err(FormatError::new(
+        position as u64,
+        name,
+        FormatErrorKind::NotZero { found: record[position] },
+    ))
 }
 
-fn out_of(field: &crate::layout::Field, kind: FormatErrorKind) -> FormatError {
+fn field_error(field: &crate::layout::Field, kind: FormatErrorKind) -> FormatError {
     FormatError::new(field.at as u64, field.name, kind)
 }
 
@@ -154,12 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn parse_gives_back_what_encode_wrote() {
+    fn a_header_round_trips_through_encode_and_parse() {
         assert_eq!(BatchHeader::parse(&header().encode()), Ok(header()));
     }
 
     #[test]
-    fn every_short_input_is_truncated() {
+    fn input_shorter_than_a_header_is_reported_as_truncated() {
         let bytes = header().encode();
         for len in 0..BATCH_HEADER_LEN {
             let error = BatchHeader::parse(&bytes[..len]).unwrap_err();
@@ -170,18 +178,18 @@ mod tests {
 
     #[test]
     fn every_reserved_byte_must_be_zero() {
-        for place in 52..BATCH_HEADER_LEN {
+        for position in 52..BATCH_HEADER_LEN {
             let mut bytes = header().encode();
-            bytes[place] = 1;
-            let name = if place == 52 { "idempotent_producer" } else { "reserved" };
+            bytes[position] = 1;
+            let name = if position == 52 { "idempotent_producer" } else { "reserved" };
             let expected =
-                FormatError::new(place as u64, name, FormatErrorKind::NotZero { found: 1 });
+                FormatError::new(position as u64, name, FormatErrorKind::NotZero { found: 1 });
             assert_eq!(BatchHeader::parse(&bytes), Err(expected));
         }
     }
 
     #[test]
-    fn lengths_and_counts_are_held_against_each_other() {
+    fn batch_length_and_message_count_must_be_consistent() {
         let cases: &[(u64, u32, &str)] = &[
             (0, 1, "batch_length"),
             (1, 1, "batch_length"),
@@ -209,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_offset_is_checked() {
+    fn end_offset_returns_none_on_overflow() {
         let near = BatchHeader { base_offset: u64::MAX - 2, ..header() };
         assert_eq!(near.end_offset(), Some(u64::MAX));
         assert_eq!(BatchHeader { base_offset: u64::MAX - 1, ..near }.end_offset(), None);

@@ -13,14 +13,14 @@ pub struct Message<'a> {
 
 #[derive(Debug, Clone, Copy)]
 enum Headers<'a> {
-    Block(&'a [u8]),
+    Encoded(&'a [u8]),
     Typed(&'a [(&'a str, HeaderValue<'a>)]),
 }
 
 impl<'a> Message<'a> {
     /// A message with id 0, origin time 0 and no user headers. The payload may be empty.
     pub fn new(payload: &'a [u8]) -> Self {
-        Message { id: 0, origin_timestamp: 0, payload, headers: Headers::Block(&[]) }
+        Message { id: 0, origin_timestamp: 0, payload, headers: Headers::Encoded(&[]) }
     }
 
     /// Sets the id. It is stored unchanged; no id is generated for 0.
@@ -54,21 +54,21 @@ impl<'a> Message<'a> {
     /// pushed.
     #[must_use]
     pub fn user_headers_block(mut self, block: &'a [u8]) -> Self {
-        self.headers = Headers::Block(block);
+        self.headers = Headers::Encoded(block);
         self
     }
 
     /// Bytes of the user headers that are known before they are encoded.
-    pub(super) fn block_len(&self) -> usize {
+    pub(super) fn encoded_headers_len(&self) -> usize {
         match self.headers {
-            Headers::Block(block) => block.len(),
+            Headers::Encoded(block) => block.len(),
             Headers::Typed(_) => 0,
         }
     }
 
     /// The length of its frame without typed headers, whose length is known only once they are encoded.
-    pub(super) fn known_len(&self) -> usize {
-        super::FRAME_HEADER_LEN + self.payload.len() + self.block_len()
+    pub(super) fn min_frame_len(&self) -> usize {
+        super::FRAME_HEADER_LEN + self.payload.len() + self.encoded_headers_len()
     }
 
     /// Appends the encoded user headers, at most `bytes_max` bytes of them. On an error `out` may
@@ -79,7 +79,7 @@ impl<'a> Message<'a> {
         bytes_max: usize,
     ) -> Result<(), FormatError> {
         match self.headers {
-            Headers::Block(block) => {
+            Headers::Encoded(block) => {
                 if block.len() > bytes_max {
                     let (found, max) = (block.len() as u64, bytes_max as u64);
                     let kind = FormatErrorKind::OutOfRange { found, min: 0, max };
@@ -92,7 +92,7 @@ impl<'a> Message<'a> {
                 let start = out.len();
                 for (key, value) in headers {
                     user_headers::put_pair(out, start + bytes_max, key, value)
-                        .map_err(|error| from_block(error, start))?;
+                        .map_err(|error| relative_to_block(error, start))?;
                 }
             }
         }
@@ -101,7 +101,7 @@ impl<'a> Message<'a> {
 }
 
 /// `put_pair` counts from the start of its output; the caller's block begins at `start` of it.
-fn from_block(mut error: FormatError, start: usize) -> FormatError {
+fn relative_to_block(mut error: FormatError, start: usize) -> FormatError {
     error.at = error.at.saturating_sub(start as u64);
     if let FormatErrorKind::OutOfRange { found, max, .. } = &mut error.kind
         && error.field == "block length"

@@ -4,13 +4,13 @@ use std::ops::Range;
 
 use super::walk::walk;
 use super::{BATCH_HEADER_LEN, BatchHeader};
-use crate::checksum::Pieces;
+use crate::checksum::BufferedXxh3;
 use crate::{FormatError, FormatErrorKind};
 
 /// The flag, the producer id, the epoch and the sequence. The batch checksum covers them.
 const FIELDS: [Range<usize>; 4] = [52..53, 56..64, 64..66, 68..72];
 /// From this byte on, a header of any known format is zero.
-pub(crate) const SECTION_END: usize = FIELDS[3].end;
+pub(crate) const PRODUCER_SECTION_END: usize = FIELDS[3].end;
 
 impl BatchHeader {
     /// As [`BatchHeader::parse`], but also accepts a header with a producer section, which it ignores.
@@ -28,9 +28,9 @@ impl BatchHeader {
 }
 
 /// The error for `batch`, if it verifies with its producer section.
-pub(crate) fn recognise(header: &BatchHeader, batch: &[u8]) -> Option<FormatError> {
-    let mut sums = Pieces::new();
-    sums.push(&header.covered());
+pub(crate) fn detect_newer_format(header: &BatchHeader, batch: &[u8]) -> Option<FormatError> {
+    let mut sums = BufferedXxh3::new();
+    sums.push(&header.checksummed_bytes());
     FIELDS.into_iter().flatten().for_each(|at| sums.push(&[batch[at]]));
     let frames = walk(batch, header.message_count, |visit| {
         sums.push(visit.frame.checksum_bytes());

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::checksum::Pieces;
+use crate::checksum::BufferedXxh3;
 
 use super::{BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN};
 use crate::layout::frame_header;
@@ -55,8 +55,8 @@ impl Slice {
         let end = frames.fold(start, |at, _| after(at));
         let batch_length = (BATCH_HEADER_LEN + end - start) as u64;
         let mut header = BatchHeader { batch_length, message_count, ..*stored };
-        let (mut sums, mut at) = (Pieces::new(), start);
-        sums.push(&header.covered());
+        let (mut sums, mut at) = (BufferedXxh3::new(), start);
+        sums.push(&header.checksummed_bytes());
         while at < end {
             sums.push(&frame_header::CHECKSUM.u64(&frame_at(at)).to_le_bytes());
             at = after(at);

@@ -1,11 +1,11 @@
 //! Bytes that claim to be a batch. Only verification gives access to the frames.
 
-use crate::checksum::Pieces;
+use crate::checksum::BufferedXxh3;
 use crate::layout::batch_header;
 use crate::{FormatError, FormatErrorKind};
 
 use super::admit::check_batch_checksum;
-use super::walk::{Visit, walk};
+use super::walk::{LocatedFrame, walk};
 use super::{BATCH_HEADER_LEN, Batch, BatchHeader};
 
 /// A batch whose header is well-formed and whose bytes are all there; nothing else is known.
@@ -59,7 +59,7 @@ impl<'a> UnverifiedBatch<'a> {
     /// The first violation, with its byte position in the batch.
     pub fn verify(self) -> Result<Batch<'a>, FormatError> {
         let mut first_delta = 0;
-        self.verified(Found::default(), |visit, found, sums| {
+        self.verify_with(BatchConformance::default(), |visit, conformance, sums| {
             let delta = u64::from(visit.frame.offset_delta());
             if visit.index == 0 {
                 first_delta = delta;
@@ -67,7 +67,7 @@ impl<'a> UnverifiedBatch<'a> {
             visit.frame.check_checksum(visit.at)?;
             visit.frame.check_offset_delta(visit.at, first_delta + u64::from(visit.index))?;
             visit.frame.check_user_headers(visit.at)?;
-            found.deltas_are_index &= delta == u64::from(visit.index);
+            conformance.deltas_are_index &= delta == u64::from(visit.index);
             sums.push(visit.frame.checksum_bytes());
             Ok(())
         })
@@ -80,9 +80,9 @@ impl<'a> UnverifiedBatch<'a> {
     /// # Errors
     /// The first violation, with its byte position in the batch.
     pub fn verify_stored(self) -> Result<Batch<'a>, FormatError> {
-        self.verified(Found::default(), |visit, found, sums| {
+        self.verify_with(BatchConformance::default(), |visit, conformance, sums| {
             visit.frame.check_checksum(visit.at)?;
-            found.note(visit);
+            conformance.record_frame(visit);
             sums.push(visit.frame.checksum_bytes());
             Ok(())
         })
@@ -94,12 +94,12 @@ impl<'a> UnverifiedBatch<'a> {
     /// # Errors
     /// The first violation, with its byte position in the batch.
     pub fn verify_layout(self) -> Result<Batch<'a>, FormatError> {
-        let mut found = Found::default();
+        let mut conformance = BatchConformance::default();
         walk(self.bytes, self.header.message_count, |visit| {
-            found.note(visit);
+            conformance.record_frame(visit);
             Ok(())
         })?;
-        Ok(self.batch(found))
+        Ok(self.into_batch(conformance))
     }
 
     /// Like [`UnverifiedBatch::verify_stored`], but does not check the frames against their
@@ -108,8 +108,8 @@ impl<'a> UnverifiedBatch<'a> {
     /// # Errors
     /// The first violation, with its byte position in the batch.
     pub fn verify_batch_checksum(self) -> Result<Batch<'a>, FormatError> {
-        self.verified(Found::default(), |visit, found, sums| {
-            found.note(visit);
+        self.verify_with(BatchConformance::default(), |visit, conformance, sums| {
+            conformance.record_frame(visit);
             sums.push(visit.frame.checksum_bytes());
             Ok(())
         })
@@ -117,39 +117,45 @@ impl<'a> UnverifiedBatch<'a> {
 
     /// Walks the frames with `each` and compares the batch checksum with what `each` gathered.
     #[inline(always)]
-    fn verified(
+    fn verify_with(
         self,
-        mut found: Found,
-        mut each: impl FnMut(&Visit<'a>, &mut Found, &mut Pieces) -> Result<(), FormatError>,
+        mut conformance: BatchConformance,
+        mut each: impl FnMut(
+            &LocatedFrame<'a>,
+            &mut BatchConformance,
+            &mut BufferedXxh3,
+        ) -> Result<(), FormatError>,
     ) -> Result<Batch<'a>, FormatError> {
-        let mut sums = Pieces::new();
-        sums.push(&self.header.covered());
-        walk(self.bytes, self.header.message_count, |visit| each(visit, &mut found, &mut sums))?;
+        let mut sums = BufferedXxh3::new();
+        sums.push(&self.header.checksummed_bytes());
+        walk(self.bytes, self.header.message_count, |visit| {
+            each(visit, &mut conformance, &mut sums)
+        })?;
         check_batch_checksum(&self.header, sums.finish())?;
-        Ok(self.batch(found))
+        Ok(self.into_batch(conformance))
     }
 
-    fn batch(self, found: Found) -> Batch<'a> {
-        Batch::new(self.header, self.bytes, found)
+    fn into_batch(self, conformance: BatchConformance) -> Batch<'a> {
+        Batch::new(self.header, self.bytes, conformance)
     }
 }
 
 /// What a walk noticed that is odd but no damage.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Found {
+pub(super) struct BatchConformance {
     pub(super) deltas_are_index: bool,
     pub(super) user_headers_well_formed: bool,
 }
 
-impl Default for Found {
+impl Default for BatchConformance {
     fn default() -> Self {
-        Found { deltas_are_index: true, user_headers_well_formed: true }
+        BatchConformance { deltas_are_index: true, user_headers_well_formed: true }
     }
 }
 
-impl Found {
+impl BatchConformance {
     #[inline(always)]
-    fn note(&mut self, visit: &Visit<'_>) {
+    fn record_frame(&mut self, visit: &LocatedFrame<'_>) {
         self.deltas_are_index &= visit.frame.offset_delta() == visit.index;
         self.user_headers_well_formed &= visit.frame.check_user_headers(visit.at).is_ok();
     }

@@ -2,7 +2,7 @@
 
 use std::iter::FusedIterator;
 
-use super::unverified::Found;
+use super::unverified::BatchConformance;
 use super::{BATCH_HEADER_LEN, BatchHeader, Frame};
 
 /// A batch that was verified through [`super::UnverifiedBatch`], and whose frames can be read.
@@ -10,12 +10,12 @@ use super::{BATCH_HEADER_LEN, BatchHeader, Frame};
 pub struct Batch<'a> {
     header: BatchHeader,
     bytes: &'a [u8],
-    found: Found,
+    conformance: BatchConformance,
 }
 
 impl<'a> Batch<'a> {
-    pub(super) fn new(header: BatchHeader, bytes: &'a [u8], found: Found) -> Self {
-        Batch { header, bytes, found }
+    pub(super) fn new(header: BatchHeader, bytes: &'a [u8], conformance: BatchConformance) -> Self {
+        Batch { header, bytes, conformance }
     }
 
     /// The header.
@@ -31,19 +31,19 @@ impl<'a> Batch<'a> {
     /// The frames in order.
     pub fn frames(&self) -> Frames<'a> {
         let rest = &self.bytes[BATCH_HEADER_LEN..];
-        Frames { rest, left: self.header.message_count }
+        Frames { rest, remaining: self.header.message_count }
     }
 
     /// Whether the `offset_delta`s are 0, 1, 2, ... as producers must send them. Not so in a
     /// sliced view, and in a segment of the reference server perhaps not either.
     pub fn deltas_are_index(&self) -> bool {
-        self.found.deltas_are_index
+        self.conformance.deltas_are_index
     }
 
     /// True if all user headers are well-formed. It can be false only for a batch that an Iggy
     /// server stored.
     pub fn user_headers_well_formed(&self) -> bool {
-        self.found.user_headers_well_formed
+        self.conformance.user_headers_well_formed
     }
 
     /// Offset of the first message: `base_offset` plus the first frame's `offset_delta`, or
@@ -58,7 +58,7 @@ impl<'a> Batch<'a> {
 #[derive(Debug, Clone)]
 pub struct Frames<'a> {
     rest: &'a [u8],
-    left: u32,
+    remaining: u32,
 }
 
 impl<'a> Iterator for Frames<'a> {
@@ -66,7 +66,7 @@ impl<'a> Iterator for Frames<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Frame<'a>> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         match Frame::split_first(self.rest, 0) {
             Ok((frame, rest)) => {
                 self.rest = rest;
@@ -77,7 +77,7 @@ impl<'a> Iterator for Frames<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left as usize, Some(self.left as usize))
+        (self.remaining as usize, Some(self.remaining as usize))
     }
 }
 

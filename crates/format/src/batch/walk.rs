@@ -5,7 +5,7 @@ use crate::{FormatError, FormatErrorKind};
 use super::{BATCH_HEADER_LEN, Frame};
 
 /// A frame and where it stands.
-pub(super) struct Visit<'a> {
+pub(super) struct LocatedFrame<'a> {
     /// Place in the batch, from 0.
     pub(super) index: u32,
     /// First byte, counted from the batch's first.
@@ -20,23 +20,23 @@ pub(super) struct Visit<'a> {
 pub(super) fn walk<'a>(
     bytes: &'a [u8],
     count: u32,
-    mut each: impl FnMut(&Visit<'a>) -> Result<(), FormatError>,
+    mut each: impl FnMut(&LocatedFrame<'a>) -> Result<(), FormatError>,
 ) -> Result<(), FormatError> {
     let mut rest = bytes.get(BATCH_HEADER_LEN..).unwrap_or_default();
     for index in 0..count {
         let at = bytes.len() - rest.len();
         let (frame, after) = Frame::split_first(rest, at)?;
-        each(&Visit { index, at, frame })?;
+        each(&LocatedFrame { index, at, frame })?;
         rest = after;
     }
     if !rest.is_empty() {
-        return Err(left_over(bytes.len(), rest.len()));
+        return Err(trailing_bytes_error(bytes.len(), rest.len()));
     }
     Ok(())
 }
 
 #[cold]
-fn left_over(len: usize, extra: usize) -> FormatError {
+fn trailing_bytes_error(len: usize, extra: usize) -> FormatError {
     let kind = FormatErrorKind::Trailing { extra: extra as u64 };
     FormatError::new((len - extra) as u64, "message_count", kind)
 }

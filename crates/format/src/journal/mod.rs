@@ -11,7 +11,7 @@ pub use scan::{JournalRecord, JournalScan, scan_journal};
 pub use tear::JournalTear;
 
 use crate::layout::{Field, journal_group as group, journal_head as at, journal_record as record};
-use crate::slots::{self, Record, SLOT_LEN, Slot, SlotError};
+use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};
 use crate::{BatchHeader, checksum};
 
 /// The directory of the journals, in the data directory.
@@ -102,7 +102,7 @@ impl JournalHead {
         group::POSITION.put_u64(&mut header, position);
         group::SYNCED.put_u64(&mut header, synced);
         group::LENGTH.put_u32(&mut header, len);
-        self.sealed(position, header)
+        self.with_checksum(position, header)
     }
 
     /// The header of the record at `position` that holds the stamped `batch`.
@@ -119,11 +119,11 @@ impl JournalHead {
         record::BATCH_CHECKSUM.put_u64(&mut header, batch.batch_checksum);
         record::MESSAGE_COUNT.put_u32(&mut header, batch.message_count);
         record::LENGTH.put_u32(&mut header, batch.batch_length as u32);
-        self.sealed(position, header)
+        self.with_checksum(position, header)
     }
 
     /// `header` with its checksum, which is the first field of both kinds.
-    fn sealed<const N: usize>(&self, position: u64, mut header: [u8; N]) -> [u8; N] {
+    fn with_checksum<const N: usize>(&self, position: u64, mut header: [u8; N]) -> [u8; N] {
         group::CHECKSUM.put_u64(&mut header, self.salt ^ position);
         let sum = checksum::xxh3(&header);
         group::CHECKSUM.put_u64(&mut header, sum);
@@ -131,7 +131,7 @@ impl JournalHead {
     }
 }
 
-impl Record for JournalHead {
+impl SlotRecord for JournalHead {
     const NAME: &'static str = "journal head";
     const MAGIC: [u8; 8] = *b"CLOGJRNL";
     const RESERVED: Field = at::RESERVED;
@@ -140,7 +140,7 @@ impl Record for JournalHead {
         self.sequence
     }
 
-    fn put(&self, slot: &mut [u8; SLOT_LEN]) {
+    fn encode_fields(&self, slot: &mut [u8; SLOT_LEN]) {
         at::SALT.put_u64(slot, self.salt);
         at::SIZE.put_u64(slot, self.size);
         at::START.put_u64(slot, self.start);
@@ -149,7 +149,7 @@ impl Record for JournalHead {
         at::CLOSED.put_u32(slot, self.is_closed.into());
     }
 
-    fn get(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
+    fn decode_fields(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
         JournalHead {
             sequence,
             salt: at::SALT.u64(slot),

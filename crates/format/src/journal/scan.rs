@@ -129,7 +129,7 @@ impl JournalHead {
     /// The header with which `bytes` begin, if its checksum is valid for `position`.
     fn verified_header<const N: usize>(&self, position: u64, bytes: &[u8]) -> Option<[u8; N]> {
         let header = *bytes.first_chunk::<N>()?;
-        (self.sealed(position, header) == header).then_some(header)
+        (self.with_checksum(position, header) == header).then_some(header)
     }
 
     /// The record at `position`, which is at byte `at` of a group of `group_len` bytes.

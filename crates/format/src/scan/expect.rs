@@ -30,7 +30,7 @@ pub struct Findings {
 
 impl Expect {
     /// Carries on behind a batch that stands here.
-    pub(super) fn follow(&mut self, header: &BatchHeader) {
+    pub(super) fn advance_past(&mut self, header: &BatchHeader) {
         self.partition_id = Some(header.partition_id);
         self.next_offset = header.end_offset();
         self.after_timestamp = Some(header.base_timestamp);
@@ -44,14 +44,14 @@ impl Expect {
         if header.end_offset().is_none() {
             let max = u64::MAX - u64::from(header.message_count);
             let kind = FormatErrorKind::OutOfRange { found: header.base_offset, min: 0, max };
-            return Err(mismatch(&batch_header::BASE_OFFSET, kind));
+            return Err(field_error(&batch_header::BASE_OFFSET, kind));
         }
         let time_went_back =
             self.after_timestamp.is_some_and(|after| header.base_timestamp <= after);
         if time_went_back && !self.time_may_go_back {
             let expected = self.after_timestamp.map_or(0, |after| after.saturating_add(1));
             let kind = FormatErrorKind::Mismatch { expected, found: header.base_timestamp };
-            return Err(mismatch(&batch_header::BASE_TIMESTAMP, kind));
+            return Err(field_error(&batch_header::BASE_TIMESTAMP, kind));
         }
         Ok(time_went_back)
     }
@@ -60,12 +60,12 @@ impl Expect {
 fn expect_equal(expected: Option<u64>, found: u64, field: &Field) -> Result<(), FormatError> {
     match expected {
         Some(expected) if expected != found => {
-            Err(mismatch(field, FormatErrorKind::Mismatch { expected, found }))
+            Err(field_error(field, FormatErrorKind::Mismatch { expected, found }))
         }
         _ => Ok(()),
     }
 }
 
-fn mismatch(field: &Field, kind: FormatErrorKind) -> FormatError {
+fn field_error(field: &Field, kind: FormatErrorKind) -> FormatError {
     FormatError::new(field.at as u64, field.name, kind)
 }

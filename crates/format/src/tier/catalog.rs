@@ -1,6 +1,8 @@
 //! The bucket's catalog, and the local record of who owns the bucket.
 
-use super::envelope::{ObjectError, Writer, bytes, id, list, numbers, open, within};
+use super::envelope::{
+    ObjectError, Writer, bytes, check_range, checked_id, decode_record, list, numbers,
+};
 use crate::{FormatError, FormatErrorKind};
 
 /// The key of the [`RemoteCatalog`].
@@ -65,13 +67,13 @@ impl RemoteCatalog {
     /// # Errors
     /// It is damaged or of a newer version.
     pub fn decode(object: &[u8]) -> Result<Self, ObjectError> {
-        open(object, CATALOG_MAGIC, |reader| {
+        decode_record(object, CATALOG_MAGIC, |reader| {
             let [owner, generation, sequence] = numbers(reader, "header")?;
-            within(generation.max(sequence), 0, u64::MAX / 2, "generation")?;
+            check_range(generation.max(sequence), 0, u64::MAX / 2, "generation")?;
             let partitions = list(reader, "partitions", |reader| {
                 let [stream, topic, partition, incarnation] = numbers(reader, "partition")?;
-                let (stream, topic) = (id(stream, "stream")?, id(topic, "topic")?);
-                let partition = id(partition, "partition")?;
+                let (stream, topic) = (checked_id(stream, "stream")?, checked_id(topic, "topic")?);
+                let partition = checked_id(partition, "partition")?;
                 Ok(RemotePartition { stream, topic, partition, incarnation })
             })?;
             let ended = list(reader, "ended", |reader| reader.u64("incarnation"))?;
@@ -110,9 +112,9 @@ impl Owner {
     /// # Errors
     /// It is damaged or of a newer version.
     pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
-        open(file, OWNER_MAGIC, |reader| {
+        decode_record(file, OWNER_MAGIC, |reader| {
             let [id, sequence, flags] = numbers(reader, "owner")?;
-            Ok(Owner { id, sequence, is_claimed: within(flags, 0, 1, "flags")? == 1 })
+            Ok(Owner { id, sequence, is_claimed: check_range(flags, 0, 1, "flags")? == 1 })
         })
     }
 }

@@ -5,7 +5,7 @@ use crate::{FormatError, FormatErrorKind, checksum};
 
 const VERSION: u64 = 1;
 /// The checksum covers everything from this byte on.
-const COVERED_FROM: usize = 16;
+const CHECKSUMMED_FROM: usize = 16;
 
 /// Why a record cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -44,20 +44,21 @@ impl Writer {
     }
 
     pub(super) fn finish(mut self) -> Vec<u8> {
-        let sum = checksum::xxh3(&self.0[COVERED_FROM..]);
-        self.0[8..COVERED_FROM].copy_from_slice(&sum.to_le_bytes());
+        let sum = checksum::xxh3(&self.0[CHECKSUMMED_FROM..]);
+        self.0[8..CHECKSUMMED_FROM].copy_from_slice(&sum.to_le_bytes());
         self.0
     }
 }
 
 /// Checks the envelope and reads the rest with `body`.
-pub(super) fn open<'a, T>(
+pub(super) fn decode_record<'a, T>(
     bytes: &'a [u8],
     magic: [u8; 8],
     body: impl FnOnce(&mut Reader<'a>) -> Result<T, FormatError>,
 ) -> Result<T, ObjectError> {
-    let ([found, stored, version], _) = Reader::prefix(bytes, |reader| numbers(reader, "header"))?;
-    let (expected, sum) = (u64::from_le_bytes(magic), checksum::xxh3(&bytes[COVERED_FROM..]));
+    let ([found, stored, version], _) =
+        Reader::decode_prefix(bytes, |reader| numbers(reader, "header"))?;
+    let (expected, sum) = (u64::from_le_bytes(magic), checksum::xxh3(&bytes[CHECKSUMMED_FROM..]));
     if found != expected {
         return Err(
             FormatError::new(0, "magic", FormatErrorKind::Mismatch { expected, found }).into()
@@ -70,7 +71,7 @@ pub(super) fn open<'a, T>(
     if version != VERSION {
         return Err(ObjectError::Newer(version));
     }
-    Ok(Reader::whole(bytes, "record", |reader| {
+    Ok(Reader::decode_exact(bytes, "record", |reader| {
         numbers::<3>(reader, "header")?;
         body(reader)
     })?)
@@ -105,7 +106,7 @@ pub(super) fn list<'a, T>(
 }
 
 /// `found`, if it is from `min` to `max`.
-pub(super) fn within(
+pub(super) fn check_range(
     found: u64,
     min: u64,
     max: u64,
@@ -115,6 +116,6 @@ pub(super) fn within(
     (min..=max).contains(&found).then_some(found).ok_or(FormatError::new(0, field, kind))
 }
 
-pub(super) fn id(found: u64, field: &'static str) -> Result<u32, FormatError> {
-    Ok(within(found, 0, u32::MAX.into(), field)? as u32)
+pub(super) fn checked_id(found: u64, field: &'static str) -> Result<u32, FormatError> {
+    Ok(check_range(found, 0, u32::MAX.into(), field)? as u32)
 }

@@ -1,6 +1,6 @@
 //! The record of a partition's objects that await their deletion.
 
-use super::envelope::{ObjectError, Writer, bytes, list, open};
+use super::envelope::{ObjectError, Writer, bytes, decode_record, list};
 use crate::{FormatError, FormatErrorKind};
 
 const MAGIC: [u8; 8] = *b"CLOGTGAR";
@@ -33,7 +33,7 @@ impl Garbage {
     /// # Errors
     /// It is damaged or of a newer version.
     pub fn decode(object: &[u8]) -> Result<Self, ObjectError> {
-        open(object, MAGIC, |reader| {
+        decode_record(object, MAGIC, |reader| {
             let since_us = reader.u64("since")?;
             let keys = list(reader, "keys", |reader| {
                 String::from_utf8(bytes(reader, "key")?.to_vec())

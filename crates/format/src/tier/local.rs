@@ -1,7 +1,7 @@
 //! Records of tiered storage at the top of a data directory.
 
 use super::RemoteCatalog;
-use super::envelope::{ObjectError, Writer, bytes, list, numbers, open};
+use super::envelope::{ObjectError, Writer, bytes, decode_record, list, numbers};
 
 /// The name of the [`Origin`] in the data directory.
 pub const ORIGIN_FILE: &str = "tier-owner.origin";
@@ -37,7 +37,7 @@ impl Origin {
     /// # Errors
     /// It is damaged or of a newer version.
     pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
-        open(file, ORIGIN_MAGIC, |reader| {
+        decode_record(file, ORIGIN_MAGIC, |reader| {
             let [inode, born_ns, machine] = numbers(reader, "origin")?;
             Ok(Origin { inode, born_ns, machine })
         })
@@ -67,7 +67,7 @@ impl SavedCatalog {
     /// # Errors
     /// It is damaged or of a newer version.
     pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
-        let (catalog, unmade) = open(file, SAVED_MAGIC, |reader| {
+        let (catalog, unmade) = decode_record(file, SAVED_MAGIC, |reader| {
             let catalog = bytes(reader, "catalog")?;
             Ok((catalog, list(reader, "unmade", |reader| reader.u64("incarnation"))?))
         })?;

@@ -1,14 +1,14 @@
 //! The list of one partition's segments in a bucket, and their keys.
 
-use super::envelope::{ObjectError, Writer, id, list, numbers, open, within};
+use super::envelope::{ObjectError, Writer, check_range, checked_id, decode_record, list, numbers};
 use crate::{ConsumerKind, FileKind, OFFSET_ENTRIES_MAX, OffsetEntry};
 
 /// The name of the local copy of a [`RemoteManifest`] in its partition's directory.
 pub const MANIFEST_COPY_FILE: &str = "tier-manifest";
 
 const MAGIC: [u8; 8] = *b"CLOGTMAN";
-const DAMAGED: u64 = 1;
-const TIME_GOES_BACK: u64 = 2;
+const FLAG_DAMAGED: u64 = 1;
+const FLAG_TIME_GOES_BACK: u64 = 2;
 /// No sum of offsets, sequences or lengths below this overflows.
 const NUMBER_MAX: u64 = u64::MAX / 2;
 /// No segment is nearly as long.
@@ -119,8 +119,8 @@ impl RemoteManifest {
         out.numbers([self.incarnation, self.generation, self.sequence, self.is_ended.into()]);
         out.numbers([self.start, self.last_timestamp]);
         out.list(&self.segments, |out, s| {
-            let flags =
-                u64::from(s.is_damaged) * DAMAGED + u64::from(s.time_goes_back) * TIME_GOES_BACK;
+            let flags = u64::from(s.is_damaged) * FLAG_DAMAGED
+                + u64::from(s.time_goes_back) * FLAG_TIME_GOES_BACK;
             out.numbers([s.base, s.end, s.generation, s.attempt, s.bytes]);
             out.numbers([s.checksum, s.index_checksum, s.last_timestamp, flags]);
         });
@@ -135,44 +135,44 @@ impl RemoteManifest {
     /// # Errors
     /// It is damaged, another partition's or of a newer version.
     pub fn decode(object: &[u8], incarnation: u64) -> Result<Self, ObjectError> {
-        open(object, MAGIC, |reader| {
+        decode_record(object, MAGIC, |reader| {
             let [found, generation, sequence, flags, start, last_timestamp] =
                 numbers(reader, "header")?;
-            within(found, incarnation, incarnation, "incarnation")?;
-            within(generation.max(sequence).max(start), 0, NUMBER_MAX, "header")?;
-            let is_ended = within(flags, 0, 1, "flags")? == 1;
+            check_range(found, incarnation, incarnation, "incarnation")?;
+            check_range(generation.max(sequence).max(start), 0, NUMBER_MAX, "header")?;
+            let is_ended = check_range(flags, 0, 1, "flags")? == 1;
             let mut next = 0;
             let segments = list(reader, "segments", |reader| {
                 let [base, end, generation, attempt, bytes] = numbers(reader, "segment")?;
                 let [checksum, index_checksum, last_timestamp, flags] = numbers(reader, "segment")?;
-                within(base, next, NUMBER_MAX, "base")?;
-                next = within(end, base + 1, NUMBER_MAX, "end")?;
-                within(flags, 0, DAMAGED | TIME_GOES_BACK, "flags")?;
+                check_range(base, next, NUMBER_MAX, "base")?;
+                next = check_range(end, base + 1, NUMBER_MAX, "end")?;
+                check_range(flags, 0, FLAG_DAMAGED | FLAG_TIME_GOES_BACK, "flags")?;
                 Ok(RemoteSegment {
                     base,
                     end,
                     generation,
                     attempt,
-                    bytes: within(bytes, 0, SEGMENT_BYTES_MAX, "bytes")?,
+                    bytes: check_range(bytes, 0, SEGMENT_BYTES_MAX, "bytes")?,
                     checksum,
                     index_checksum,
                     last_timestamp,
-                    is_damaged: flags & DAMAGED != 0,
-                    time_goes_back: flags & TIME_GOES_BACK != 0,
+                    is_damaged: flags & FLAG_DAMAGED != 0,
+                    time_goes_back: flags & FLAG_TIME_GOES_BACK != 0,
                 })
             })?;
             let mut next = 0;
             let offsets = list(reader, "offsets", |reader| {
                 let [kind, consumer, offset] = numbers(reader, "offset")?;
-                let (code, id) = (within(kind, 1, 2, "kind")?, id(consumer, "id")?);
-                next = within(code << 32 | consumer, next, u64::MAX, "id")? + 1;
+                let (code, id) = (check_range(kind, 1, 2, "kind")?, checked_id(consumer, "id")?);
+                next = check_range(code << 32 | consumer, next, u64::MAX, "id")? + 1;
                 let kind = match code == u64::from(ConsumerKind::Consumer.code()) {
                     true => ConsumerKind::Consumer,
                     false => ConsumerKind::ConsumerGroup,
                 };
                 Ok(OffsetEntry { kind, id, offset })
             })?;
-            within(offsets.len() as u64, 0, OFFSET_ENTRIES_MAX as u64, "offsets")?;
+            check_range(offsets.len() as u64, 0, OFFSET_ENTRIES_MAX as u64, "offsets")?;
             Ok(RemoteManifest {
                 incarnation,
                 generation,

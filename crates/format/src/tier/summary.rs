@@ -7,7 +7,7 @@ use crate::checksum::Xxh3Stream;
 use crate::{BatchHeader, IndexEntry};
 
 /// The index of an uploaded segment has an entry per this many bytes of log.
-const INDEX_STEP: u64 = 64 << 10;
+const INDEX_INTERVAL_BYTES: u64 = 64 << 10;
 const LOST_RANGES_MAX: usize = 4096;
 
 /// Checksum, index and damage of a whole segment.
@@ -55,7 +55,7 @@ impl Summary {
         self.checksum.update(bytes);
         self.bytes += bytes.len() as u64;
         if let Some(mut walk) = self.walk.take() {
-            walk.feed(bytes, &mut |found| self.note(found));
+            walk.feed(bytes, &mut |found| self.record(found));
             self.walk = Some(walk);
         }
     }
@@ -63,7 +63,7 @@ impl Summary {
     /// Ends the walk, and returns the checksum of the bytes.
     pub fn finish(&mut self) -> u64 {
         if let Some(walk) = self.walk.take() {
-            walk.finish(&mut |found| self.note(found));
+            walk.finish(&mut |found| self.record(found));
         }
         self.checksum.finish()
     }
@@ -83,14 +83,16 @@ impl Summary {
         self.index.iter().all(is_explained) && stored.next().is_none()
     }
 
-    fn note(&mut self, found: Found) {
+    fn record(&mut self, found: Found) {
         match found {
             Found::Batch(
                 BatchHeader { base_offset, base_timestamp, message_count, .. },
                 position,
             ) => {
                 self.sound_end = base_offset + u64::from(message_count);
-                let is_due = |last: &IndexEntry| position / INDEX_STEP > last.position / INDEX_STEP;
+                let is_due = |last: &IndexEntry| {
+                    position / INDEX_INTERVAL_BYTES > last.position / INDEX_INTERVAL_BYTES
+                };
                 if std::mem::take(&mut self.is_after_damage) || self.index.last().is_none_or(is_due)
                 {
                     self.index.push(IndexEntry { base_offset, base_timestamp, position });

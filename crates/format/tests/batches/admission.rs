@@ -5,24 +5,30 @@ use corelog_format::{
 };
 use corelog_io::sim::Rng;
 
-use super::make::{self, SMALL_FRAME_1 as FRAME_1, frame_starts, put_u32, put_u64, reseal};
+use super::fixtures::{
+    self, SECOND_FRAME_START as FRAME_1, frame_starts, put_u32, put_u64, recompute_checksums,
+};
 
 /// A change to the small batch, and the refusal it has to meet.
-struct Case {
-    what: &'static str,
+struct RejectionCase {
+    description: &'static str,
     change: fn(&mut Vec<u8>),
     error: FormatError,
 }
 
-fn case(what: &'static str, change: fn(&mut Vec<u8>), error: (u64, &'static str, Kind)) -> Case {
-    Case { what, change, error: FormatError::new(error.0, error.1, error.2) }
+fn case(
+    description: &'static str,
+    change: fn(&mut Vec<u8>),
+    error: (u64, &'static str, Kind),
+) -> RejectionCase {
+    RejectionCase { description, change, error: FormatError::new(error.0, error.1, error.2) }
 }
 
-fn refusals() -> Vec<Case> {
-    header_refusals().into_iter().chain(frame_refusals()).collect()
+fn rejection_cases() -> Vec<RejectionCase> {
+    header_rejection_cases().into_iter().chain(frame_rejection_cases()).collect()
 }
 
-fn header_refusals() -> Vec<Case> {
+fn header_rejection_cases() -> Vec<RejectionCase> {
     let range = |found, min, max| Kind::OutOfRange { found, min, max };
     vec![
         case("reserved header byte", |b| b[100] = 1, (100, "reserved", Kind::NotZero { found: 1 })),
@@ -60,7 +66,7 @@ fn header_refusals() -> Vec<Case> {
     ]
 }
 
-fn frame_refusals() -> Vec<Case> {
+fn frame_rejection_cases() -> Vec<RejectionCase> {
     let range = |found, min, max| Kind::OutOfRange { found, min, max };
     let delta = |expected, found| Kind::Mismatch { expected, found };
     vec![
@@ -104,46 +110,46 @@ fn frame_refusals() -> Vec<Case> {
 }
 
 #[test]
-fn the_small_batch_is_what_the_cases_say() {
-    let small = make::small();
+fn the_small_batch_has_the_layout_that_the_cases_assume() {
+    let small = fixtures::small_batch();
     assert_eq!(small.len(), 403);
     assert_eq!(frame_starts(&small), [256, FRAME_1]);
     assert!(admit(&small).is_ok());
 }
 
 #[test]
-fn every_broken_rule_is_named_where_it_is() {
-    for Case { what, change, error } in refusals() {
-        let mut batch = make::small();
+fn each_invalid_batch_is_rejected_with_its_field_and_position() {
+    for RejectionCase { description, change, error } in rejection_cases() {
+        let mut batch = fixtures::small_batch();
         change(&mut batch);
         // With the sums right again, only the rule itself stands in the way.
-        reseal(&mut batch);
-        assert_eq!(admit(&batch).map(|_| ()), Err(error), "{what}");
+        recompute_checksums(&mut batch);
+        assert_eq!(admit(&batch).map(|_| ()), Err(error), "{description}");
     }
 }
 
 #[test]
-fn wrong_checksums_are_named_where_they_are() {
-    let small = make::small();
-    for place in [256, FRAME_1 + 8, FRAME_1 + 52] {
+fn checksum_errors_report_their_field_and_position() {
+    let small = fixtures::small_batch();
+    for position in [256, FRAME_1 + 8, FRAME_1 + 52] {
         let mut batch = small.clone();
-        batch[place] ^= 0x40;
+        batch[position] ^= 0x40;
         let error = admit(&batch).expect_err("a frame was changed");
-        let frame = if place < FRAME_1 { 256 } else { FRAME_1 };
-        assert_eq!((error.at, error.field), (frame as u64, "checksum"), "byte {place}");
+        let frame = if position < FRAME_1 { 256 } else { FRAME_1 };
+        assert_eq!((error.at, error.field), (frame as u64, "checksum"), "byte {position}");
         assert!(matches!(error.kind, Kind::Checksum { .. }), "{error}");
     }
-    for place in [0, 8, 16, 24, 40] {
+    for position in [0, 8, 16, 24, 40] {
         let mut batch = small.clone();
-        batch[place] ^= 0x40;
+        batch[position] ^= 0x40;
         let error = admit(&batch).expect_err("the header was changed");
-        assert_eq!((error.at, error.field), (40, "batch_checksum"), "byte {place}");
+        assert_eq!((error.at, error.field), (40, "batch_checksum"), "byte {position}");
     }
 }
 
 #[test]
-fn every_prefix_and_every_longer_input_is_refused() {
-    let small = make::small();
+fn truncated_input_and_trailing_bytes_are_rejected() {
+    let small = fixtures::small_batch();
     for length in 0..small.len() {
         let error = admit(&small[..length]).map(|_| ()).expect_err("cut");
         assert!(matches!(error.kind, Kind::Truncated { .. }), "{length}: {error}");
@@ -154,14 +160,14 @@ fn every_prefix_and_every_longer_input_is_refused() {
 }
 
 #[test]
-fn what_a_producer_put_into_the_owners_fields_is_overwritten() {
-    let clean = make::small();
+fn stamping_overwrites_the_producers_partition_offset_and_timestamp() {
+    let clean = fixtures::small_batch();
     let mut dirty = clean.clone();
     for (at, value) in [(0, 77), (8, u64::MAX), (16, 5)] {
         put_u64(&mut dirty, at, value);
     }
     assert!(admit(&dirty).is_err(), "the batch checksum has to agree with what was sent");
-    reseal(&mut dirty);
+    recompute_checksums(&mut dirty);
     let mut admitted = admit(&dirty).expect("the owner's fields do not matter");
     assert_eq!(admitted.header().base_offset, u64::MAX);
     let expected = admit(&clean).expect("a good batch").stamp(3, 42, 99);
@@ -172,7 +178,7 @@ fn what_a_producer_put_into_the_owners_fields_is_overwritten() {
 fn a_stamped_batch_verifies_and_keeps_its_frames() {
     let mut random = Rng::new(1);
     for round in 0..100 {
-        let sent = make::random(&mut random, 100);
+        let sent = fixtures::random_batch(&mut random, 100);
         let mut admitted = admit(&sent).expect("a good batch");
         assert_eq!(admitted.len(), sent.len());
         let header = admitted.stamp(round, round << 40, 1_700_000_000_000_000 + round);
@@ -190,7 +196,7 @@ fn a_stamped_batch_verifies_and_keeps_its_frames() {
 
 /// Vectors computed from the specification by another implementation of the hash.
 #[test]
-fn the_worked_example_comes_out_to_the_byte() {
+fn a_built_and_stamped_batch_matches_the_test_vector() {
     use corelog_format::{BatchBuilder, Message};
     let mut builder = BatchBuilder::new();
     let origin = 1_700_000_000_000_000;
@@ -221,18 +227,18 @@ fn the_worked_example_comes_out_to_the_byte() {
         "02000000",
     ]
     .concat();
-    for (place, byte) in expected.iter_mut().take(52).enumerate() {
-        *byte = u8::from_str_radix(&stated[2 * place..2 * place + 2], 16).expect("hex");
+    for (position, byte) in expected.iter_mut().take(52).enumerate() {
+        *byte = u8::from_str_radix(&stated[2 * position..2 * position + 2], 16).expect("hex");
     }
     assert_eq!(header, expected);
 }
 
 #[test]
-fn scratch_is_reused_and_leaves_nothing_behind() {
+fn a_reused_scratch_buffer_does_not_affect_the_result() {
     let mut random = Rng::new(7);
     let mut scratch = Vec::new();
     for _ in 0..50 {
-        let sent = make::random(&mut random, 60);
+        let sent = fixtures::random_batch(&mut random, 60);
         let mut fresh = admit(&sent).expect("good");
         let mut reused = admit_with(&sent, scratch).expect("good");
         assert_eq!(reused.stamp(1, 2, 3), fresh.stamp(1, 2, 3));
@@ -241,7 +247,7 @@ fn scratch_is_reused_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn an_admitted_batch_may_cross_threads() {
-    fn sendable<T: Send + 'static>() {}
-    sendable::<Admitted>();
+fn an_admitted_batch_can_be_sent_to_another_thread() {
+    fn assert_send<T: Send + 'static>() {}
+    assert_send::<Admitted>();
 }

@@ -6,10 +6,10 @@ use corelog_format::{
 };
 use corelog_io::sim::Rng;
 
-use super::make;
+use super::fixtures;
 
 #[test]
-fn the_batchs_time_is_the_earliest_messages() {
+fn the_origin_timestamp_is_that_of_the_earliest_message() {
     let times = [500, 100, 4_000_000_000, 100, 300];
     let mut builder = BatchBuilder::new();
     for time in times {
@@ -24,7 +24,7 @@ fn the_batchs_time_is_the_earliest_messages() {
 }
 
 #[test]
-fn what_was_pushed_comes_back() {
+fn pushed_messages_are_read_back_unchanged() {
     let typed = [("one", HeaderValue::Int8(-1)), ("two", HeaderValue::Float64(0.5))];
     let mut block = UserHeadersBuilder::new();
     block.push("three", HeaderValue::Bool(true)).expect("a good header");
@@ -53,7 +53,7 @@ fn what_was_pushed_comes_back() {
 
 /// 71.6 minutes: a u32 of microseconds exactly, and one more.
 #[test]
-fn the_span_of_a_batch_is_a_u32_of_microseconds() {
+fn the_timestamp_span_is_limited_to_u32_max_microseconds() {
     let most = u64::from(u32::MAX);
     for (first, second) in [(0, most), (most, 0), (u64::MAX, u64::MAX - most)] {
         let mut builder = BatchBuilder::new();
@@ -99,7 +99,7 @@ fn a_batch_of_exactly_the_limit_is_built_and_admitted() {
 }
 
 #[test]
-fn user_headers_have_a_limit_and_a_structure() {
+fn oversized_or_malformed_user_headers_are_rejected() {
     let block = vec![0; USER_HEADERS_BYTES_MAX + 1];
     let long = ["k"; 400].map(|key| (key, HeaderValue::Raw(&[1; 255])));
     let long_key = "k".repeat(256);
@@ -120,10 +120,10 @@ fn user_headers_have_a_limit_and_a_structure() {
         assert_eq!(error.field, field);
         if field == "block length" {
             let max = USER_HEADERS_BYTES_MAX as u64;
-            let FormatErrorKind::OutOfRange { found, max: said, .. } = error.kind else {
+            let FormatErrorKind::OutOfRange { found, max: reported_max, .. } = error.kind else {
                 panic!("{error}");
             };
-            assert!(found > max && found <= max + 300 && said == max, "{error}");
+            assert!(found > max && found <= max + 300 && reported_max == max, "{error}");
         } else {
             assert_eq!(error.at, at);
         }
@@ -135,11 +135,11 @@ fn user_headers_have_a_limit_and_a_structure() {
 }
 
 #[test]
-fn a_used_builder_builds_like_a_new_one() {
+fn a_reused_builder_produces_the_same_bytes_as_a_new_one() {
     let mut reused = BatchBuilder::with_capacity(1 << 16);
     let mut out = Vec::new();
     for seed in 1..40 {
-        let expected = make::random(&mut Rng::new(seed), 30);
+        let expected = fixtures::random_batch(&mut Rng::new(seed), 30);
         let batch = UnverifiedBatch::new(&expected).and_then(UnverifiedBatch::verify);
         let batch = batch.expect("a good batch");
         for frame in batch.frames() {
@@ -153,7 +153,7 @@ fn a_used_builder_builds_like_a_new_one() {
 }
 
 #[test]
-fn build_estimates_its_allocation_and_does_not_keep_an_excess() {
+fn build_preallocates_and_releases_excess_capacity() {
     let payload = [1; 5000];
     let alike = BatchBuilder::build(payload.chunks(100).map(Message::new)).unwrap();
     assert_eq!(alike.capacity(), alike.len());

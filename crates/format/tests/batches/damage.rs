@@ -4,28 +4,33 @@
 use corelog_format::{Expect, FormatErrorKind as Kind, Step, scan};
 use corelog_io::sim::Rng;
 
-use super::make::{self, put_u32, put_u64, reseal};
+use super::fixtures::{self, put_u32, put_u64, recompute_checksums};
 
 /// A segment of `count` batches and where each begins; the last entry is its end.
 pub(crate) fn segment(random: &mut Rng, count: u64, messages_max: u64) -> (Vec<u8>, Vec<usize>) {
     let (mut file, mut starts, mut offset) = (Vec::new(), vec![0], 100);
     for index in 0..count {
-        let batch = make::stamped(make::random(random, messages_max), 3, offset, 1000 + index);
-        offset += u64::from(make::u32_at(&batch, 48));
+        let batch = fixtures::stamped(
+            fixtures::random_batch(random, messages_max),
+            3,
+            offset,
+            1000 + index,
+        );
+        offset += u64::from(fixtures::u32_at(&batch, 48));
         file.extend_from_slice(&batch);
         starts.push(file.len());
     }
     (file, starts)
 }
 
-pub(crate) fn place() -> Expect {
+pub(crate) fn expect_segment_start() -> Expect {
     Expect { partition_id: Some(3), next_offset: Some(100), ..Expect::default() }
 }
 
 /// Scans and checks what holds for every input: whole batches stand back to back from byte 0, and
 /// exactly one last word follows. Returns how many batches, and that word.
-fn outcome(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
-    let steps: Vec<Step<'_>> = scan(file, durable_to, place()).collect();
+fn scan_and_check(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
+    let steps: Vec<Step<'_>> = scan(file, durable_to, expect_segment_start()).collect();
     let (last, batches) = steps.split_last().expect("a last word");
     let mut end = 0;
     for step in batches {
@@ -52,12 +57,13 @@ fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
         let payload: Vec<u8> = random.bytes(1800).into_iter().map(|byte| byte | 1).collect();
         builder.push(corelog_format::Message::new(&payload)).expect("it fits");
     }
-    let offset =
-        100 + u64::from(make::u32_at(&head, 48)) + u64::from(make::u32_at(&head[starts[1]..], 48));
-    let last = make::stamped(builder.finish().expect("ten messages"), 3, offset, 2000);
+    let offset = 100
+        + u64::from(fixtures::u32_at(&head, 48))
+        + u64::from(fixtures::u32_at(&head[starts[1]..], 48));
+    let last = fixtures::stamped(builder.finish().expect("ten messages"), 3, offset, 2000);
     let start = head.len();
     let whole = [&head[..], &last[..]].concat();
-    assert_eq!(outcome(&whole, 0).0, 3);
+    assert_eq!(scan_and_check(&whole, 0).0, 3);
 
     for page in [4096, 512] {
         let pages = start / page..whole.len().div_ceil(page);
@@ -76,11 +82,11 @@ fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
             let intact = file == whole;
             for zeros in [0, 3 * 4096 - whole.len() % 4096] {
                 file.resize(whole.len() + zeros, 0);
-                let (batches, last) = outcome(&file, start as u64);
+                let (batches, last) = scan_and_check(&file, start as u64);
                 if intact {
                     assert_eq!(batches, 3, "nothing was lost");
                 } else if file[start..].iter().all(|&byte| byte == 0) {
-                    assert_eq!((batches, end_of(last)), (2, Some(start as u64)));
+                    assert_eq!((batches, clean_end_position(last)), (2, Some(start as u64)));
                 } else {
                     assert_eq!(batches, 2, "{page} {lost:b}");
                     assert!(matches!(last, Step::Torn { .. }), "{page} {lost:b}: {last:?}");
@@ -91,7 +97,7 @@ fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
     }
 }
 
-fn end_of(step: Step<'_>) -> Option<u64> {
+fn clean_end_position(step: Step<'_>) -> Option<u64> {
     match step {
         Step::End { at } => Some(at),
         _ => None,
@@ -104,15 +110,15 @@ fn end_of(step: Step<'_>) -> Option<u64> {
 fn garbage_lengths_are_a_torn_tail() {
     let (head, starts) = segment(&mut Rng::new(8), 2, 6);
     let start = starts[1];
-    let room = (head.len() - start) as u64;
+    let real_length = (head.len() - start) as u64;
     let lengths = [
         0,
         1,
         255,
         256,
         303,
-        room - 1,
-        room + 1,
+        real_length - 1,
+        real_length + 1,
         0x7fff_ffff,
         0xffff_ffff,
         1 << 31,
@@ -121,7 +127,7 @@ fn garbage_lengths_are_a_torn_tail() {
         64 << 20,
         (64 << 20) + 1,
         1 << 63,
-        (1 << 63) | room,
+        (1 << 63) | real_length,
         u64::MAX,
         u64::MAX - start as u64,
         u64::MAX - start as u64 + 1,
@@ -131,9 +137,9 @@ fn garbage_lengths_are_a_torn_tail() {
             let mut file = head.clone();
             put_u64(&mut file, start + 32, length);
             if right_checksum {
-                reseal(&mut file[start..]);
+                recompute_checksums(&mut file[start..]);
             }
-            let (batches, last) = outcome(&file, start as u64);
+            let (batches, last) = scan_and_check(&file, start as u64);
             assert_eq!(batches, 1, "{length}");
             assert!(matches!(last, Step::Torn { .. }), "{length}: {last:?}");
         }
@@ -145,12 +151,12 @@ fn garbage_lengths_are_a_torn_tail() {
 fn garbage_counts_are_a_torn_tail() {
     let (head, starts) = segment(&mut Rng::new(9), 2, 6);
     let start = starts[1];
-    let count = make::u32_at(&head, start + 48);
+    let count = fixtures::u32_at(&head, start + 48);
     for found in [0, count - 1, count + 1, 0x7fff_ffff, 1 << 31, u32::MAX] {
         let mut file = head.clone();
         put_u32(&mut file, start + 48, found);
-        reseal(&mut file[start..]);
-        let (batches, last) = outcome(&file, start as u64);
+        recompute_checksums(&mut file[start..]);
+        let (batches, last) = scan_and_check(&file, start as u64);
         assert_eq!(batches, 1, "{found}");
         assert!(matches!(last, Step::Torn { .. }), "{found}: {last:?}");
     }
@@ -158,28 +164,28 @@ fn garbage_counts_are_a_torn_tail() {
 
 /// REC-34: the smallest batches there are, and the one that is too small.
 #[test]
-fn a_batch_of_no_messages_is_none_and_of_one_empty_message_is_one() {
+fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
     let mut builder = corelog_format::BatchBuilder::new();
     builder.push(corelog_format::Message::new(b"")).expect("it fits");
-    let smallest = make::stamped(builder.finish().expect("one message"), 3, 100, 1);
+    let smallest = fixtures::stamped(builder.finish().expect("one message"), 3, 100, 1);
     assert_eq!(smallest.len(), 256 + 48);
-    assert_eq!(outcome(&smallest, 0).0, 1);
+    assert_eq!(scan_and_check(&smallest, 0).0, 1);
 
     let mut empty = smallest[..256].to_vec();
     put_u64(&mut empty, 32, 256);
     put_u32(&mut empty, 48, 0);
-    reseal(&mut empty);
+    recompute_checksums(&mut empty);
     let mut next = smallest.clone();
     put_u64(&mut next, 8, 101);
     put_u64(&mut next, 16, 2);
-    reseal(&mut next);
+    recompute_checksums(&mut next);
     for (file, batches) in [
         (empty.clone(), 0),
         ([&smallest[..], &empty].concat(), 1),
         ([&smallest[..], &empty, &next].concat(), 1),
         ([&smallest[..], &next].concat(), 2),
     ] {
-        let (found, last) = outcome(&file, 0);
+        let (found, last) = scan_and_check(&file, 0);
         assert_eq!(found, batches);
         assert_eq!(matches!(last, Step::Torn { .. }), file.len() > batches * smallest.len());
     }
@@ -187,39 +193,47 @@ fn a_batch_of_no_messages_is_none_and_of_one_empty_message_is_one() {
 
 /// REC-35: a file cut at every byte, alone and with zeros behind the cut.
 #[test]
-fn a_file_cut_anywhere_keeps_what_is_whole() {
+fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
     let (file, starts) = segment(&mut Rng::new(35), 3, 3);
     for cut in 0..=file.len() {
         let whole = starts.iter().filter(|&&start| start <= cut).count() - 1;
-        let (batches, last) = outcome(&file[..cut], 0);
+        let (batches, last) = scan_and_check(&file[..cut], 0);
         assert_eq!(batches, whole, "cut at {cut}");
-        assert_eq!(end_of(last).is_some(), starts.contains(&cut), "cut at {cut}: {last:?}");
+        assert_eq!(
+            clean_end_position(last).is_some(),
+            starts.contains(&cut),
+            "cut at {cut}: {last:?}"
+        );
 
         let mut padded = file[..cut].to_vec();
         padded.resize(cut + 700, 0);
         let rest_is_zero = file[starts[whole]..cut].iter().all(|&byte| byte == 0);
-        let (batches, last) = outcome(&padded, 0);
+        let (batches, last) = scan_and_check(&padded, 0);
         // A batch that ends in zeros is whole again when zeros follow where it was cut.
         let batches_expected = starts
             .iter()
             .filter(|&&start| start <= cut || file[cut..start].iter().all(|&byte| byte == 0));
         assert_eq!(batches, batches_expected.count() - 1, "cut at {cut}, padded");
         if batches == whole {
-            assert_eq!(end_of(last).is_some(), rest_is_zero, "cut at {cut}, padded: {last:?}");
+            assert_eq!(
+                clean_end_position(last).is_some(),
+                rest_is_zero,
+                "cut at {cut}, padded: {last:?}"
+            );
         }
     }
 }
 
 /// Zeros, then something: the end was not clean, and the tail begins at the first zero.
 #[test]
-fn zeros_followed_by_anything_are_a_torn_tail() {
+fn zeros_followed_by_data_are_a_torn_tail() {
     let (file, _) = segment(&mut Rng::new(4), 2, 3);
     for zeros in [1, 255, 256, 257, 4096, 300_000] {
         for follower in [&[1][..], &file] {
             let mut bytes = file.clone();
             bytes.resize(file.len() + zeros, 0);
             bytes.extend_from_slice(follower);
-            let (batches, last) = outcome(&bytes, 0);
+            let (batches, last) = scan_and_check(&bytes, 0);
             let Step::Torn { at, why } = last else { panic!("{zeros}: {last:?}") };
             assert_eq!((batches, at), (2, file.len() as u64));
             if zeros >= 256 {
@@ -228,14 +242,14 @@ fn zeros_followed_by_anything_are_a_torn_tail() {
                 assert_eq!(why.at, (file.len() + zeros + first) as u64);
             }
             bytes.truncate(file.len() + zeros);
-            assert_eq!(end_of(outcome(&bytes, 0).1), Some(file.len() as u64));
+            assert_eq!(clean_end_position(scan_and_check(&bytes, 0).1), Some(file.len() as u64));
         }
     }
 }
 
 /// Damage is corruption below what was durable, and a torn tail from there on.
 #[test]
-fn what_was_durable_decides_the_word() {
+fn the_durable_position_distinguishes_corrupt_from_torn() {
     let (file, starts) = segment(&mut Rng::new(6), 4, 5);
     let damaged = starts[2];
     let mut broken = file.clone();
@@ -247,7 +261,7 @@ fn what_was_durable_decides_the_word() {
         (file.len() as u64, true),
         (u64::MAX, true),
     ] {
-        let (batches, last) = outcome(&broken, durable_to);
+        let (batches, last) = scan_and_check(&broken, durable_to);
         assert_eq!(batches, 2);
         let (Step::Torn { why, .. } | Step::Corrupt { why, .. }) = last else { panic!("{last:?}") };
         assert_eq!(matches!(last, Step::Corrupt { .. }), corrupt, "durable to {durable_to}");
@@ -258,7 +272,7 @@ fn what_was_durable_decides_the_word() {
 
 /// The end is no end where more was durable: a file that lost its tail, or zeros in its place.
 #[test]
-fn what_was_durable_and_is_missing_is_corruption() {
+fn missing_durable_data_is_reported_as_corrupt() {
     let (file, starts) = segment(&mut Rng::new(6), 4, 5);
     let cut = starts[2];
     let mut zeroed = file[..cut].to_vec();
@@ -275,16 +289,16 @@ fn what_was_durable_and_is_missing_is_corruption() {
         (&file[..0], 0, false),
         (&file[..0], 1, true),
     ] {
-        let (_, last) = outcome(bytes, durable_to);
+        let (_, last) = scan_and_check(bytes, durable_to);
         assert_eq!(matches!(last, Step::Corrupt { .. }), corrupt, "{durable_to}: {last:?}");
-        assert_eq!(end_of(last).is_some(), !corrupt, "{durable_to}: {last:?}");
+        assert_eq!(clean_end_position(last).is_some(), !corrupt, "{durable_to}: {last:?}");
     }
 }
 
 /// REC-22: random damage to the end of a file. Never a panic, never an endless scan, and nothing
 /// is lost that stands before the damage.
 #[test]
-fn random_damage_never_costs_what_stands_before_it() {
+fn random_damage_never_loses_earlier_batches() {
     let mut random = Rng::new(22);
     let mut torn = 0;
     for round in 0..10_000 {
@@ -299,7 +313,7 @@ fn random_damage_never_costs_what_stands_before_it() {
             file[from..to].iter_mut().for_each(|byte| *byte ^= 1 << (length % 8));
         }
         let untouched = starts.iter().filter(|&&start| start <= from).count() - 1;
-        let (batches, last) = outcome(&file, 0);
+        let (batches, last) = scan_and_check(&file, 0);
         assert!(batches >= untouched, "round {round}: {batches} of {untouched}");
         torn += u64::from(matches!(last, Step::Torn { .. }));
     }

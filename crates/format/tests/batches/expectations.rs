@@ -2,11 +2,11 @@
 
 use corelog_format::{Expect, Findings, FormatErrorKind as Kind, Step, scan};
 
-use super::make::{self, put_u32, reseal};
+use super::fixtures::{self, put_u32, recompute_checksums};
 
 /// The small batch (two messages) as stored at this partition, offset and time.
 fn batch(partition: u64, offset: u64, time: u64) -> Vec<u8> {
-    make::stamped(make::small(), partition, offset, time)
+    fixtures::stamped(fixtures::small_batch(), partition, offset, time)
 }
 
 fn steps(file: &[u8], expect: Expect) -> Vec<Step<'_>> {
@@ -15,7 +15,7 @@ fn steps(file: &[u8], expect: Expect) -> Vec<Step<'_>> {
 
 /// The refusal of the batch at byte `at`.
 #[track_caller]
-fn torn(steps: &[Step<'_>], at: usize) -> (u64, &'static str, Kind) {
+fn expect_torn_at(steps: &[Step<'_>], at: usize) -> (u64, &'static str, Kind) {
     match steps.last() {
         Some(Step::Torn { at: found, why }) if *found == at as u64 => {
             (why.at - *found, why.field, why.kind)
@@ -25,7 +25,7 @@ fn torn(steps: &[Step<'_>], at: usize) -> (u64, &'static str, Kind) {
 }
 
 #[test]
-fn the_first_batch_is_held_against_the_place() {
+fn the_first_batch_must_match_the_expected_partition_offset_and_time() {
     let file = batch(3, 42, 1000);
     let good = Expect {
         partition_id: Some(3),
@@ -38,21 +38,24 @@ fn the_first_batch_is_held_against_the_place() {
     assert!(matches!(steps(&file, Expect::default())[..], [Step::Batch { .. }, Step::End { .. }]));
 
     let other = Expect { partition_id: Some(4), ..good };
-    assert_eq!(torn(&steps(&file, other), 0), (0, "partition_id", mismatch(4, 3)));
+    assert_eq!(expect_torn_at(&steps(&file, other), 0), (0, "partition_id", mismatch(4, 3)));
     for offset in [0, 41, 43, 44] {
         let other = Expect { next_offset: Some(offset), ..good };
-        assert_eq!(torn(&steps(&file, other), 0), (8, "base_offset", mismatch(offset, 42)));
+        assert_eq!(
+            expect_torn_at(&steps(&file, other), 0),
+            (8, "base_offset", mismatch(offset, 42))
+        );
     }
     for time in [1000, 1001] {
         let other = Expect { after_timestamp: Some(time), ..good };
         let expected = (16, "base_timestamp", mismatch(time + 1, 1000));
-        assert_eq!(torn(&steps(&file, other), 0), expected);
+        assert_eq!(expect_torn_at(&steps(&file, other), 0), expected);
     }
 }
 
 /// Nothing was said about the place, so the first batch says it for those that follow.
 #[test]
-fn each_batch_continues_the_one_before() {
+fn each_batch_must_continue_the_previous_one() {
     let first = batch(3, 42, 1000);
     let at = first.len();
     let mismatch = |expected, found| Kind::Mismatch { expected, found };
@@ -66,7 +69,7 @@ fn each_batch_continues_the_one_before() {
     ];
     for (second, expected) in cases {
         let file = [&first[..], &second].concat();
-        assert_eq!(torn(&steps(&file, Expect::default()), at), expected);
+        assert_eq!(expect_torn_at(&steps(&file, Expect::default()), at), expected);
     }
     let good = [&first[..], &batch(3, 44, 1001), &batch(3, 46, 1002)].concat();
     assert_eq!(steps(&good, Expect::default()).len(), 4);
@@ -74,11 +77,11 @@ fn each_batch_continues_the_one_before() {
 
 /// Damage is named before the place is looked at: the header of a damaged batch says nothing.
 #[test]
-fn a_damaged_header_is_damage_and_not_a_mismatch() {
+fn a_damaged_header_gives_a_checksum_error_not_a_mismatch() {
     let mut file = batch(3, 42, 1000);
     file[0] ^= 1;
     let expect = Expect { partition_id: Some(3), ..Expect::default() };
-    let (_, field, kind) = torn(&steps(&file, expect), 0);
+    let (_, field, kind) = expect_torn_at(&steps(&file, expect), 0);
     assert_eq!(field, "batch_checksum");
     assert!(matches!(kind, Kind::Checksum { .. }));
 }
@@ -92,7 +95,7 @@ fn findings(steps: &[Step<'_>]) -> Vec<Findings> {
 }
 
 #[test]
-fn in_the_reference_servers_files_time_that_went_back_is_a_finding() {
+fn a_non_increasing_timestamp_is_only_flagged_if_time_may_go_back() {
     let times = [1000, 900, 900, 950, 2000];
     let file: Vec<u8> =
         (0..).zip(times).flat_map(|(index, time)| batch(3, 2 * index, time)).collect();
@@ -104,13 +107,13 @@ fn in_the_reference_servers_files_time_that_went_back_is_a_finding() {
 }
 
 #[test]
-fn odd_deltas_and_user_headers_are_findings() {
+fn irregular_deltas_and_user_headers_are_flagged_but_accepted() {
     let mut odd_deltas = batch(3, 0, 1000);
     put_u32(&mut odd_deltas, 256 + 24, 77);
-    reseal(&mut odd_deltas);
+    recompute_checksums(&mut odd_deltas);
     let mut odd_headers = batch(3, 2, 1001);
     odd_headers[256 + 48 + 17] = 0;
-    reseal(&mut odd_headers);
+    recompute_checksums(&mut odd_headers);
     let file = [&odd_deltas[..], &odd_headers, &batch(3, 4, 1002)].concat();
     let steps = steps(&file, Expect::default());
     let none = Findings::default();
@@ -127,14 +130,14 @@ fn odd_deltas_and_user_headers_are_findings() {
 
 /// Offsets end where a u64 does; a batch beyond it could not be continued.
 #[test]
-fn offsets_do_not_wrap() {
+fn a_batch_whose_end_offset_overflows_is_rejected() {
     for (offset, good) in [(u64::MAX - 2, true), (u64::MAX - 1, false), (u64::MAX, false)] {
         let file = batch(3, offset, 1000);
         let steps = steps(&file, Expect::default());
         assert_eq!(matches!(steps[0], Step::Batch { .. }), good, "{offset}");
         if !good {
             let kind = Kind::OutOfRange { found: offset, min: 0, max: u64::MAX - 2 };
-            assert_eq!(torn(&steps, 0), (8, "base_offset", kind));
+            assert_eq!(expect_torn_at(&steps, 0), (8, "base_offset", kind));
         }
     }
 }

@@ -6,7 +6,7 @@ mod bits;
 mod builder;
 mod damage;
 mod expectations;
-pub(crate) mod make;
+pub(crate) mod fixtures;
 mod reference;
 mod segment;
 mod slices;

@@ -9,11 +9,11 @@ use iggy_binary_protocol::batch::{
     BatchIntegrity, BatchRef, decode_batch_slice, decode_batch_slice_with,
 };
 
-use super::make::{self, frame_starts, put_u32, put_u64, reseal, u32_at};
+use super::fixtures::{self, frame_starts, put_u32, put_u64, recompute_checksums, u32_at};
 
 /// Whether the specification refuses what the reference implementation lets through. Walks the
 /// bytes on its own; only asked where the reference accepts, so the lengths are right.
-fn let_through(bytes: &[u8]) -> bool {
+fn violates_specification(bytes: &[u8]) -> bool {
     let length = u64::from_le_bytes(bytes[32..40].try_into().expect("eight bytes"));
     let batch = &bytes[..length as usize];
     let starts = frame_starts(batch);
@@ -24,11 +24,11 @@ fn let_through(bytes: &[u8]) -> bool {
         || starts.iter().any(|&at| {
             let payload_end = at + 48 + u32_at(batch, at + 36) as usize;
             let end = payload_end + u32_at(batch, at + 32) as usize;
-            !well_formed(&batch[payload_end..end])
+            !user_headers_are_well_formed(&batch[payload_end..end])
         })
 }
 
-fn well_formed(mut block: &[u8]) -> bool {
+fn user_headers_are_well_formed(mut block: &[u8]) -> bool {
     let mut fields = 0;
     while !block.is_empty() {
         if block.len() < 6 || block[0] == 0 {
@@ -44,11 +44,11 @@ fn well_formed(mut block: &[u8]) -> bool {
     fields % 2 == 0
 }
 
-fn ours(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
+fn verify_with_corelog(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
     UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify)
 }
 
-fn same_content(ours: &Batch<'_>, theirs: &BatchRef<'_>) {
+fn assert_same_content(ours: &Batch<'_>, theirs: &BatchRef<'_>) {
     let (a, b) = (ours.header(), &theirs.header);
     assert_eq!(a.partition_id, b.partition_id);
     assert_eq!(a.base_offset, b.base_offset);
@@ -117,8 +117,8 @@ fn mutate(batch: &mut Vec<u8>, random: &mut Rng) {
             batch.extend_from_slice(&bytes);
         }
         10 => {
-            let place = random.below(batch.len() as u64) as usize;
-            batch[place] ^= 1 << random.below(8);
+            let index = random.below(batch.len() as u64) as usize;
+            batch[index] ^= 1 << random.below(8);
         }
         _ => drop_or_repeat_a_frame(batch, pick(random), random),
     }
@@ -138,8 +138,8 @@ fn move_bytes_between_payload_and_headers(batch: &mut [u8], frame: usize, random
 /// Takes a frame out or doubles it; the header's numbers follow half of the time.
 fn drop_or_repeat_a_frame(batch: &mut Vec<u8>, frame: usize, random: &mut Rng) {
     let starts = frame_starts(batch);
-    let Some(place) = starts.iter().position(|&start| start == frame) else { return };
-    let end = starts.get(place + 1).copied().unwrap_or(batch.len());
+    let Some(index) = starts.iter().position(|&start| start == frame) else { return };
+    let end = starts.get(index + 1).copied().unwrap_or(batch.len());
     let copy = batch[frame..end].to_vec();
     let count = u32_at(batch, 48);
     let count = if random.below(2) == 0 {
@@ -157,33 +157,36 @@ fn drop_or_repeat_a_frame(batch: &mut Vec<u8>, frame: usize, random: &mut Rng) {
 }
 
 #[test]
-fn both_judge_changed_batches_alike() {
+fn corelog_and_iggy_agree_on_mutated_batches() {
     let mut random = Rng::new(0x5eed);
     let (mut accepted, mut refused, mut passed) = (0, 0, 0);
     for round in 0..40_000_u64 {
-        let sent = make::random(&mut random, 4);
-        let mut batch = make::stamped(sent, random.below(9), random.below(1 << 40), round);
+        let sent = fixtures::random_batch(&mut random, 4);
+        let mut batch = fixtures::stamped(sent, random.below(9), random.below(1 << 40), round);
         for _ in 0..=random.below(3) {
             mutate(&mut batch, &mut random);
         }
         if round % 8 != 0 {
-            reseal(&mut batch);
+            recompute_checksums(&mut batch);
         }
         let theirs = decode_batch_slice(&batch);
-        match (ours(&batch), &theirs) {
+        match (verify_with_corelog(&batch), &theirs) {
             (Ok(ours), Ok(theirs)) => {
-                assert!(!let_through(&batch), "round {round}: we let it through too");
-                same_content(&ours, theirs);
+                assert!(!violates_specification(&batch), "round {round}: we let it through too");
+                assert_same_content(&ours, theirs);
                 accepted += 1;
             }
             (Err(_), Err(_)) => refused += 1,
             (Err(error), Ok(_)) => {
-                assert!(let_through(&batch), "round {round}: we refuse a good batch: {error}");
+                assert!(
+                    violates_specification(&batch),
+                    "round {round}: we refuse a good batch: {error}"
+                );
                 passed += 1;
             }
             (Ok(_), Err(error)) => panic!("round {round}: we accept what they refuse: {error}"),
         }
-        layouts_agree(&batch, round);
+        assert_layout_checks_agree(&batch, round);
     }
     // All three ways must have been gone often, or this proves nothing.
     let least = accepted.min(refused).min(passed);
@@ -191,11 +194,11 @@ fn both_judge_changed_batches_alike() {
 }
 
 /// The checks without checksums agree too, with the same exceptions as for stored batches.
-fn layouts_agree(batch: &[u8], round: u64) {
+fn assert_layout_checks_agree(batch: &[u8], round: u64) {
     let ours = UnverifiedBatch::split_first(batch).and_then(|(batch, _)| batch.verify_layout());
     let theirs = decode_batch_slice_with(batch, BatchIntegrity::LayoutOnly);
     match (ours, theirs) {
-        (Ok(ours), Ok(theirs)) => same_content(&ours, &theirs),
+        (Ok(ours), Ok(theirs)) => assert_same_content(&ours, &theirs),
         (Err(_), Err(_)) => {}
         (Err(error), Ok(theirs)) => {
             assert_eq!(theirs.message_count(), 0, "round {round}: only we refuse: {error}");
@@ -205,17 +208,17 @@ fn layouts_agree(batch: &[u8], round: u64) {
 }
 
 #[test]
-fn both_read_our_slices_alike() {
+fn corelog_and_iggy_decode_slices_identically() {
     let mut random = Rng::new(21);
     for _ in 0..200 {
-        let stored = make::stamped(make::random(&mut random, 20), 1, 500, 9);
-        let batch = ours(&stored).expect("a good batch");
+        let stored = fixtures::stamped(fixtures::random_batch(&mut random, 20), 1, 500, 9);
+        let batch = verify_with_corelog(&stored).expect("a good batch");
         let count = u64::from(batch.header().message_count);
         let start = random.below(count);
         let end = start + 1 + random.below(count - start);
         let slice = batch.slice(start as u32..end as u32).expect("a good range");
         let view = [&slice.header[..], &stored[slice.frames]].concat();
         let theirs = decode_batch_slice(&view).expect("they accept it");
-        same_content(&ours(&view).expect("we accept it"), &theirs);
+        assert_same_content(&verify_with_corelog(&view).expect("we accept it"), &theirs);
     }
 }

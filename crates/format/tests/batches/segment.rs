@@ -8,13 +8,13 @@ use corelog_format::{
 const LOG: &[u8] = include_bytes!("../vectors/iggy-0.11/partition-0/00000000000000000000.log");
 const INDEX: &[u8] = include_bytes!("../vectors/iggy-0.11/partition-0/00000000000000000000.index");
 
-fn expect() -> Expect {
+fn expect_log_start() -> Expect {
     Expect { partition_id: Some(0), next_offset: Some(0), ..Expect::default() }
 }
 
 #[test]
-fn all_of_it_verifies_and_nothing_is_odd() {
-    let steps: Vec<Step<'_>> = scan(LOG, u64::MAX, expect()).collect();
+fn the_iggy_segment_verifies_without_irregularities() {
+    let steps: Vec<Step<'_>> = scan(LOG, u64::MAX, expect_log_start()).collect();
     let (last, batches) = steps.split_last().expect("at least the end");
     assert!(matches!(last, Step::End { at } if *at == LOG.len() as u64), "{last:?}");
     assert_eq!(batches.len(), 20);
@@ -37,7 +37,7 @@ fn all_of_it_verifies_and_nothing_is_odd() {
 }
 
 #[test]
-fn each_index_entry_points_at_the_batch_it_names() {
+fn each_index_entry_points_at_a_matching_batch() {
     let (entries, rest) = INDEX.as_chunks::<INDEX_ENTRY_LEN>();
     assert_eq!((entries.len(), rest.len()), (2, 0));
     for bytes in entries {
@@ -54,9 +54,9 @@ fn each_index_entry_points_at_the_batch_it_names() {
 /// What the real producer sent is what our builder makes of the same messages, so stamping it
 /// gives the server's own bytes.
 #[test]
-fn built_admitted_and_stamped_again_it_is_the_same_file() {
+fn rebuilding_the_iggy_segment_reproduces_its_bytes() {
     let mut again = Vec::new();
-    for step in scan(LOG, u64::MAX, expect()) {
+    for step in scan(LOG, u64::MAX, expect_log_start()) {
         let Step::Batch { batch, .. } = step else { break };
         let header = batch.header();
         let mut builder = BatchBuilder::new();

@@ -3,17 +3,17 @@
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchBuilder, Message, UnverifiedBatch};
 use corelog_io::sim::Rng;
 
-use super::make::{self, SMALL_FRAME_1, put_u32, reseal};
+use super::fixtures::{self, SECOND_FRAME_START, put_u32, recompute_checksums};
 
 fn verified(bytes: &[u8]) -> Batch<'_> {
     UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify).expect("a good batch")
 }
 
 #[test]
-fn every_range_is_a_batch_of_its_own() {
+fn every_frame_range_slices_into_a_valid_batch() {
     let mut random = Rng::new(3);
     for _ in 0..6 {
-        let stored = make::stamped(make::random(&mut random, 12), 5, 1000, 77);
+        let stored = fixtures::stamped(fixtures::random_batch(&mut random, 12), 5, 1000, 77);
         let batch = verified(&stored);
         let frames: Vec<_> = batch.frames().collect();
         let count = batch.header().message_count;
@@ -44,8 +44,8 @@ fn every_range_is_a_batch_of_its_own() {
 }
 
 #[test]
-fn a_slice_of_a_slice_is_the_same_slice() {
-    let stored = make::stamped(make::random(&mut Rng::new(11), 40), 5, 1000, 77);
+fn slicing_a_slice_equals_slicing_the_original_batch() {
+    let stored = fixtures::stamped(fixtures::random_batch(&mut Rng::new(11), 40), 5, 1000, 77);
     let count = verified(&stored).header().message_count;
     assert!(count > 6, "the seed gives a batch that is long enough");
     let outer = verified(&stored).slice(2..count).expect("a good range");
@@ -58,8 +58,8 @@ fn a_slice_of_a_slice_is_the_same_slice() {
 
 #[test]
 #[expect(clippy::reversed_empty_ranges, reason = "that is what is refused")]
-fn empty_and_foreign_ranges_give_nothing() {
-    let small = make::small();
+fn empty_and_out_of_bounds_ranges_return_none() {
+    let small = fixtures::small_batch();
     let batch = verified(&small);
     for range in [0..0, 1..1, 2..2, 1..0, 0..3, 2..3, u32::MAX..u32::MAX, 0..u32::MAX] {
         assert_eq!(batch.slice(range.clone()), None, "{range:?}");
@@ -68,13 +68,13 @@ fn empty_and_foreign_ranges_give_nothing() {
 
 /// Computed from the specification by another implementation of the hash.
 #[test]
-fn the_worked_example_comes_out_to_the_byte() {
+fn a_slice_header_matches_the_test_vector() {
     let mut builder = BatchBuilder::new();
     let origin = 1_700_000_000_000_000;
     builder.push(Message::new(b"hello").id(1).origin_timestamp(origin)).expect("it fits");
     builder.push(Message::new(b"world!").id(2).origin_timestamp(origin + 250)).expect("it fits");
     let sent = builder.finish().expect("two messages");
-    let stored = make::stamped(sent, 3, 42, 1_700_000_000_000_500);
+    let stored = fixtures::stamped(sent, 3, 42, 1_700_000_000_000_500);
     let slice = verified(&stored).slice(1..2).expect("a good range");
     let together = [&slice.header[..], &stored[slice.frames]].concat();
     let header = *verified(&together).header();
@@ -83,32 +83,32 @@ fn the_worked_example_comes_out_to_the_byte() {
 }
 
 #[test]
-fn deltas_must_follow_one_another_in_a_view() {
-    let mut stored = make::small();
+fn verify_requires_consecutive_offset_deltas() {
+    let mut stored = fixtures::small_batch();
     put_u32(&mut stored, 256 + 24, 5);
-    put_u32(&mut stored, SMALL_FRAME_1 + 24, 7);
-    reseal(&mut stored);
+    put_u32(&mut stored, SECOND_FRAME_START + 24, 7);
+    recompute_checksums(&mut stored);
     let unverified = || UnverifiedBatch::new(&stored).expect("whole");
     let error = unverified().verify().expect_err("5, 7");
-    assert_eq!((error.at as usize, error.field), (SMALL_FRAME_1 + 24, "offset_delta"));
+    assert_eq!((error.at as usize, error.field), (SECOND_FRAME_START + 24, "offset_delta"));
     // In a segment of the reference server it is a finding.
     let batch = unverified().verify_stored().expect("no damage");
     assert!(!batch.deltas_are_index());
     assert_eq!(batch.first_offset(), 5);
 
-    put_u32(&mut stored, SMALL_FRAME_1 + 24, 6);
-    reseal(&mut stored);
+    put_u32(&mut stored, SECOND_FRAME_START + 24, 6);
+    recompute_checksums(&mut stored);
     let view = UnverifiedBatch::new(&stored).and_then(UnverifiedBatch::verify);
     assert_eq!(view.expect("5, 6").first_offset(), 5);
 }
 
 /// The delta after u32::MAX is not 0.
 #[test]
-fn deltas_do_not_wrap() {
-    let mut stored = make::small();
+fn verify_rejects_offset_deltas_that_wrap_around() {
+    let mut stored = fixtures::small_batch();
     put_u32(&mut stored, 256 + 24, u32::MAX);
-    put_u32(&mut stored, SMALL_FRAME_1 + 24, 0);
-    reseal(&mut stored);
+    put_u32(&mut stored, SECOND_FRAME_START + 24, 0);
+    recompute_checksums(&mut stored);
     let view = UnverifiedBatch::new(&stored).and_then(UnverifiedBatch::verify);
     assert_eq!(view.expect_err("wrapped").field, "offset_delta");
 }

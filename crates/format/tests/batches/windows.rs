@@ -3,33 +3,37 @@
 use corelog_format::{BATCH_BYTES_MAX, Findings, FormatError, FormatErrorKind, Scan, Step, scan};
 use corelog_io::sim::Rng;
 
-use super::damage::{place, segment};
-use super::make::put_u64;
+use super::damage::{expect_segment_start, segment};
+use super::fixtures::put_u64;
 
 /// A step without its borrow.
 #[derive(Debug, PartialEq)]
-enum Said {
+enum OwnedStep {
     Batch { at: u64, bytes: Vec<u8>, findings: Findings },
     Torn(u64, FormatError),
     Corrupt(u64, FormatError),
     End(u64),
 }
 
-fn said(step: Step<'_>) -> Option<Said> {
+fn to_owned_step(step: Step<'_>) -> Option<OwnedStep> {
     Some(match step {
         Step::Batch { at, batch, findings } => {
-            Said::Batch { at, bytes: batch.bytes().to_vec(), findings }
+            OwnedStep::Batch { at, bytes: batch.bytes().to_vec(), findings }
         }
-        Step::Torn { at, why } => Said::Torn(at, why),
-        Step::Corrupt { at, why } => Said::Corrupt(at, why),
-        Step::End { at } => Said::End(at),
+        Step::Torn { at, why } => OwnedStep::Torn(at, why),
+        Step::Corrupt { at, why } => OwnedStep::Corrupt(at, why),
+        Step::End { at } => OwnedStep::End(at),
         Step::NeedBytes { .. } => return None,
     })
 }
 
 /// Feeds windows of the lengths that `choose` gives, told how many bytes were asked for.
-fn fed(file: &[u8], durable_to: u64, mut choose: impl FnMut(u64) -> u64) -> Vec<Said> {
-    let mut scan = Scan::new(0, file.len() as u64, durable_to, place());
+fn scan_in_windows(
+    file: &[u8],
+    durable_to: u64,
+    mut choose: impl FnMut(u64) -> u64,
+) -> Vec<OwnedStep> {
+    let mut scan = Scan::new(0, file.len() as u64, durable_to, expect_segment_start());
     let (mut all, mut need) = (Vec::new(), 0);
     for _ in 0..100_000 {
         let (from, length) = (scan.position(), choose(need));
@@ -45,12 +49,12 @@ fn fed(file: &[u8], durable_to: u64, mut choose: impl FnMut(u64) -> u64) -> Vec<
             continue;
         }
         need = 0;
-        let over = !matches!(step, Step::Batch { .. });
-        all.extend(said(step));
-        if over {
+        let is_final = !matches!(step, Step::Batch { .. });
+        all.extend(to_owned_step(step));
+        if is_final {
             // The last word is the last word, whatever window follows.
-            let again = [scan.next(&[]), scan.next(file)].map(said);
-            assert!(again.iter().all(|word| word.as_ref() == all.last()), "{again:?}");
+            let again = [scan.next(&[]), scan.next(file)].map(to_owned_step);
+            assert!(again.iter().all(|repeated| repeated.as_ref() == all.last()), "{again:?}");
             return all;
         }
     }
@@ -58,7 +62,7 @@ fn fed(file: &[u8], durable_to: u64, mut choose: impl FnMut(u64) -> u64) -> Vec<
 }
 
 /// A segment as crashes leave it: clean, cut, zero-padded, overwritten, with another behind it.
-fn left_behind(random: &mut Rng) -> Vec<u8> {
+fn random_crashed_segment(random: &mut Rng) -> Vec<u8> {
     let count = random.below(5);
     let (mut file, starts) = segment(random, count, 6);
     match random.below(7) {
@@ -70,8 +74,8 @@ fn left_behind(random: &mut Rng) -> Vec<u8> {
             file.push(1);
         }
         4 if !file.is_empty() => {
-            let place = random.below(file.len() as u64) as usize;
-            file[place] ^= 1 << random.below(8);
+            let position = random.below(file.len() as u64) as usize;
+            file[position] ^= 1 << random.below(8);
         }
         5 if count > 0 => {
             let start = starts[random.below(count) as usize];
@@ -87,30 +91,35 @@ fn left_behind(random: &mut Rng) -> Vec<u8> {
 }
 
 #[test]
-fn random_windows_say_what_the_whole_file_says() {
+fn random_windows_give_the_same_steps_as_the_whole_file() {
     let mut random = Rng::new(0x77);
     let mut ends = [0; 3];
     for round in 0..1_500 {
-        let file = left_behind(&mut random);
+        let file = random_crashed_segment(&mut random);
         let durable_to = match random.below(3) {
             0 => u64::MAX,
             1 => 0,
             _ => random.below(file.len() as u64 + 1),
         };
-        let whole: Vec<Said> = scan(&file, durable_to, place()).filter_map(said).collect();
+        let whole: Vec<OwnedStep> =
+            scan(&file, durable_to, expect_segment_start()).filter_map(to_owned_step).collect();
         match whole.last() {
-            Some(Said::Torn(..)) => ends[0] += 1,
-            Some(Said::Corrupt(..)) => ends[1] += 1,
-            Some(Said::End(_)) => ends[2] += 1,
+            Some(OwnedStep::Torn(..)) => ends[0] += 1,
+            Some(OwnedStep::Corrupt(..)) => ends[1] += 1,
+            Some(OwnedStep::End(_)) => ends[2] += 1,
             other => panic!("{other:?}"),
         }
-        assert_eq!(fed(&file, durable_to, |need| need), whole, "round {round}, as asked");
+        assert_eq!(
+            scan_in_windows(&file, durable_to, |need| need),
+            whole,
+            "round {round}, as asked"
+        );
         let mut sizes = Rng::new(round + 1);
         let most = 1 + sizes.below(20_000);
-        let some = fed(&file, durable_to, |need| need.max(sizes.below(most)));
+        let some = scan_in_windows(&file, durable_to, |need| need.max(sizes.below(most)));
         assert_eq!(some, whole, "round {round}, at least what was asked");
         // Sometimes less than was asked for: it has to ask again.
-        let less = fed(&file, durable_to, |need| match sizes.below(3) {
+        let less = scan_in_windows(&file, durable_to, |need| match sizes.below(3) {
             0 => sizes.below(need + 1),
             _ => need + sizes.below(300),
         });
@@ -121,10 +130,10 @@ fn random_windows_say_what_the_whole_file_says() {
 
 /// The header is asked for first; a length in it is believed only as far as the file goes.
 #[test]
-fn what_is_asked_for_is_bounded_by_the_file() {
+fn requested_windows_never_exceed_the_file_length() {
     let (mut file, _) = segment(&mut Rng::new(2), 1, 4);
     let length = file.len() as u64;
-    let mut scan = Scan::new(0, length, 0, place());
+    let mut scan = Scan::new(0, length, 0, expect_segment_start());
     assert!(matches!(scan.next(&[]), Step::NeedBytes { len: 256 }));
     assert!(matches!(scan.next(&file[..255]), Step::NeedBytes { len: 256 }));
     assert!(matches!(scan.next(&file[..256]), Step::NeedBytes { len } if len == length));
@@ -133,7 +142,7 @@ fn what_is_asked_for_is_bounded_by_the_file() {
 
     for too_long in [length + 1, BATCH_BYTES_MAX, BATCH_BYTES_MAX + 1, u64::MAX] {
         put_u64(&mut file, 32, too_long);
-        let mut scan = Scan::new(0, length, 0, place());
+        let mut scan = Scan::new(0, length, 0, expect_segment_start());
         // The header alone is enough to know that this is no whole batch.
         assert!(matches!(scan.next(&file[..256]), Step::Torn { at: 0, .. }), "{too_long}");
     }
@@ -156,9 +165,9 @@ fn a_scan_may_begin_at_any_batch() {
 
 /// Bytes behind the file's end are none of its business, and a start behind it is its end.
 #[test]
-fn the_files_end_is_the_end_of_every_window() {
+fn window_bytes_beyond_the_file_length_are_ignored() {
     let (file, starts) = segment(&mut Rng::new(13), 2, 4);
-    let mut scan = Scan::new(0, starts[1] as u64, 0, place());
+    let mut scan = Scan::new(0, starts[1] as u64, 0, expect_segment_start());
     assert!(matches!(scan.next(&file), Step::Batch { .. }));
     let rest = &file[starts[1]..];
     assert!(matches!(scan.next(rest), Step::End { at } if at == starts[1] as u64));
@@ -173,10 +182,10 @@ fn the_files_end_is_the_end_of_every_window() {
     let mut zeros = vec![0; 1000];
     zeros.push(1);
     for length in [1, 255, 256, 257, 1000] {
-        let mut scan = Scan::new(0, length, 0, place());
+        let mut scan = Scan::new(0, length, 0, expect_segment_start());
         assert!(matches!(scan.next(&zeros), Step::End { at: 0 }), "{length}");
     }
 
-    let mut beyond = Scan::new(1_000, 999, 0, place());
+    let mut beyond = Scan::new(1_000, 999, 0, expect_segment_start());
     assert!(matches!(beyond.next(&file), Step::End { at: 1_000 }));
 }

@@ -5,7 +5,7 @@ pub(crate) const SECRET_0: [u64; 2] = [0xbe4b_a423_396c_feb8, 0x1cad_21f7_2c81_0
 
 /// The sum that XXH3 scrambles in the end to get `hash`, for inputs of 17 to 128 bytes: the last
 /// step is made of operations that all have an inverse.
-fn sum_behind(hash: u64) -> u64 {
+fn invert_avalanche(hash: u64) -> u64 {
     const PRIME: u64 = 0x1656_6791_9e37_79f9;
     // Newton's iteration doubles the right bits; an odd number is its own inverse in the low three.
     let inverse =
@@ -17,7 +17,7 @@ fn sum_behind(hash: u64) -> u64 {
 /// Chooses the 16 bytes at `at` so that `hash` of all of it is 0. XXH3 adds the folded product of
 /// two numbers there, each of them xored with a part of the `secret`; with the secret itself in
 /// place they are 0, so what is left is the sum of all the rest, and the product cancels it.
-pub(crate) fn make_zero(
+pub(crate) fn force_zero_hash(
     bytes: &mut [u8],
     at: usize,
     secret: [u64; 2],
@@ -29,7 +29,7 @@ pub(crate) fn make_zero(
         }
     };
     put(bytes, secret);
-    let rest = sum_behind(hash(bytes));
+    let rest = invert_avalanche(hash(bytes));
     put(bytes, [secret[0] ^ rest.wrapping_neg(), secret[1] ^ 1]);
     assert_eq!(hash(bytes), 0, "the construction holds");
 }

@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 /// What some work asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub(crate) struct AllocationStats {
     /// Allocations, growing ones included.
     pub(crate) count: u64,
     /// Bytes of all of them together, freed or not.
@@ -15,20 +15,20 @@ pub(crate) struct Asked {
 }
 
 thread_local! {
-    static ASKED: Cell<Asked> = const { Cell::new(Asked { count: 0, bytes: 0 }) };
+    static ALLOCATIONS: Cell<AllocationStats> = const { Cell::new(AllocationStats { count: 0, bytes: 0 }) };
 }
 
 /// Counts what this thread allocates; the test harness has threads of its own.
-struct Counting;
+struct CountingAllocator;
 
 fn count(bytes: usize) {
-    let asked = ASKED.get();
-    ASKED.set(Asked { count: asked.count + 1, bytes: asked.bytes + bytes as u64 });
+    let stats = ALLOCATIONS.get();
+    ALLOCATIONS.set(AllocationStats { count: stats.count + 1, bytes: stats.bytes + bytes as u64 });
 }
 
 // SAFETY: every call goes to `System` unchanged. The counter is a thread-local without destructor
 // or lazy start, so touching it cannot allocate or run after it is gone.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
         // SAFETY: the caller keeps `alloc`'s contract, which is the same.
@@ -42,18 +42,18 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static COUNTING: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// What `work` allocates on this thread.
-pub(crate) fn asked(work: impl FnOnce()) -> Asked {
-    let before = ASKED.get();
+pub(crate) fn measure_allocations(work: impl FnOnce()) -> AllocationStats {
+    let before = ALLOCATIONS.get();
     work();
-    let after = ASKED.get();
-    Asked { count: after.count - before.count, bytes: after.bytes - before.bytes }
+    let after = ALLOCATIONS.get();
+    AllocationStats { count: after.count - before.count, bytes: after.bytes - before.bytes }
 }
 
 #[test]
-fn the_counter_counts() {
-    let one = asked(|| drop(std::hint::black_box(Box::new([7_u64; 4]))));
-    assert_eq!(one, Asked { count: 1, bytes: 32 });
+fn the_allocator_counts_one_box_as_one_allocation() {
+    let one = measure_allocations(|| drop(std::hint::black_box(Box::new([7_u64; 4]))));
+    assert_eq!(one, AllocationStats { count: 1, bytes: 32 });
 }

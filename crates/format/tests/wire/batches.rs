@@ -13,7 +13,7 @@ fn batch_rows(good: bool) -> impl Iterator<Item = Row> {
 }
 
 #[test]
-fn good_batches_decode_to_their_value() {
+fn valid_batch_vectors_decode_to_their_expected_json() {
     let mut seen = 0;
     for row in batch_rows(true) {
         let batch = UnverifiedBatch::new(&row.bytes)
@@ -28,7 +28,7 @@ fn good_batches_decode_to_their_value() {
 }
 
 #[test]
-fn good_batches_are_admitted_and_their_own_stamp_changes_nothing() {
+fn restamping_a_batch_with_its_original_values_restores_its_header() {
     for row in batch_rows(true) {
         let mut admitted =
             admit(&row.bytes).unwrap_or_else(|error| panic!("{}: {error}", row.line));
@@ -44,7 +44,7 @@ fn good_batches_are_admitted_and_their_own_stamp_changes_nothing() {
 /// `origin_timestamp` need not be the earliest message's, the builder's is, and the checksum
 /// follows it.
 #[test]
-fn good_batches_are_built_again_from_their_messages() {
+fn valid_batch_vectors_can_be_rebuilt_from_their_messages() {
     for row in batch_rows(true) {
         let batch = UnverifiedBatch::new(&row.bytes).and_then(UnverifiedBatch::verify);
         let batch = batch.expect("a good row");
@@ -79,7 +79,7 @@ fn good_batches_are_built_again_from_their_messages() {
 }
 
 #[test]
-fn bad_batches_are_refused_for_the_reason_in_their_note() {
+fn invalid_batch_vectors_fail_with_the_expected_error() {
     let mut seen = 0;
     for row in batch_rows(false) {
         let (line, note) = (row.line, &row.note);
@@ -87,14 +87,14 @@ fn bad_batches_are_refused_for_the_reason_in_their_note() {
             .and_then(UnverifiedBatch::verify)
             .expect_err(&format!("line {line}: {note}"));
         assert!(error.at <= row.bytes.len() as u64, "line {line}: {error}");
-        assert!(fits_note(note, &error, row.bytes.len()), "line {line}, {note}: {error}");
+        assert!(error_matches_note(note, &error, row.bytes.len()), "line {line}, {note}: {error}");
         assert_eq!(admit(&row.bytes).err(), Some(error), "line {line}");
         seen += 1;
     }
     assert_eq!(seen, 91, "rows of the file");
 }
 
-fn fits_note(note: &str, error: &FormatError, length: usize) -> bool {
+fn error_matches_note(note: &str, error: &FormatError, length: usize) -> bool {
     match (note, error.kind) {
         ("truncated", Kind::Truncated { have, .. }) => have == length as u64,
         ("trailing byte", Kind::Trailing { extra: 1 }) => error.at == length as u64 - 1,

@@ -39,7 +39,7 @@ fn out_of_range(at: usize, field: &'static str, found: usize, min: u64, max: u64
 }
 
 #[test]
-fn every_kind_has_its_bytes_and_they_have_it() {
+fn every_value_kind_round_trips_through_its_specified_encoding() {
     let mut builder = UserHeadersBuilder::new();
     let mut expected = Vec::new();
     for (value, code, data) in every_kind() {
@@ -59,7 +59,7 @@ fn every_kind_has_its_bytes_and_they_have_it() {
 }
 
 #[test]
-fn a_number_fits_its_kind_only_at_its_own_width() {
+fn a_number_of_the_wrong_width_decodes_as_invalid() {
     let widths = [(4, 1), (5, 2), (6, 4), (7, 8), (8, 16), (9, 1), (10, 2), (11, 4), (12, 8)];
     for (code, width) in widths.into_iter().chain([(3, 1), (13, 16), (14, 4), (15, 8)]) {
         for length in 1..=255 {
@@ -73,7 +73,7 @@ fn a_number_fits_its_kind_only_at_its_own_width() {
 }
 
 #[test]
-fn floats_keep_their_bits() {
+fn floats_round_trip_bit_for_bit() {
     for bits in [0x7fc0_0001_u32, 0xff80_0000, 0x7f80_0001, 1, 0x8000_0000] {
         let data = bits.to_le_bytes();
         let mut field = Vec::new();
@@ -83,7 +83,7 @@ fn floats_keep_their_bits() {
 }
 
 #[test]
-fn what_the_structure_refuses_cannot_be_built() {
+fn the_builder_rejects_invalid_keys_and_values() {
     let long = "x".repeat(256);
     let mut builder = UserHeadersBuilder::new();
     builder.push("first", HeaderValue::Bool(true)).expect("a good header");
@@ -120,7 +120,7 @@ fn what_the_structure_refuses_cannot_be_built() {
 }
 
 #[test]
-fn a_block_of_user_headers_stops_at_its_limit() {
+fn the_user_headers_builder_enforces_its_size_limit() {
     // 500 pairs of 200 bytes: 5 + 189 for the key, 5 + 1 for the value.
     let key = "k".repeat(189);
     let mut builder = UserHeadersBuilder::new();
@@ -135,7 +135,7 @@ fn a_block_of_user_headers_stops_at_its_limit() {
 }
 
 #[test]
-fn options_stop_at_both_limits_and_at_a_key_that_is_there() {
+fn options_enforce_entry_and_size_limits_and_unique_keys() {
     let mut builder = OptionsBuilder::new();
     for index in 0..OPTIONS_ENTRIES_MAX {
         builder.push(&format!("{index:04}"), HeaderValue::Uint8(1)).expect("within the limit");
@@ -173,7 +173,7 @@ fn options_stop_at_both_limits_and_at_a_key_that_is_there() {
 }
 
 #[test]
-fn the_first_repeated_key_is_the_one_that_is_named() {
+fn the_error_points_at_the_first_duplicate_key() {
     let entry = |key: &str| [&[2, 1, 0, 0, 0], key.as_bytes(), &[9, 1, 0, 0, 0, 1]].concat();
     let block = ["z", "b", "a", "z", "a"].map(entry).concat();
     // The fourth entry begins at 3 * 12; its text five bytes later.
@@ -182,7 +182,7 @@ fn the_first_repeated_key_is_the_one_that_is_named() {
 }
 
 #[test]
-fn a_key_of_another_kind_passes_the_structure_and_not_the_typed_view() {
+fn a_non_string_key_passes_decode_structure_but_fails_decode() {
     let mut block = Vec::new();
     HeaderValue::Uint16(7).encode(&mut block).expect("a good value");
     HeaderValue::Bool(true).encode(&mut block).expect("a good value");
@@ -204,7 +204,7 @@ fn a_key_of_another_kind_passes_the_structure_and_not_the_typed_view() {
 }
 
 #[test]
-fn names_and_keys_have_1_to_255_bytes() {
+fn names_and_routing_keys_must_have_1_to_255_bytes() {
     let text = "\u{142}".repeat(128);
     assert!(Name::new("a").is_ok() && Name::new(&text[..254]).is_ok());
     assert_eq!(Name::new(""), Err(out_of_range(0, "name length", 0, 1, 255)));

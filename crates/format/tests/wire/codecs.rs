@@ -17,13 +17,13 @@ pub(crate) struct Codec {
     /// Decodes the whole input, into the vectors' JSON.
     pub(crate) decode: Decode<Value>,
     /// Decodes, and encodes what was decoded from its parts.
-    pub(crate) again: Decode<Vec<u8>>,
+    pub(crate) reencode: Decode<Vec<u8>>,
     /// How many bytes `decode_prefix` takes; blocks have no such thing, they run to the end.
-    pub(crate) prefix: Option<Decode<usize>>,
+    pub(crate) prefix_len: Option<Decode<usize>>,
 }
 
 /// The codec of a row's type.
-pub(crate) fn of(kind: &str) -> &'static Codec {
+pub(crate) fn for_type(kind: &str) -> &'static Codec {
     CODECS.iter().find(|codec| codec.kind == kind).expect("a type of the vectors' table")
 }
 
@@ -31,43 +31,57 @@ pub(crate) const CODECS: [Codec; 8] = [
     Codec {
         kind: "name",
         decode: |bytes| Name::decode(bytes).map(|name| json!({"name": name.as_str()})),
-        again: |bytes| Name::decode(bytes).map(|name| encoded(|out| name.encode(out))),
-        prefix: Some(|bytes| Name::decode_prefix(bytes).map(|(_, used)| used)),
+        reencode: |bytes| Name::decode(bytes).map(|name| encoded(|out| name.encode(out))),
+        prefix_len: Some(|bytes| Name::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
         kind: "identifier",
         decode: |bytes| Identifier::decode(bytes).map(|id| json::identifier(&id)),
-        again: |bytes| Identifier::decode(bytes).map(|id| encoded(|out| id.encode(out))),
-        prefix: Some(|bytes| Identifier::decode_prefix(bytes).map(|(_, used)| used)),
+        reencode: |bytes| Identifier::decode(bytes).map(|id| encoded(|out| id.encode(out))),
+        prefix_len: Some(|bytes| Identifier::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
         kind: "consumer",
         decode: |bytes| Consumer::decode(bytes).map(|consumer| json::consumer(&consumer)),
-        again: |bytes| Consumer::decode(bytes).map(|consumer| encoded(|out| consumer.encode(out))),
-        prefix: Some(|bytes| Consumer::decode_prefix(bytes).map(|(_, used)| used)),
+        reencode: |bytes| {
+            Consumer::decode(bytes).map(|consumer| encoded(|out| consumer.encode(out)))
+        },
+        prefix_len: Some(|bytes| Consumer::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
         kind: "optional_partition",
         decode: |bytes| {
             OptionalPartition::decode(bytes).map(|partition| json!({"partition_id": partition.0}))
         },
-        again: |bytes| OptionalPartition::decode(bytes).map(|id| encoded(|out| id.encode(out))),
-        prefix: Some(|bytes| OptionalPartition::decode_prefix(bytes).map(|(_, used)| used)),
+        reencode: |bytes| OptionalPartition::decode(bytes).map(|id| encoded(|out| id.encode(out))),
+        prefix_len: Some(|bytes| OptionalPartition::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
         kind: "partitioning",
         decode: |bytes| Partitioning::decode(bytes).map(|by| json::partitioning(&by)),
-        again: |bytes| Partitioning::decode(bytes).map(|by| encoded(|out| by.encode(out))),
-        prefix: Some(|bytes| Partitioning::decode_prefix(bytes).map(|(_, used)| used)),
+        reencode: |bytes| Partitioning::decode(bytes).map(|by| encoded(|out| by.encode(out))),
+        prefix_len: Some(|bytes| Partitioning::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
         kind: "polling_strategy",
         decode: |bytes| PollingStrategy::decode(bytes).map(|start| json::polling_strategy(&start)),
-        again: |bytes| PollingStrategy::decode(bytes).map(|start| encoded(|out| start.encode(out))),
-        prefix: Some(|bytes| PollingStrategy::decode_prefix(bytes).map(|(_, used)| used)),
+        reencode: |bytes| {
+            PollingStrategy::decode(bytes).map(|start| encoded(|out| start.encode(out)))
+        },
+        prefix_len: Some(|bytes| PollingStrategy::decode_prefix(bytes).map(|(_, used)| used)),
     },
-    Codec { kind: "user_headers", decode: headers, again: headers_again, prefix: None },
-    Codec { kind: "options_block", decode: options, again: options_again, prefix: None },
+    Codec {
+        kind: "user_headers",
+        decode: decode_headers,
+        reencode: reencode_headers,
+        prefix_len: None,
+    },
+    Codec {
+        kind: "options_block",
+        decode: decode_options,
+        reencode: reencode_options,
+        prefix_len: None,
+    },
 ];
 
 fn encoded(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
@@ -76,7 +90,7 @@ fn encoded(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     out
 }
 
-fn headers(bytes: &[u8]) -> Result<Value, FormatError> {
+fn decode_headers(bytes: &[u8]) -> Result<Value, FormatError> {
     UserHeaders::decode(bytes)?
         .iter()
         .map(|header| header.map(|(key, value)| json::header(key, &value)))
@@ -84,7 +98,7 @@ fn headers(bytes: &[u8]) -> Result<Value, FormatError> {
         .map(Value::Array)
 }
 
-fn headers_again(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
+fn reencode_headers(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
     let mut builder = UserHeadersBuilder::new();
     for header in UserHeaders::decode(bytes)? {
         let (key, value) = header.expect("decode checked every key");
@@ -93,12 +107,12 @@ fn headers_again(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
     Ok(encoded(|out| builder.headers().encode(out)))
 }
 
-fn options(bytes: &[u8]) -> Result<Value, FormatError> {
+fn decode_options(bytes: &[u8]) -> Result<Value, FormatError> {
     let block = OptionsBlock::decode(bytes)?;
     Ok(block.iter().map(|(key, value)| json::header(key, &value)).collect())
 }
 
-fn options_again(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
+fn reencode_options(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
     let block = OptionsBlock::decode(bytes)?;
     let mut builder = OptionsBuilder::new();
     for (key, value) in block.iter() {

@@ -8,8 +8,8 @@ use super::codecs::{self, CODECS, Codec};
 use super::rows;
 
 /// Decodes; an error must point into the input, and accepted bytes must come back the same.
-fn probe(codec: &Codec, bytes: &[u8]) -> Result<(), FormatError> {
-    match (codec.again)(bytes) {
+fn decode_and_check(codec: &Codec, bytes: &[u8]) -> Result<(), FormatError> {
+    match (codec.reencode)(bytes) {
         Ok(again) => assert_eq!(again, bytes, "{}", codec.kind),
         Err(error) => assert!(error.at <= bytes.len() as u64, "{}: {error}", codec.kind),
     }
@@ -17,12 +17,12 @@ fn probe(codec: &Codec, bytes: &[u8]) -> Result<(), FormatError> {
 }
 
 #[test]
-fn every_prefix_is_refused_unless_it_is_a_shorter_block() {
-    for row in rows::good().filter(|row| row.bytes.len() < 4096) {
-        let codec = codecs::of(&row.kind);
+fn truncated_input_is_rejected_unless_it_is_a_complete_shorter_block() {
+    for row in rows::valid_rows().filter(|row| row.bytes.len() < 4096) {
+        let codec = codecs::for_type(&row.kind);
         for length in 0..row.bytes.len() {
-            let result = probe(codec, &row.bytes[..length]);
-            let whole_pairs = codec.prefix.is_none() && is_pair_end(&row.bytes, length);
+            let result = decode_and_check(codec, &row.bytes[..length]);
+            let whole_pairs = codec.prefix_len.is_none() && is_pair_end(&row.bytes, length);
             assert_eq!(result.is_ok(), whole_pairs, "line {}, {length} bytes", row.line);
         }
     }
@@ -39,26 +39,30 @@ fn is_pair_end(block: &[u8], length: usize) -> bool {
 }
 
 #[test]
-fn a_prefix_decoder_takes_what_is_its_own() {
-    for row in rows::good() {
-        let Some(prefix) = codecs::of(&row.kind).prefix else { continue };
+fn decode_prefix_consumes_only_its_own_encoding() {
+    for row in rows::valid_rows() {
+        let Some(prefix) = codecs::for_type(&row.kind).prefix_len else { continue };
         let longer = [&row.bytes[..], &[0xff, 0, 1]].concat();
         assert_eq!(prefix(&longer), Ok(row.bytes.len()), "line {}", row.line);
-        assert!(probe(codecs::of(&row.kind), &longer).is_err(), "line {}", row.line);
+        assert!(
+            decode_and_check(codecs::for_type(&row.kind), &longer).is_err(),
+            "line {}",
+            row.line
+        );
     }
 }
 
 #[test]
-fn every_flipped_bit_is_refused_or_read_as_it_stands() {
-    for row in rows::good().filter(|row| row.bytes.len() < 1024) {
-        let codec = codecs::of(&row.kind);
+fn a_flipped_bit_is_rejected_or_decodes_to_a_different_value() {
+    for row in rows::valid_rows().filter(|row| row.bytes.len() < 1024) {
+        let codec = codecs::for_type(&row.kind);
         let original = (codec.decode)(&row.bytes).expect("a good row").to_string();
         let mut bytes = row.bytes.clone();
         for index in 0..bytes.len() {
             for flip in [1, 2, 4, 8, 16, 32, 64, 128, 255] {
                 bytes[index] ^= flip;
                 // Two different inputs never mean the same; as text, in which -0.0 is not 0.0.
-                if probe(codec, &bytes).is_ok() {
+                if decode_and_check(codec, &bytes).is_ok() {
                     let value = (codec.decode)(&bytes).expect("probed").to_string();
                     assert_ne!(value, original, "line {}, byte {index}", row.line);
                 }
@@ -69,7 +73,7 @@ fn every_flipped_bit_is_refused_or_read_as_it_stands() {
 }
 
 #[test]
-fn random_bytes_are_read_by_every_decoder() {
+fn every_decoder_handles_random_bytes_without_panicking() {
     let mut random = Rng::new(0x51f3);
     let mut accepted = [0; CODECS.len()];
     for _ in 0..40_000 {
@@ -80,7 +84,7 @@ fn random_bytes_are_read_by_every_decoder() {
             *byte %= 6;
         }
         for (codec, count) in CODECS.iter().zip(&mut accepted) {
-            *count += u32::from(probe(codec, &bytes).is_ok());
+            *count += u32::from(decode_and_check(codec, &bytes).is_ok());
         }
     }
     assert!(
@@ -90,7 +94,7 @@ fn random_bytes_are_read_by_every_decoder() {
 }
 
 /// What the specification says about a block, written again and without any speed.
-fn block_is_good(mut bytes: &[u8], typed: bool) -> bool {
+fn is_valid_block(mut bytes: &[u8], typed: bool) -> bool {
     let mut fields: Vec<(u8, &[u8])> = Vec::new();
     while !bytes.is_empty() {
         if bytes.len() < 5 {
@@ -109,15 +113,15 @@ fn block_is_good(mut bytes: &[u8], typed: bool) -> bool {
 }
 
 /// A block that is nearly right: mostly good fields, small breaks here and there.
-fn nearly_a_block(random: &mut Rng) -> Vec<u8> {
+fn mostly_valid_block(random: &mut Rng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for index in 0..random.below(7) {
         let length = random.below(20) as u32 + u32::from(random.below(12) != 0);
         let kind = if index % 2 == 0 { 2 } else { random.below(20) as u8 + 1 };
         let odd_kind = random.below(12) == 0;
         bytes.push(if odd_kind { random.below(3) as u8 } else { kind });
-        let lie = if random.below(16) == 0 { 1 << random.below(32) } else { 0 };
-        bytes.extend((length ^ lie).to_le_bytes());
+        let length_error = if random.below(16) == 0 { 1 << random.below(32) } else { 0 };
+        bytes.extend((length ^ length_error).to_le_bytes());
         let text = random.below(8) != 0;
         let data = random.bytes(length as usize);
         bytes.extend(data.iter().map(|byte| if text { byte & 0x7f } else { *byte }));
@@ -129,15 +133,15 @@ fn nearly_a_block(random: &mut Rng) -> Vec<u8> {
 }
 
 #[test]
-fn blocks_are_judged_as_the_specification_reads() {
+fn block_decoders_agree_with_a_reference_implementation() {
     let mut random = Rng::new(0xb10c);
     let (mut structures, mut typed) = (0, 0);
     for _ in 0..50_000 {
-        let bytes = nearly_a_block(&mut random);
+        let bytes = mostly_valid_block(&mut random);
         let structure = UserHeaders::decode_structure(&bytes).is_ok();
         let headers = UserHeaders::decode(&bytes).is_ok();
-        assert_eq!(structure, block_is_good(&bytes, false), "{bytes:?}");
-        assert_eq!(headers, block_is_good(&bytes, true), "{bytes:?}");
+        assert_eq!(structure, is_valid_block(&bytes, false), "{bytes:?}");
+        assert_eq!(headers, is_valid_block(&bytes, true), "{bytes:?}");
         if let Ok(block) = OptionsBlock::decode(&bytes) {
             let keys: std::collections::HashSet<_> = block.iter().map(|(key, _)| key).collect();
             assert!(headers && keys.len() == block.len(), "{bytes:?}");

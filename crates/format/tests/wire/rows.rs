@@ -20,7 +20,7 @@ pub(crate) fn all() -> Vec<Row> {
 }
 
 /// The inputs of the good rows, without batches (which have tests of their own).
-pub(crate) fn good() -> impl Iterator<Item = Row> {
+pub(crate) fn valid_rows() -> impl Iterator<Item = Row> {
     all().into_iter().filter(|row| row.value.is_some() && row.kind != "batch")
 }
 

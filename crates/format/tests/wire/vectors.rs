@@ -5,36 +5,41 @@ use corelog_format::{FormatError, FormatErrorKind as Kind};
 use super::{codecs, rows};
 
 #[test]
-fn good_rows_decode_to_their_value_and_encode_to_their_bytes() {
+fn valid_vectors_decode_to_their_value_and_round_trip() {
     let mut seen = 0;
-    for row in rows::good() {
-        let codec = codecs::of(&row.kind);
+    for row in rows::valid_rows() {
+        let codec = codecs::for_type(&row.kind);
         let value = (codec.decode)(&row.bytes);
         assert_eq!(value.ok(), row.value, "line {}, {}", row.line, row.kind);
-        assert_eq!((codec.again)(&row.bytes).ok().as_ref(), Some(&row.bytes), "line {}", row.line);
+        assert_eq!(
+            (codec.reencode)(&row.bytes).ok().as_ref(),
+            Some(&row.bytes),
+            "line {}",
+            row.line
+        );
         seen += 1;
     }
     assert_eq!(seen, 242, "rows of the file");
 }
 
 #[test]
-fn bad_rows_are_refused_for_the_reason_in_their_note() {
+fn invalid_vectors_fail_with_the_expected_error() {
     let mut seen = 0;
     for row in rows::all() {
         if row.value.is_some() || row.kind == "batch" {
             continue;
         }
-        let error = (codecs::of(&row.kind).decode)(&row.bytes)
+        let error = (codecs::for_type(&row.kind).decode)(&row.bytes)
             .expect_err(&format!("line {}, {}: {}", row.line, row.kind, row.note));
         assert!(error.at <= row.bytes.len() as u64, "line {}: {error}", row.line);
-        assert!(fits_note(&row.note, &error), "line {}, {}: {error}", row.line, row.note);
+        assert!(error_matches_note(&row.note, &error), "line {}, {}: {error}", row.line, row.note);
         seen += 1;
     }
     assert_eq!(seen, 186, "rows of the file");
 }
 
 /// Whether the error says what the vectors' author broke.
-fn fits_note(note: &str, error: &FormatError) -> bool {
+fn error_matches_note(note: &str, error: &FormatError) -> bool {
     let field = error.field;
     match (note, error.kind) {
         ("truncated" | "no length" | "truncated key", Kind::Truncated { .. }) => true,

@@ -16,8 +16,8 @@ pub(super) async fn a_new_file_is_empty<P: Platform>(case: Case<P>) {
     file.close().await.expect("close");
 }
 
-pub(super) async fn reads_end_with_the_file<P: Platform>(case: Case<P>) {
-    let file = case.file("a", 2, 7).await;
+pub(super) async fn reads_stop_at_the_end_of_the_file<P: Platform>(case: Case<P>) {
+    let file = case.create_filled("a", 2, 7).await;
     let block = BLOCK as u64;
     assert_eq!(file.read_at(0, 2 * BLOCK).await.expect("read").as_ref(), [7; 2 * BLOCK]);
     assert_eq!(file.read_at(block, 4 * BLOCK).await.expect("read").as_ref(), [7; BLOCK]);
@@ -27,8 +27,8 @@ pub(super) async fn reads_end_with_the_file<P: Platform>(case: Case<P>) {
     file.close().await.expect("close");
 }
 
-pub(super) async fn an_unaligned_end_is_exact<P: Platform>(case: Case<P>) {
-    let file = case.file("a", 3, 7).await;
+pub(super) async fn reads_stop_exactly_at_an_unaligned_end<P: Platform>(case: Case<P>) {
+    let file = case.create_filled("a", 3, 7).await;
     file.set_len(5000).await.expect("cut");
     assert_eq!(file.len().await.expect("length"), 5000);
     // 5,000 = 4,096 + 904.
@@ -42,9 +42,9 @@ pub(super) async fn an_unaligned_end_is_exact<P: Platform>(case: Case<P>) {
     file.close().await.expect("close");
 }
 
-pub(super) async fn what_is_written_is_read<P: Platform>(case: Case<P>) {
-    let file = case.file("a", 4, 1).await;
-    file.write_at(case.filled(2, 2), BLOCK as u64).await.expect("overwrite");
+pub(super) async fn reads_return_the_written_data<P: Platform>(case: Case<P>) {
+    let file = case.create_filled("a", 4, 1).await;
+    file.write_at(case.filled_bytes(2, 2), BLOCK as u64).await.expect("overwrite");
     let mut expected = vec![1; 4 * BLOCK];
     expected[BLOCK..3 * BLOCK].fill(2);
     assert_eq!(file.read_at(0, 4 * BLOCK).await.expect("read").as_ref(), expected);
@@ -60,8 +60,8 @@ pub(super) async fn what_is_written_is_read<P: Platform>(case: Case<P>) {
 }
 
 pub(super) async fn a_write_past_the_end_leaves_zeros<P: Platform>(case: Case<P>) {
-    let file = case.file("a", 1, 1).await;
-    file.write_at(case.filled(1, 2), 3 * BLOCK as u64).await.expect("write past the end");
+    let file = case.create_filled("a", 1, 1).await;
+    file.write_at(case.filled_bytes(1, 2), 3 * BLOCK as u64).await.expect("write past the end");
     assert_eq!(file.len().await.expect("length"), 4 * BLOCK as u64);
     let mut expected = vec![0; 4 * BLOCK];
     expected[..BLOCK].fill(1);
@@ -70,11 +70,11 @@ pub(super) async fn a_write_past_the_end_leaves_zeros<P: Platform>(case: Case<P>
     file.close().await.expect("close");
 }
 
-pub(super) async fn a_read_of_blocks_in_flight_sees_old_or_new<P: Platform>(case: Case<P>) {
-    let file = Rc::new(case.file("a", 16, 1).await);
+pub(super) async fn a_read_during_a_write_sees_old_or_new_bytes<P: Platform>(case: Case<P>) {
+    let file = Rc::new(case.create_filled("a", 16, 1).await);
     let written = Rc::new(Cell::new(0u64));
     let (writer, done) = (Rc::clone(&file), Rc::clone(&written));
-    let (even, odd) = (case.filled(16, 2), case.filled(16, 1));
+    let (even, odd) = (case.filled_bytes(16, 2), case.filled_bytes(16, 1));
     case.platform.spawn().spawn(async move {
         for round in 0..20 {
             let bytes = if round % 2 == 0 { even.clone() } else { odd.clone() };
@@ -91,33 +91,33 @@ pub(super) async fn a_read_of_blocks_in_flight_sees_old_or_new<P: Platform>(case
         let known = read.as_ref().iter().all(|byte| matches!(byte, 1 | 2));
         assert!(known, "neither old nor new, after {before} writes");
     }
-    case.soon("the writer's handle", || Rc::strong_count(&file) == 1).await;
+    case.wait_until("the writer's handle", || Rc::strong_count(&file) == 1).await;
     let read = file.read_at(0, 16 * BLOCK).await.expect("read");
     assert_eq!(read.as_ref(), [1; 16 * BLOCK], "what the last write left");
 }
 
-pub(super) async fn many_writes_at_once<P: Platform>(case: Case<P>) {
+pub(super) async fn concurrent_writes_and_reads_all_succeed<P: Platform>(case: Case<P>) {
     const WRITES: usize = 64;
     let file = Rc::new(case.create("a").await);
     file.allocate((WRITES * 2 * BLOCK) as u64).await.expect("allocate");
     let write = |i: usize| {
-        let (file, bytes) = (Rc::clone(&file), case.filled(2, i as u8 + 1));
+        let (file, bytes) = (Rc::clone(&file), case.filled_bytes(2, i as u8 + 1));
         async move { file.write_at(bytes, (i * 2 * BLOCK) as u64).await }
     };
-    for answer in case.all((0..WRITES).map(write).collect()).await {
-        answer.expect("one of many writes");
+    for result in case.run_concurrently((0..WRITES).map(write).collect()).await {
+        result.expect("one of many writes");
     }
     let read = |i: usize| {
         let file = Rc::clone(&file);
         async move { (i, file.read_at((i * 2 * BLOCK) as u64, 2 * BLOCK).await) }
     };
-    for (i, answer) in case.all((0..WRITES).map(read).collect()).await {
+    for (i, result) in case.run_concurrently((0..WRITES).map(read).collect()).await {
         let fill = [i as u8 + 1; 2 * BLOCK];
-        assert_eq!(answer.expect("one of many reads").as_ref(), fill, "write {i}");
+        assert_eq!(result.expect("one of many reads").as_ref(), fill, "write {i}");
     }
 }
 
-pub(super) async fn large_transfers_are_whole<P: Platform>(case: Case<P>) {
+pub(super) async fn large_transfers_are_complete<P: Platform>(case: Case<P>) {
     const BLOCKS: usize = 256;
     let mut buf = case.buffer(BLOCKS);
     for (i, word) in buf.as_mut().chunks_exact_mut(8).enumerate() {
@@ -132,7 +132,7 @@ pub(super) async fn large_transfers_are_whole<P: Platform>(case: Case<P>) {
 }
 
 pub(super) async fn allocate_reserves_and_reads_as_zeros<P: Platform>(case: Case<P>) {
-    let file = case.file("a", 1, 1).await;
+    let file = case.create_filled("a", 1, 1).await;
     file.allocate(8 * BLOCK as u64).await.expect("allocate");
     assert_eq!(file.len().await.expect("length"), 8 * BLOCK as u64);
     let mut expected = vec![0; 8 * BLOCK];
@@ -140,14 +140,14 @@ pub(super) async fn allocate_reserves_and_reads_as_zeros<P: Platform>(case: Case
     assert_eq!(file.read_at(0, 8 * BLOCK).await.expect("read").as_ref(), expected);
     file.allocate(2 * BLOCK as u64).await.expect("allocate less");
     assert_eq!(file.len().await.expect("length"), 8 * BLOCK as u64, "never shorter");
-    file.write_at(case.filled(1, 2), 4 * BLOCK as u64).await.expect("write");
+    file.write_at(case.filled_bytes(1, 2), 4 * BLOCK as u64).await.expect("write");
     expected[4 * BLOCK..5 * BLOCK].fill(2);
     assert_eq!(file.read_at(0, 8 * BLOCK).await.expect("read").as_ref(), expected);
     file.close().await.expect("close");
 }
 
-pub(super) async fn set_len_cuts_and_grows_with_zeros<P: Platform>(case: Case<P>) {
-    let file = case.file("a", 3, 1).await;
+pub(super) async fn set_len_truncates_and_extends_with_zeros<P: Platform>(case: Case<P>) {
+    let file = case.create_filled("a", 3, 1).await;
     file.set_len(5000).await.expect("cut");
     file.set_len(3 * BLOCK as u64).await.expect("grow");
     assert_eq!(file.len().await.expect("length"), 3 * BLOCK as u64);
@@ -161,11 +161,11 @@ pub(super) async fn set_len_cuts_and_grows_with_zeros<P: Platform>(case: Case<P>
     file.close().await.expect("close");
 }
 
-pub(super) async fn a_dsync_handle_writes_what_others_read<P: Platform>(case: Case<P>) {
-    let plain = case.file("a", 4, 1).await;
+pub(super) async fn dsync_writes_are_visible_to_other_handles<P: Platform>(case: Case<P>) {
+    let plain = case.create_filled("a", 4, 1).await;
     let dsync = case.open("a", Open { dsync: true, ..WRITE }).await;
-    dsync.write_at(case.filled(1, 2), BLOCK as u64).await.expect("write inside");
-    dsync.write_at(case.filled(1, 3), 4 * BLOCK as u64).await.expect("write at the end");
+    dsync.write_at(case.filled_bytes(1, 2), BLOCK as u64).await.expect("write inside");
+    dsync.write_at(case.filled_bytes(1, 3), 4 * BLOCK as u64).await.expect("write at the end");
     let mut expected = vec![1; 5 * BLOCK];
     expected[BLOCK..2 * BLOCK].fill(2);
     expected[4 * BLOCK..].fill(3);
@@ -174,15 +174,15 @@ pub(super) async fn a_dsync_handle_writes_what_others_read<P: Platform>(case: Ca
     plain.close().await.expect("close");
     let created = Open { dsync: true, ..CREATE };
     let file = case.open("b", created).await;
-    file.write_at(case.filled(1, 4), 0).await.expect("write");
+    file.write_at(case.filled_bytes(1, 4), 0).await.expect("write");
     assert_eq!(file.read_at(0, BLOCK).await.expect("read").as_ref(), [4; BLOCK]);
     file.close().await.expect("close");
 }
 
-pub(super) async fn sync_is_ok<P: Platform>(case: Case<P>) {
+pub(super) async fn sync_succeeds_with_and_without_changes<P: Platform>(case: Case<P>) {
     let file = case.create("a").await;
     file.sync().await.expect("sync nothing");
-    file.write_at(case.filled(1, 1), 0).await.expect("write");
+    file.write_at(case.filled_bytes(1, 1), 0).await.expect("write");
     file.allocate(4 * BLOCK as u64).await.expect("allocate");
     file.sync().await.expect("sync");
     file.sync().await.expect("sync again");
@@ -197,7 +197,7 @@ fn assert_locked<T>(result: Result<T, IoError>) {
     assert_eq!((error.op, error.source.kind()), (IoOp::Lock, io::ErrorKind::WouldBlock), "{error}");
 }
 
-pub(super) async fn a_lock_excludes_until_it_is_closed<P: Platform>(case: Case<P>) {
+pub(super) async fn a_lock_is_exclusive_until_its_handle_is_closed<P: Platform>(case: Case<P>) {
     let first = case.open("a", Open { lock: true, ..CREATE }).await;
     assert_locked(case.disk().open(&case.path("a"), LOCKED).await);
     // Advisory: who does not ask for the lock gets in. Of one file: others are free.
@@ -212,9 +212,9 @@ pub(super) async fn a_lock_excludes_until_it_is_closed<P: Platform>(case: Case<P
 }
 
 /// Opens with the lock as soon as a handle that was dropped has given it back.
-async fn locked_soon<P: Platform>(case: &Case<P>, name: &str) -> FileOf<P> {
+async fn open_when_unlocked<P: Platform>(case: &Case<P>, name: &str) -> FileOf<P> {
     let path = case.path(name);
-    for _ in 0..SOON.as_millis() {
+    for _ in 0..TIMEOUT.as_millis() {
         match case.disk().open(&path, LOCKED).await {
             Ok(file) => return file,
             Err(error) => assert_eq!(error.op, IoOp::Lock, "{error}"),
@@ -224,23 +224,23 @@ async fn locked_soon<P: Platform>(case: &Case<P>, name: &str) -> FileOf<P> {
     panic!("the lock of a dropped handle did not come back");
 }
 
-pub(super) async fn a_dropped_handle_gives_its_lock_back<P: Platform>(case: Case<P>) {
-    drop(case.file("a", 1, 1).await);
+pub(super) async fn a_dropped_handle_releases_its_lock<P: Platform>(case: Case<P>) {
+    drop(case.create_filled("a", 1, 1).await);
     let first = case.open("a", LOCKED).await;
-    first.write_at(case.filled(1, 2), 0).await.expect("write");
+    first.write_at(case.filled_bytes(1, 2), 0).await.expect("write");
     drop(first);
-    let second = locked_soon(&case, "a").await;
+    let second = open_when_unlocked(&case, "a").await;
     assert_eq!(second.read_at(0, BLOCK).await.expect("read").as_ref(), [2; BLOCK]);
     second.close().await.expect("close");
 }
 
-pub(super) async fn operations_in_flight_end_before_the_lock_is_free<P: Platform>(case: Case<P>) {
+pub(super) async fn operations_complete_before_the_lock_is_released<P: Platform>(case: Case<P>) {
     for round in 0..10 {
         let name = format!("a{round}");
-        drop(case.file(&name, 16, 1).await);
+        drop(case.create_filled(&name, 16, 1).await);
         let file = case.open(&name, LOCKED).await;
         {
-            let mut write = pin!(file.write_at(case.filled(16, 2), 0));
+            let mut write = pin!(file.write_at(case.filled_bytes(16, 2), 0));
             let mut read = pin!(file.read_at(0, 16 * BLOCK));
             poll_fn(|cx| {
                 let _started = (write.as_mut().poll(cx), read.as_mut().poll(cx));
@@ -250,8 +250,8 @@ pub(super) async fn operations_in_flight_end_before_the_lock_is_free<P: Platform
         }
         drop(file);
         // Whoever has the lock now writes last: nothing of the dropped write may land on it.
-        let file = locked_soon(&case, &name).await;
-        file.write_at(case.filled(16, 3), 0).await.expect("write");
+        let file = open_when_unlocked(&case, &name).await;
+        file.write_at(case.filled_bytes(16, 3), 0).await.expect("write");
         case.platform.clock().sleep(Duration::from_millis(5)).await;
         let read = file.read_at(0, 16 * BLOCK).await.expect("read");
         assert_eq!(read.as_ref(), [3; 16 * BLOCK], "an older write landed late");

@@ -26,7 +26,7 @@ type BufOf<P> = <<P as Platform>::Disk as Disk>::Buf;
 type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 
 /// How long a case waits for something that must come soon, before it fails.
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 const READ: Open =
     Open { write: false, create_new: false, dsync: false, lock: false, short: false };
@@ -60,20 +60,20 @@ pub async fn suite_with_links<P: Platform>(platform: &P, root: &Path, make_link:
         };
     }
     run! {
-        bytes: a_new_file_is_empty, reads_end_with_the_file, an_unaligned_end_is_exact,
-            what_is_written_is_read, a_write_past_the_end_leaves_zeros,
-            a_read_of_blocks_in_flight_sees_old_or_new, many_writes_at_once,
-            large_transfers_are_whole, allocate_reserves_and_reads_as_zeros,
-            set_len_cuts_and_grows_with_zeros, a_dsync_handle_writes_what_others_read, sync_is_ok,
-            a_lock_excludes_until_it_is_closed, a_dropped_handle_gives_its_lock_back,
-            operations_in_flight_end_before_the_lock_is_free;
-        names: open_says_what_is_missing_or_there, directories_are_made_once,
+        bytes: a_new_file_is_empty, reads_stop_at_the_end_of_the_file, reads_stop_exactly_at_an_unaligned_end,
+            reads_return_the_written_data, a_write_past_the_end_leaves_zeros,
+            a_read_during_a_write_sees_old_or_new_bytes, concurrent_writes_and_reads_all_succeed,
+            large_transfers_are_complete, allocate_reserves_and_reads_as_zeros,
+            set_len_truncates_and_extends_with_zeros, dsync_writes_are_visible_to_other_handles, sync_succeeds_with_and_without_changes,
+            a_lock_is_exclusive_until_its_handle_is_closed, a_dropped_handle_releases_its_lock,
+            operations_complete_before_the_lock_is_released;
+        names: open_reports_not_found_and_already_exists, create_dir_is_idempotent_and_not_recursive,
             only_empty_directories_are_removed,
-            list_tells_names_and_kinds, rename_replaces_a_file, rename_moves_a_directory,
-            a_removed_file_stays_readable, sync_dir_wants_a_directory;
-        platform: buffers_are_aligned_and_apart, freeze_keeps_exactly_that_many,
-            sleep_takes_its_time, the_ceiling_never_falls, spawned_tasks_run_detached,
-            a_panic_ends_its_task_alone, yielding_lets_tasks_and_io_run;
+            list_returns_names_and_file_types, rename_replaces_a_file, rename_moves_a_directory,
+            a_removed_file_stays_readable, sync_dir_requires_an_existing_directory;
+        platform: buffers_are_aligned_and_do_not_overlap, freeze_keeps_exactly_the_requested_length,
+            sleep_lasts_at_least_the_requested_time, the_timestamp_bound_never_decreases, spawned_tasks_run_detached,
+            a_panic_ends_only_its_own_task, yielding_lets_tasks_and_io_run;
     }
     let links = async |case: Case<P>| names::links_are_not_followed(case, make_link).await;
     run_case(platform, root, "names-links_are_not_followed", links).await;
@@ -87,28 +87,28 @@ async fn run_case<P: Platform>(
 ) {
     let case = Case { platform: platform.clone(), dir: root.join(name) };
     case.disk().create_dir(&case.dir).await.expect("the directory of a case");
-    Named { name, case: Box::pin(body(case)) }.await;
+    NamedCase { name, case: Box::pin(body(case)) }.await;
 }
 
 /// Puts the case's name before what a panic in it says.
-struct Named<F> {
+struct NamedCase<F> {
     name: &'static str,
     case: Pin<Box<F>>,
 }
 
-impl<F: Future<Output = ()>> Future for Named<F> {
+impl<F: Future<Output = ()>> Future for NamedCase<F> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         match catch_unwind(AssertUnwindSafe(|| self.case.as_mut().poll(cx))) {
             Ok(polled) => polled,
             Err(payload) => {
-                let said = payload
+                let message = payload
                     .downcast_ref::<String>()
                     .map(String::as_str)
                     .or_else(|| payload.downcast_ref::<&str>().copied())
                     .unwrap_or("a panic without a message");
-                panic!("contract case {}: {said}", self.name);
+                panic!("contract case {}: {message}", self.name);
             }
         }
     }
@@ -138,9 +138,9 @@ impl<P: Platform> Case<P> {
     }
 
     /// A file of `blocks` blocks full of `fill`.
-    async fn file(&self, name: &str, blocks: usize, fill: u8) -> FileOf<P> {
+    async fn create_filled(&self, name: &str, blocks: usize, fill: u8) -> FileOf<P> {
         let file = self.create(name).await;
-        file.write_at(self.filled(blocks, fill), 0).await.expect("write a file");
+        file.write_at(self.filled_bytes(blocks, fill), 0).await.expect("write a file");
         file
     }
 
@@ -148,15 +148,15 @@ impl<P: Platform> Case<P> {
         self.disk().alloc(blocks * BLOCK).expect("the suite needs 4 MiB of buffers")
     }
 
-    fn filled(&self, blocks: usize, fill: u8) -> BytesOf<P> {
+    fn filled_bytes(&self, blocks: usize, fill: u8) -> BytesOf<P> {
         let mut buf = self.buffer(blocks);
         buf.as_mut().fill(fill);
         buf.freeze(blocks * BLOCK)
     }
 
     /// Waits until `done`, for [`SOON`] at the most.
-    async fn soon(&self, what: &str, mut done: impl FnMut() -> bool) {
-        let millis = SOON.as_millis();
+    async fn wait_until(&self, what: &str, mut done: impl FnMut() -> bool) {
+        let millis = TIMEOUT.as_millis();
         for _ in 0..millis {
             if done() {
                 return;
@@ -167,18 +167,21 @@ impl<P: Platform> Case<P> {
     }
 
     /// Runs each future in a task of its own, all at once, and answers what they answered.
-    async fn all<T: 'static>(&self, futures: Vec<impl Future<Output = T> + 'static>) -> Vec<T> {
+    async fn run_concurrently<T: 'static>(
+        &self,
+        futures: Vec<impl Future<Output = T> + 'static>,
+    ) -> Vec<T> {
         let count = futures.len();
-        let answers = Rc::new(RefCell::new(Vec::new()));
+        let outputs = Rc::new(RefCell::new(Vec::new()));
         for future in futures {
-            let answers = Rc::clone(&answers);
+            let outputs = Rc::clone(&outputs);
             self.platform.spawn().spawn(async move {
-                let answer = future.await;
-                answers.borrow_mut().push(answer);
+                let output = future.await;
+                outputs.borrow_mut().push(output);
             });
         }
-        self.soon("tasks of a case", || answers.borrow().len() == count).await;
-        answers.take()
+        self.wait_until("tasks of a case", || outputs.borrow().len() == count).await;
+        outputs.take()
     }
 }
 

@@ -5,9 +5,9 @@ use std::ffi::OsString;
 use super::*;
 use std::io::ErrorKind::{AlreadyExists, NotFound};
 
-pub(super) async fn open_says_what_is_missing_or_there<P: Platform>(case: Case<P>) {
+pub(super) async fn open_reports_not_found_and_already_exists<P: Platform>(case: Case<P>) {
     let (here, gone) = (case.path("a"), case.path("gone"));
-    case.file("a", 1, 1).await.close().await.expect("close");
+    case.create_filled("a", 1, 1).await.close().await.expect("close");
     assert_error(case.disk().open(&gone, READ).await, &gone, NotFound);
     assert_error(case.disk().open(&gone, WRITE).await, &gone, NotFound);
     assert_error(case.disk().open(&here, CREATE).await, &here, AlreadyExists);
@@ -20,10 +20,10 @@ pub(super) async fn open_says_what_is_missing_or_there<P: Platform>(case: Case<P
     assert!(missing.is_not_found() && !missing.is_full());
 }
 
-pub(super) async fn directories_are_made_once<P: Platform>(case: Case<P>) {
+pub(super) async fn create_dir_is_idempotent_and_not_recursive<P: Platform>(case: Case<P>) {
     let dir = case.path("d");
     case.disk().create_dir(&dir).await.expect("create");
-    case.file("d/a", 1, 1).await.close().await.expect("close");
+    case.create_filled("d/a", 1, 1).await.close().await.expect("close");
     case.disk().create_dir(&dir).await.expect("create what is there");
     assert_eq!(case.disk().list(&dir).await.expect("list"), [(OsString::from("a"), false)]);
     let deep = case.path("no/such");
@@ -36,7 +36,7 @@ pub(super) async fn only_empty_directories_are_removed<P: Platform>(case: Case<P
     let dir = case.path("d");
     assert_error(case.disk().remove_dir(&dir).await, &dir, NotFound);
     case.disk().create_dir(&dir).await.expect("create");
-    case.file("d/a", 1, 1).await.close().await.expect("close");
+    case.create_filled("d/a", 1, 1).await.close().await.expect("close");
     let file = case.path("d/a");
     assert!(case.disk().remove_dir(&dir).await.is_err(), "something is in it");
     assert!(case.disk().remove_dir(&file).await.is_err(), "it is a file");
@@ -47,7 +47,7 @@ pub(super) async fn only_empty_directories_are_removed<P: Platform>(case: Case<P
     case.disk().create_dir(&dir).await.expect("create it again");
 }
 
-pub(super) async fn list_tells_names_and_kinds<P: Platform>(case: Case<P>) {
+pub(super) async fn list_returns_names_and_file_types<P: Platform>(case: Case<P>) {
     let dir = case.path("d");
     assert_error(case.disk().list(&dir).await, &dir, NotFound);
     case.disk().create_dir(&dir).await.expect("create");
@@ -71,8 +71,8 @@ pub(super) async fn list_tells_names_and_kinds<P: Platform>(case: Case<P>) {
 
 pub(super) async fn rename_replaces_a_file<P: Platform>(case: Case<P>) {
     let (from, to) = (case.path("new"), case.path("old"));
-    let old = case.file("old", 1, 1).await;
-    case.file("new", 2, 2).await.close().await.expect("close");
+    let old = case.create_filled("old", 1, 1).await;
+    case.create_filled("new", 2, 2).await.close().await.expect("close");
     case.disk().rename(&from, &to).await.expect("rename");
     assert_error(case.disk().open(&from, READ).await, &from, NotFound);
     let new = case.open("old", READ).await;
@@ -88,13 +88,13 @@ pub(super) async fn rename_moves_a_directory<P: Platform>(case: Case<P>) {
     for dir in ["d", "trash"] {
         case.disk().create_dir(&case.path(dir)).await.expect("create");
     }
-    let open = case.file("d/a", 1, 1).await;
+    let open = case.create_filled("d/a", 1, 1).await;
     let (from, to) = (case.path("d"), case.path("trash/d-1"));
     case.disk().rename(&from, &to).await.expect("rename");
     assert_error(case.disk().list(&from).await, &from, NotFound);
     assert_eq!(case.disk().list(&to).await.expect("list"), [(OsString::from("a"), false)]);
     // A handle follows its file, not its path.
-    open.write_at(case.filled(1, 2), 0).await.expect("write");
+    open.write_at(case.filled_bytes(1, 2), 0).await.expect("write");
     let moved = case.open("trash/d-1/a", READ).await;
     assert_eq!(moved.read_at(0, BLOCK).await.expect("read").as_ref(), [2; BLOCK]);
     moved.close().await.expect("close");
@@ -104,10 +104,10 @@ pub(super) async fn rename_moves_a_directory<P: Platform>(case: Case<P>) {
 
 pub(super) async fn a_removed_file_stays_readable<P: Platform>(case: Case<P>) {
     let path = case.path("a");
-    let old = case.file("a", 1, 1).await;
+    let old = case.create_filled("a", 1, 1).await;
     case.disk().remove(&path).await.expect("remove");
     assert_error(case.disk().open(&path, READ).await, &path, NotFound);
-    let new = case.file("a", 2, 2).await;
+    let new = case.create_filled("a", 2, 2).await;
     assert_eq!(old.read_at(0, 4 * BLOCK).await.expect("read").as_ref(), [1; BLOCK]);
     assert_eq!(old.len().await.expect("length"), BLOCK as u64, "of the file, not of the path");
     old.close().await.expect("close");
@@ -120,7 +120,7 @@ pub(super) async fn a_removed_file_stays_readable<P: Platform>(case: Case<P>) {
     assert!(case.disk().remove(&dir).await.is_err(), "remove is for files");
 }
 
-pub(super) async fn sync_dir_wants_a_directory<P: Platform>(case: Case<P>) {
+pub(super) async fn sync_dir_requires_an_existing_directory<P: Platform>(case: Case<P>) {
     case.disk().sync_dir(&case.dir).await.expect("an empty directory");
     case.create("a").await.close().await.expect("close");
     case.disk().sync_dir(&case.dir).await.expect("after a creation");
@@ -131,7 +131,7 @@ pub(super) async fn sync_dir_wants_a_directory<P: Platform>(case: Case<P>) {
 }
 
 pub(super) async fn links_are_not_followed<P: Platform>(case: Case<P>, make_link: MakeLink<'_>) {
-    case.file("a", 1, 1).await.close().await.expect("close");
+    case.create_filled("a", 1, 1).await.close().await.expect("close");
     let link = case.path("link");
     make_link(&case.path("a"), &link).expect("make a symbolic link");
     for how in [READ, WRITE, CREATE] {

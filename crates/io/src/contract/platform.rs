@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use super::*;
 
-pub(super) async fn buffers_are_aligned_and_apart<P: Platform>(case: Case<P>) {
+pub(super) async fn buffers_are_aligned_and_do_not_overlap<P: Platform>(case: Case<P>) {
     let mut held = Vec::new();
     for blocks in [1, 2, 3, 16, 64, 1, 5] {
         let buf = case.buffer(blocks);
@@ -20,13 +20,13 @@ pub(super) async fn buffers_are_aligned_and_apart<P: Platform>(case: Case<P>) {
     for (i, buf) in held.iter().enumerate() {
         assert!(buf.as_ref().iter().all(|b| *b == i as u8), "buffer {i} shares memory");
     }
-    let file = case.file("a", 2, 1).await;
+    let file = case.create_filled("a", 2, 1).await;
     let read = file.read_at(0, 2 * BLOCK).await.expect("read");
     assert!(read.as_ref().as_ptr().addr().is_multiple_of(BLOCK), "what was read is aligned, too");
     file.close().await.expect("close");
 }
 
-pub(super) async fn freeze_keeps_exactly_that_many<P: Platform>(case: Case<P>) {
+pub(super) async fn freeze_keeps_exactly_the_requested_length<P: Platform>(case: Case<P>) {
     for kept in [0, 1, 3, 4] {
         let mut buf = case.buffer(4);
         for (i, block) in buf.as_mut().chunks_exact_mut(BLOCK).enumerate() {
@@ -46,7 +46,7 @@ pub(super) async fn freeze_keeps_exactly_that_many<P: Platform>(case: Case<P>) {
     }
     // A frozen buffer can be written more than once, and read while it is written.
     let file = case.create("a").await;
-    let bytes = case.filled(2, 9);
+    let bytes = case.filled_bytes(2, 9);
     file.write_at(bytes.clone(), 0).await.expect("write");
     file.write_at(bytes.clone(), 2 * BLOCK as u64).await.expect("write again");
     assert_eq!(file.read_at(0, 4 * BLOCK).await.expect("read").as_ref(), [9; 4 * BLOCK]);
@@ -54,7 +54,7 @@ pub(super) async fn freeze_keeps_exactly_that_many<P: Platform>(case: Case<P>) {
     file.close().await.expect("close");
 }
 
-pub(super) async fn sleep_takes_its_time<P: Platform>(case: Case<P>) {
+pub(super) async fn sleep_lasts_at_least_the_requested_time<P: Platform>(case: Case<P>) {
     let clock = case.platform.clock();
     // 2020-01-01: microseconds since the Unix epoch, and no other unit or epoch.
     assert!(clock.now_us() > 1_577_836_800_000_000, "{} us", clock.now_us());
@@ -64,7 +64,7 @@ pub(super) async fn sleep_takes_its_time<P: Platform>(case: Case<P>) {
         clock.sleep(duration).await;
         let slept = clock.now_us().saturating_sub(began);
         assert!(slept >= duration.as_micros() as u64, "{duration:?}: slept {slept} us");
-        let late = SOON.as_micros() as u64;
+        let late = TIMEOUT.as_micros() as u64;
         assert!(slept < late, "{duration:?}: slept {slept} us");
     }
     // A long timer holds no short one up, and may be dropped, begun or not.
@@ -74,10 +74,10 @@ pub(super) async fn sleep_takes_its_time<P: Platform>(case: Case<P>) {
     let over = poll_fn(|cx| Poll::Ready(long.as_mut().poll(cx).is_ready())).await;
     assert!(!over, "an hour in no time");
     clock.sleep(Duration::from_millis(1)).await;
-    assert!(clock.now_us() - began < SOON.as_micros() as u64);
+    assert!(clock.now_us() - began < TIMEOUT.as_micros() as u64);
 }
 
-pub(super) async fn the_ceiling_never_falls<P: Platform>(case: Case<P>) {
+pub(super) async fn the_timestamp_bound_never_decreases<P: Platform>(case: Case<P>) {
     let clock = case.platform.clock();
     let mut last = clock.ceiling_us();
     for _ in 0..20 {
@@ -97,11 +97,11 @@ pub(super) async fn spawned_tasks_run_detached<P: Platform>(case: Case<P>) {
         spawn.yield_now().await;
         outer.set(outer.get() + 1);
     });
-    case.soon("a task and the task it spawned", || ran.get() == 2).await;
-    case.soon("what a task holds goes with it", || Rc::strong_count(&ran) == 1).await;
+    case.wait_until("a task and the task it spawned", || ran.get() == 2).await;
+    case.wait_until("what a task holds goes with it", || Rc::strong_count(&ran) == 1).await;
 }
 
-pub(super) async fn a_panic_ends_its_task_alone<P: Platform>(case: Case<P>) {
+pub(super) async fn a_panic_ends_only_its_own_task<P: Platform>(case: Case<P>) {
     let held = Rc::new(());
     let in_task = Rc::clone(&held);
     let clock = case.platform.clock().clone();
@@ -110,30 +110,32 @@ pub(super) async fn a_panic_ends_its_task_alone<P: Platform>(case: Case<P>) {
         let _held = in_task;
         panic!("the contract suite panics in a task on purpose");
     });
-    case.soon("the task's destructors", || Rc::strong_count(&held) == 1).await;
+    case.wait_until("the task's destructors", || Rc::strong_count(&held) == 1).await;
     // The thread lives: I/O, timers and new tasks as before.
-    let file = case.file("a", 1, 1).await;
+    let file = case.create_filled("a", 1, 1).await;
     assert_eq!(file.read_at(0, BLOCK).await.expect("read").as_ref(), [1; BLOCK]);
     file.close().await.expect("close");
-    let answers = case.all(vec![async { 7 }]).await;
-    assert_eq!(answers, [7]);
+    let outputs = case.run_concurrently(vec![async { 7 }]).await;
+    assert_eq!(outputs, [7]);
 }
 
 pub(super) async fn yielding_lets_tasks_and_io_run<P: Platform>(case: Case<P>) {
     let file = case.create("a").await;
-    let bytes = case.filled(1, 1);
+    let bytes = case.filled_bytes(1, 1);
     let done = Rc::new(Cell::new(None));
-    let told = Rc::clone(&done);
-    case.platform.spawn().spawn(async move { told.set(Some(file.write_at(bytes, 0).await)) });
+    let result_slot = Rc::clone(&done);
+    case.platform
+        .spawn()
+        .spawn(async move { result_slot.set(Some(file.write_at(bytes, 0).await)) });
     let (clock, spawn) = (case.platform.clock(), case.platform.spawn());
     let began = clock.now_us();
-    let answer = loop {
+    let result = loop {
         // No sleep here: the loop is always ready to run, and must not starve the write.
         spawn.yield_now().await;
-        if let Some(answer) = done.take() {
-            break answer;
+        if let Some(result) = done.take() {
+            break result;
         }
-        assert!(clock.now_us() - began < SOON.as_micros() as u64, "the write never ended");
+        assert!(clock.now_us() - began < TIMEOUT.as_micros() as u64, "the write never ended");
     };
-    answer.expect("write");
+    result.expect("write");
 }

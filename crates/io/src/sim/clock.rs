@@ -17,31 +17,31 @@ const EPOCH_US: i64 = 1_700_000_000_000_000;
 /// How far ahead of the clock the ceiling is put, and when it is put there again: as the engine's
 /// clock record does, about once a second and ahead of use.
 const CEILING_AHEAD_US: u64 = 2_000_000;
-const CEILING_LEFT_US: u64 = 1_000_000;
+const CEILING_RENEWAL_MARGIN_US: u64 = 1_000_000;
 
 /// Wall time of the simulation. Clones are one clock.
 #[derive(Clone)]
 pub struct SimClock {
     executor: Rc<Executor>,
-    wall: Rc<Wall>,
+    wall: Rc<WallClock>,
 }
 
-struct Wall {
+struct WallClock {
     /// Added to virtual time; tests step it.
     offset_us: Cell<i64>,
     /// No time below this is told: the ceiling that the last life left behind.
     floor_us: Cell<u64>,
     ceiling_us: Cell<u64>,
-    held: Cell<bool>,
+    ceiling_frozen: Cell<bool>,
 }
 
 impl SimClock {
     pub(super) fn new(executor: Rc<Executor>) -> Self {
-        let wall = Wall {
+        let wall = WallClock {
             offset_us: Cell::new(EPOCH_US),
             floor_us: Cell::new(0),
             ceiling_us: Cell::new(0),
-            held: Cell::new(false),
+            ceiling_frozen: Cell::new(false),
         };
         SimClock { executor, wall: Rc::new(wall) }
     }
@@ -54,7 +54,7 @@ impl SimClock {
     /// While `held`, the ceiling stays where it is: as if the clock record could not be written.
     pub fn hold_ceiling(&self, held: bool) {
         self.ceiling_us();
-        self.wall.held.set(held);
+        self.wall.ceiling_frozen.set(held);
     }
 
     /// Virtual time since the simulation began; never goes back.
@@ -63,12 +63,12 @@ impl SimClock {
     }
 
     /// The next life's clock starts at this life's ceiling.
-    pub(super) fn end_life(&self) {
+    pub(super) fn restart(&self) {
         let ceiling = self.wall.ceiling_us.get();
         self.wall.floor_us.set(self.wall.floor_us.get().max(ceiling));
         let behind = self.wall.floor_us.get().saturating_sub(self.wall_us());
         self.step(i64::try_from(behind).unwrap_or(i64::MAX));
-        self.wall.held.set(false);
+        self.wall.ceiling_frozen.set(false);
     }
 
     fn wall_us(&self) -> u64 {
@@ -87,7 +87,9 @@ impl Clock for SimClock {
 
     fn ceiling_us(&self) -> u64 {
         let now = self.now_us();
-        if !self.wall.held.get() && self.wall.ceiling_us.get() < now + CEILING_LEFT_US {
+        if !self.wall.ceiling_frozen.get()
+            && self.wall.ceiling_us.get() < now + CEILING_RENEWAL_MARGIN_US
+        {
             self.wall.ceiling_us.set(now + CEILING_AHEAD_US);
         }
         self.wall.ceiling_us.get()
@@ -107,7 +109,7 @@ struct Sleep {
 }
 
 struct Alarm {
-    rang: Cell<bool>,
+    fired: Cell<bool>,
     waker: Cell<Option<Waker>>,
 }
 
@@ -116,19 +118,19 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         if let Some((_, alarm)) = &self.armed {
-            if alarm.rang.get() {
+            if alarm.fired.get() {
                 return Poll::Ready(());
             }
             alarm.waker.set(Some(cx.waker().clone()));
             return Poll::Pending;
         }
         let alarm =
-            Rc::new(Alarm { rang: Cell::new(false), waker: Cell::new(Some(cx.waker().clone())) });
+            Rc::new(Alarm { fired: Cell::new(false), waker: Cell::new(Some(cx.waker().clone())) });
         let ring = Rc::clone(&alarm);
-        let key = self.executor.after(
+        let key = self.executor.schedule_after(
             self.micros,
             Box::new(move || {
-                ring.rang.set(true);
+                ring.fired.set(true);
                 if let Some(waker) = ring.waker.take() {
                     waker.wake();
                 }
@@ -142,7 +144,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some((key, alarm)) = &self.armed
-            && !alarm.rang.get()
+            && !alarm.fired.get()
         {
             self.executor.cancel(*key);
         }

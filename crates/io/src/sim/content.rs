@@ -10,20 +10,20 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::Rng;
-use super::cut::{Mood, SECTOR};
-use super::versions::{Block, Order, Versions, zeroed_from, zeros};
+use super::power_cut::{SECTOR, SurvivalPolicy};
+use super::versions::{Block, SeqNo, Versions, zeroed_from, zeros};
 use crate::BLOCK;
 
 #[derive(Clone)]
 struct LenChange {
     len: u64,
-    landed: Order,
-    doubtful: bool,
+    applied_at: SeqNo,
+    sync_failed: bool,
 }
 
 /// A write that was submitted and has not returned.
 #[derive(Clone)]
-pub(super) struct InFlight {
+pub(super) struct InFlightWrite {
     pub(super) op: u64,
     pub(super) at: u64,
     pub(super) bytes: Rc<[u8]>,
@@ -37,10 +37,10 @@ pub(super) struct Content {
     durable_len: u64,
     durable: BTreeMap<u64, Block>,
     pending: BTreeMap<u64, Versions>,
-    lens: Vec<LenChange>,
+    len_changes: Vec<LenChange>,
     /// Blocks from the start that have space, written or not.
     reserved: u64,
-    pub(super) in_flight: Vec<InFlight>,
+    pub(super) in_flight: Vec<InFlightWrite>,
 }
 
 fn block_of(at: u64) -> u64 {
@@ -53,7 +53,7 @@ impl Content {
     }
 
     /// Bytes of the disk that the file takes.
-    pub(super) fn space(&self) -> u64 {
+    pub(super) fn allocated_bytes(&self) -> u64 {
         let beyond = self.blocks.range(self.reserved..).count() as u64;
         (self.reserved + beyond) * BLOCK as u64
     }
@@ -96,54 +96,54 @@ impl Content {
     }
 
     /// The number of blocks of a write in flight that a write of `len` bytes at `at` would touch.
-    pub(super) fn overlapping(&self, at: u64, len: usize) -> Option<&InFlight> {
+    pub(super) fn overlapping_write(&self, at: u64, len: usize) -> Option<&InFlightWrite> {
         let end = at + len as u64;
         self.in_flight.iter().find(|w| w.at < end && at < w.at + w.bytes.len() as u64)
     }
 
     /// A write in flight that reaches beyond `len`.
-    pub(super) fn reaching_beyond(&self, len: u64) -> Option<&InFlight> {
+    pub(super) fn write_extending_beyond(&self, len: u64) -> Option<&InFlightWrite> {
         self.in_flight.iter().find(|w| w.at + w.bytes.len() as u64 > len)
     }
 
     /// Takes a write out of flight.
-    pub(super) fn take_in_flight(&mut self, op: u64) -> Option<InFlight> {
+    pub(super) fn take_in_flight(&mut self, op: u64) -> Option<InFlightWrite> {
         let at = self.in_flight.iter().position(|w| w.op == op)?;
         Some(self.in_flight.swap_remove(at))
     }
 
     /// A write arrived whole: readers see it, the device has it, nothing holds it yet.
-    pub(super) fn land(&mut self, at: u64, bytes: &[u8], now: Order) {
+    pub(super) fn apply_write(&mut self, at: u64, bytes: &[u8], now: SeqNo) {
         for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
-            self.land_block(block_of(at) + i as u64, Rc::from(data), now);
+            self.apply_block(block_of(at) + i as u64, Rc::from(data), now);
         }
         self.grow(at + bytes.len() as u64, now);
     }
 
     /// Every write in flight arrives, after all that returned.
-    pub(super) fn land_in_flight(&mut self) {
+    pub(super) fn apply_in_flight_writes(&mut self) {
         for write in std::mem::take(&mut self.in_flight) {
-            self.land(write.at, &write.bytes, Order::MAX);
+            self.apply_write(write.at, &write.bytes, SeqNo::MAX);
         }
     }
 
     /// Some sectors of a write arrived (it failed, or its process died): which ones, `rng` says.
-    pub(super) fn land_some(&mut self, at: u64, bytes: &[u8], now: Order, rng: &mut Rng) {
-        let mood = Mood::draw(rng);
+    pub(super) fn apply_partial_write(&mut self, at: u64, bytes: &[u8], now: SeqNo, rng: &mut Rng) {
+        let policy = SurvivalPolicy::random(rng);
         let mut end = 0;
         for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
             let number = block_of(at) + i as u64;
             let old = self.blocks.get(&number).cloned().unwrap_or_else(zeros);
             let mut mixed = old.to_vec();
             let mut any = false;
-            mood.each_unit(rng, |unit, rng| {
-                if mood.keeps(rng) {
+            policy.for_each_tear_unit(rng, |unit, rng| {
+                if policy.keeps(rng) {
                     mixed[unit.clone()].copy_from_slice(&data[unit]);
                     any = true;
                 }
             });
             if any {
-                self.land_block(number, Rc::from(mixed), now);
+                self.apply_block(number, Rc::from(mixed), now);
                 end = (number + 1) * BLOCK as u64;
             }
         }
@@ -152,26 +152,26 @@ impl Content {
         }
     }
 
-    fn land_block(&mut self, number: u64, data: Block, now: Order) {
+    fn apply_block(&mut self, number: u64, data: Block, now: SeqNo) {
         self.blocks.insert(number, Rc::clone(&data));
         self.pending.entry(number).or_default().push_data(data, now);
     }
 
-    fn grow(&mut self, len: u64, now: Order) {
+    fn grow(&mut self, len: u64, now: SeqNo) {
         if len > self.len {
             self.len = len;
-            self.lens.push(LenChange { len, landed: now, doubtful: false });
+            self.len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
         }
     }
 
     /// Reserves `len` bytes; the length is at least that afterwards.
-    pub(super) fn allocate(&mut self, len: u64, now: Order) {
+    pub(super) fn allocate(&mut self, len: u64, now: SeqNo) {
         self.reserved = self.reserved.max(len.div_ceil(BLOCK as u64));
         self.grow(len, now);
     }
 
     /// Bytes of space that [`Content::allocate`] of `len` would take.
-    pub(super) fn allocation_needs(&self, len: u64) -> u64 {
+    pub(super) fn space_needed_for(&self, len: u64) -> u64 {
         let blocks = len.div_ceil(BLOCK as u64);
         let new = blocks.saturating_sub(self.reserved);
         let written = match new {
@@ -182,7 +182,7 @@ impl Content {
     }
 
     /// Sets the length; bytes cut off are gone for readers, and read as zeros if it grows again.
-    pub(super) fn set_len(&mut self, len: u64, now: Order) {
+    pub(super) fn set_len(&mut self, len: u64, now: SeqNo) {
         if len >= self.len {
             self.grow(len, now);
             return;
@@ -202,19 +202,21 @@ impl Content {
             } else if let Some(block) = self.blocks.get_mut(&number) {
                 *block = zeroed_from(block, from);
             }
-            self.pending.entry(number).or_default().push_cut(from, now);
+            self.pending.entry(number).or_default().push_truncation(from, now);
         }
         self.reserved = self.reserved.min(len.div_ceil(BLOCK as u64));
         self.len = len;
-        self.lens.push(LenChange { len, landed: now, doubtful: false });
+        self.len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
     }
 
     /// A sync that began at `begun` succeeded: what had returned by then is durable.
-    pub(super) fn commit_before(&mut self, begun: Order) {
-        let covered = self.lens.iter().rposition(|l| l.landed < begun && !l.doubtful);
-        let cuts_to = self.commit_lens(covered);
+    pub(super) fn commit_before(&mut self, begun: SeqNo) {
+        let covered = self.len_changes.iter().rposition(|l| l.applied_at < begun && !l.sync_failed);
+        let truncations_up_to = self.commit_len_changes(covered);
         for number in self.pending.keys().copied().collect::<Vec<u64>>() {
-            self.settle(number, |versions, base| versions.commit_before(base, begun, cuts_to));
+            self.commit_block(number, |versions, base| {
+                versions.commit_before(base, begun, truncations_up_to)
+            });
         }
     }
 
@@ -222,29 +224,31 @@ impl Content {
     /// reaches them; nothing else.
     pub(super) fn commit_write(&mut self, at: u64, len: usize) {
         let end = at + len as u64;
-        let reached = self.durable_len >= end && self.lens.iter().all(|l| l.len >= end);
+        let reached = self.durable_len >= end && self.len_changes.iter().all(|l| l.len >= end);
         if !reached {
-            let cuts_to = self.commit_lens(self.lens.len().checked_sub(1));
+            let truncations_up_to = self.commit_len_changes(self.len_changes.len().checked_sub(1));
             for number in self.pending.keys().copied().collect::<Vec<u64>>() {
-                self.settle(number, |versions, base| versions.commit_cuts(base, cuts_to));
+                self.commit_block(number, |versions, base| {
+                    versions.commit_truncations(base, truncations_up_to)
+                });
             }
         }
         for number in block_of(at)..block_of(end) {
-            self.settle(number, |versions, base| versions.commit_newest(base));
+            self.commit_block(number, |versions, base| versions.commit_newest(base));
         }
     }
 
     /// Makes the changes of length up to index `last` durable; answers the newest of them.
-    fn commit_lens(&mut self, last: Option<usize>) -> Order {
+    fn commit_len_changes(&mut self, last: Option<usize>) -> SeqNo {
         let Some(last) = last else { return 0 };
-        let newest = self.lens[last].landed;
-        self.durable_len = self.lens[last].len;
-        self.lens.drain(..=last);
+        let newest = self.len_changes[last].applied_at;
+        self.durable_len = self.len_changes[last].len;
+        self.len_changes.drain(..=last);
         newest
     }
 
     /// Lets `commit` move changes of a block into its durable content.
-    fn settle(
+    fn commit_block(
         &mut self,
         number: u64,
         commit: impl FnOnce(&mut Versions, Option<Block>) -> Option<Block>,
@@ -260,28 +264,29 @@ impl Content {
 
     /// A sync that began at `begun` failed: what it should have covered may be lost whatever
     /// follows, until it is written again.
-    pub(super) fn doubt_before(&mut self, begun: Order) {
+    pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
         for versions in self.pending.values_mut() {
-            versions.doubt_before(begun);
+            versions.mark_sync_failed(begun);
         }
-        for change in self.lens.iter_mut().filter(|l| l.landed < begun) {
-            change.doubtful = true;
+        for change in self.len_changes.iter_mut().filter(|l| l.applied_at < begun) {
+            change.sync_failed = true;
         }
     }
 
     /// What a power cut leaves. Writes in flight must have landed or gone.
-    pub(super) fn cut(&mut self, rng: &mut Rng) {
+    pub(super) fn power_cut(&mut self, rng: &mut Rng) {
         assert!(self.in_flight.is_empty(), "writes in flight outlive a power cut");
-        let mood = Mood::draw(rng);
-        let kept = mood.prefix(rng, self.lens.len());
-        let cuts_to = self.commit_lens(kept.checked_sub(1));
+        let policy = SurvivalPolicy::random(rng);
+        let kept = policy.surviving_prefix_len(rng, self.len_changes.len());
+        let truncations_up_to = self.commit_len_changes(kept.checked_sub(1));
         for (number, versions) in std::mem::take(&mut self.pending) {
             let base = self.durable.remove(&number).unwrap_or_else(zeros);
-            self.durable.insert(number, versions.choose(&base, cuts_to, mood, rng));
+            self.durable
+                .insert(number, versions.after_power_cut(&base, truncations_up_to, policy, rng));
         }
-        self.lens.clear();
+        self.len_changes.clear();
         self.clip_durable();
-        self.become_durable();
+        self.revert_to_durable();
     }
 
     /// Bytes beyond the durable length are out of reach, and zeros if it grows again.
@@ -296,7 +301,7 @@ impl Content {
         }
     }
 
-    fn become_durable(&mut self) {
+    fn revert_to_durable(&mut self) {
         self.len = self.durable_len;
         self.blocks.clone_from(&self.durable);
         self.reserved = self.reserved.min(self.len.div_ceil(BLOCK as u64));
@@ -315,7 +320,7 @@ impl Content {
     /// Replaces everything, durably: how tests damage and import files.
     pub(super) fn replace(&mut self, bytes: &[u8]) {
         self.pending.clear();
-        self.lens.clear();
+        self.len_changes.clear();
         self.durable.clear();
         for (number, data) in bytes.chunks(BLOCK).enumerate() {
             let mut block = data.to_vec();
@@ -323,7 +328,7 @@ impl Content {
             self.durable.insert(number as u64, Rc::from(block));
         }
         self.durable_len = bytes.len() as u64;
-        self.become_durable();
+        self.revert_to_durable();
     }
 
     /// Changes bytes of one block in every version of it: damage that no power cut undoes.

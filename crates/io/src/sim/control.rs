@@ -17,22 +17,22 @@ impl SimDisk {
     /// and `seed`. Ends every task of the program under test, every handle and everything in
     /// flight; what waits for an answer gets ESTALE. The disk can be used again at once.
     pub fn power_cut(&self, seed: u64) {
-        self.end_life(true, seed);
+        self.crash(true, seed);
     }
 
     /// Kills the process: like [`SimDisk::power_cut`], but everything that returned stays (and
     /// stays un-synced, should a power cut follow), and of the writes in flight a seeded part.
     pub fn process_kill(&self, seed: u64) {
-        self.end_life(false, seed);
+        self.crash(false, seed);
     }
 
-    fn end_life(&self, power: bool, seed: u64) {
-        let (wakers, events) = self.inner.state.borrow_mut().end_life(power, &mut Rng::new(seed));
+    fn crash(&self, power: bool, seed: u64) {
+        let (wakers, events) = self.inner.state.borrow_mut().crash(power, &mut Rng::new(seed));
         for key in events {
             self.inner.executor.cancel(key);
         }
-        self.inner.clock.end_life();
-        self.inner.executor.end_life();
+        self.inner.clock.restart();
+        self.inner.executor.kill_program_tasks();
         wakers.into_iter().for_each(Waker::wake);
     }
 
@@ -44,13 +44,13 @@ impl SimDisk {
     /// Ends a fault; operations it stalled go on.
     pub fn lift(&self, fault: FaultId) {
         self.inner.state.borrow_mut().faults.lift(fault);
-        self.resume(|by| by == fault);
+        self.resume_stalled(|by| by == fault);
     }
 
     /// Ends all faults.
     pub fn lift_all(&self) {
         self.inner.state.borrow_mut().faults.lift_all();
-        self.resume(|_| true);
+        self.resume_stalled(|_| true);
     }
 
     /// How many operations a fault has met.
@@ -133,7 +133,7 @@ impl SimDisk {
 
     /// Bytes of reads that are still held by who read them. Reads are never refused.
     pub fn read_bytes_held(&self) -> usize {
-        self.inner.reads.used()
+        self.inner.read_buffers.used()
     }
 
     /// How many operations of this kind began.
@@ -164,7 +164,7 @@ impl SimDisk {
     /// What writes that were made to lie ([`Fault::lose_write`], [`Fault::misdirect_write`]) have
     /// left behind since the last call: for oracles that must know what may be missing.
     pub fn take_harm(&self) -> Vec<Harm> {
-        std::mem::take(&mut self.inner.state.borrow_mut().harm)
+        std::mem::take(&mut self.inner.state.borrow_mut().damaged_ranges)
     }
 
     /// Breaches of the caller's contract so far, and forgets them: for tests that provoke one.

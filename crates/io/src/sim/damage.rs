@@ -38,47 +38,47 @@ impl SimDisk {
         let path = path.as_ref();
         if self.exists(path) {
             self.with_file(path, |content| content.replace(bytes))?;
-            self.inner.state.borrow_mut().recount();
+            self.inner.state.borrow_mut().recompute_used_space();
             return Ok(());
         }
         let mut state = self.inner.state.borrow_mut();
         let mut content = Content::default();
         content.replace(bytes);
-        let space = content.space();
-        state.tree.plant(path, Node::File(content))?;
+        let space = content.allocated_bytes();
+        state.tree.insert_durably(path, Node::File(content))?;
         state.used += space;
         Ok(())
     }
 
     /// Puts a symbolic link in place. It is never followed, so it needs no target.
     pub fn put_symlink(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        self.inner.state.borrow_mut().tree.plant(path.as_ref(), Node::Link).map(|_| ())
+        self.inner.state.borrow_mut().tree.insert_durably(path.as_ref(), Node::Link).map(|_| ())
     }
 
     /// Takes a name away.
     pub fn delete(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let mut state = self.inner.state.borrow_mut();
-        let ino = state.tree.uproot(path.as_ref())?;
-        state.unlinked(ino);
-        state.recount();
+        let ino = state.tree.remove_durably(path.as_ref())?;
+        state.on_unlinked(ino);
+        state.recompute_used_space();
         Ok(())
     }
 
     /// Turns one bit over, in what readers see and in every version a power cut could choose.
     pub fn flip_bit(&self, path: impl AsRef<Path>, byte: u64, bit: u8) -> io::Result<()> {
         assert!(bit < 8, "a byte has no bit {bit}");
-        self.change(path.as_ref(), byte..byte + 1, |_, old| old ^ (1 << bit))
+        self.modify_bytes(path.as_ref(), byte..byte + 1, |_, old| old ^ (1 << bit))
     }
 
     /// Zeroes a range of bytes.
     pub fn zero(&self, path: impl AsRef<Path>, range: Range<u64>) -> io::Result<()> {
-        self.change(path.as_ref(), range, |_, _| 0)
+        self.modify_bytes(path.as_ref(), range, |_, _| 0)
     }
 
     /// Overwrites bytes; the file does not grow.
     pub fn overwrite(&self, path: impl AsRef<Path>, at: u64, bytes: &[u8]) -> io::Result<()> {
         let range = at..at + bytes.len() as u64;
-        self.change(path.as_ref(), range, |position, _| bytes[(position - at) as usize])
+        self.modify_bytes(path.as_ref(), range, |position, _| bytes[(position - at) as usize])
     }
 
     /// Cuts a file, or makes it longer with zeros. What was un-synced in it counts as synced.
@@ -88,7 +88,7 @@ impl SimDisk {
             bytes.resize(usize::try_from(len).expect("a simulated file fits in memory"), 0);
             content.replace(&bytes);
         })?;
-        self.inner.state.borrow_mut().recount();
+        self.inner.state.borrow_mut().recompute_used_space();
         Ok(())
     }
 
@@ -103,7 +103,12 @@ impl SimDisk {
         Ok(())
     }
 
-    fn change(&self, path: &Path, range: Range<u64>, to: impl Fn(u64, u8) -> u8) -> io::Result<()> {
+    fn modify_bytes(
+        &self,
+        path: &Path,
+        range: Range<u64>,
+        to: impl Fn(u64, u8) -> u8,
+    ) -> io::Result<()> {
         self.with_file(path, |content| {
             assert!(
                 range.end <= content.len(),
@@ -119,15 +124,15 @@ impl SimDisk {
             }
         })?;
         // A hole has a block now.
-        self.inner.state.borrow_mut().recount();
+        self.inner.state.borrow_mut().recompute_used_space();
         Ok(())
     }
 
-    fn with_file<T>(&self, path: &Path, look: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
+    fn with_file<T>(&self, path: &Path, access: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
         let mut state = self.inner.state.borrow_mut();
         let ino = state.tree.find(path)?;
         match state.tree.node(ino) {
-            Some(Node::File(_)) => Ok(look(state.tree.content_mut(ino))),
+            Some(Node::File(_)) => Ok(access(state.tree.content_mut(ino))),
             _ => Err(io::Error::from_raw_os_error(errno::EISDIR)),
         }
     }

@@ -12,8 +12,8 @@ use super::content::Content;
 use super::executor::Executor;
 use super::fault::errno;
 use super::file::SimFile;
-use super::state::{DiskState, Ending, Handle, Verdict, stale};
-use super::submit::{Request, whole};
+use super::state::{Completion, DiskState, Handle, Outcome, stale_handle_error};
+use super::submit::{Request, atomic};
 use super::tree::Node;
 use crate::aligned::{AlignedBuf, AlignedBytes, BufPool};
 use crate::{BLOCK, Disk, IoError, IoOp, Open};
@@ -33,7 +33,7 @@ pub(super) struct Inner {
     pub(super) clock: SimClock,
     pub(super) state: RefCell<DiskState>,
     pub(super) buffers: BufPool,
-    pub(super) reads: BufPool,
+    pub(super) read_buffers: BufPool,
 }
 
 fn os_error<T>(errno: i32) -> io::Result<T> {
@@ -48,7 +48,7 @@ impl SimDisk {
                 clock,
                 state: RefCell::new(DiskState::new(rng)),
                 buffers: BufPool::new(usize::MAX),
-                reads: BufPool::new(usize::MAX),
+                read_buffers: BufPool::new(usize::MAX),
             }),
         }
     }
@@ -80,14 +80,14 @@ impl Disk for SimDisk {
         let owned: Rc<Path> = Rc::from(path);
         // Gone where the future was dropped: then nobody could close the file.
         let awaited = Rc::new(());
-        let asked = Rc::downgrade(&awaited);
-        let effect = move |state: &mut DiskState, ending| {
-            let handle = open(state, ending, &owned, how, asked.strong_count() != 0)?;
+        let waiter = Rc::downgrade(&awaited);
+        let effect = move |state: &mut DiskState, completion| {
+            let handle = open(state, completion, &owned, how, waiter.strong_count() != 0)?;
             Ok(handle.map(|handle| SimFile::new(disk, handle, owned)))
         };
-        let answer = self.submit(&Request::on_path(IoOp::Open, path), whole(effect)).await;
+        let result = self.submit(&Request::on_path(IoOp::Open, path), atomic(effect)).await;
         drop(awaited);
-        match answer {
+        match result {
             Ok(Ok(file)) => Ok(file),
             Ok(Err(locked)) => Err(IoError::new(IoOp::Lock, path, locked)),
             Err(error) => Err(IoError::new(IoOp::Open, path, error)),
@@ -96,7 +96,7 @@ impl Disk for SimDisk {
 
     async fn list(&self, dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
         let path = dir.to_path_buf();
-        self.whole(Request::on_path(IoOp::List, dir), move |state, _| {
+        self.submit_atomic(Request::on_path(IoOp::List, dir), move |state, _| {
             let dir = state.tree.find_dir(&path)?;
             let mut names = state.tree.list(dir)?;
             // In no order: whoever needs one must sort.
@@ -110,7 +110,7 @@ impl Disk for SimDisk {
 
     async fn create_dir(&self, dir: &Path) -> Result<(), IoError> {
         let path = dir.to_path_buf();
-        self.whole(Request::on_path(IoOp::CreateDir, dir), move |state, _| {
+        self.submit_atomic(Request::on_path(IoOp::CreateDir, dir), move |state, _| {
             if let Ok(ino) = state.tree.find(&path) {
                 return match state.tree.node(ino) {
                     Some(Node::Dir { .. }) => Ok(()),
@@ -118,7 +118,7 @@ impl Disk for SimDisk {
                 };
             }
             let (parent, name) = state.tree.parent(&path)?;
-            let now = state.tick();
+            let now = state.next_seq();
             state.tree.create(parent, name, Node::empty_dir(), now);
             Ok(())
         })
@@ -139,8 +139,8 @@ impl Disk for SimDisk {
         // The directory is what the path names now, whatever is renamed meanwhile.
         let found = self.inner.state.borrow().tree.find_dir(dir);
         let request = Request::on_path(IoOp::SyncDir, dir);
-        self.submit(&request, move |state, ending| match found {
-            Ok(dir) => state.end_sync_dir(dir, ending),
+        self.submit(&request, move |state, completion| match found {
+            Ok(dir) => state.complete_sync_dir(dir, completion),
             Err(error) => Err(error),
         })
         .await
@@ -150,10 +150,10 @@ impl Disk for SimDisk {
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         let (old, new): (PathBuf, PathBuf) = (from.into(), to.into());
         let request = Request { to: Some(to), ..Request::on_path(IoOp::Rename, from) };
-        self.whole(request, move |state, _| {
-            let now = state.tick();
+        self.submit_atomic(request, move |state, _| {
+            let now = state.next_seq();
             if let Some(replaced) = state.tree.rename(&old, &new, now)? {
-                state.unlinked(replaced);
+                state.on_unlinked(replaced);
             }
             Ok(())
         })
@@ -162,15 +162,15 @@ impl Disk for SimDisk {
 
     async fn remove(&self, path: &Path) -> Result<(), IoError> {
         let gone = path.to_path_buf();
-        self.whole(Request::on_path(IoOp::Remove, path), move |state, _| {
+        self.submit_atomic(Request::on_path(IoOp::Remove, path), move |state, _| {
             let ino = state.tree.find(&gone)?;
             if matches!(state.tree.node(ino), Some(Node::Dir { .. })) {
                 return os_error(errno::EISDIR);
             }
             let (dir, name) = state.tree.parent(&gone)?;
-            let now = state.tick();
+            let now = state.next_seq();
             if let Some(ino) = state.tree.unlink(dir, name, now) {
-                state.unlinked(ino);
+                state.on_unlinked(ino);
             }
             Ok(())
         })
@@ -179,7 +179,7 @@ impl Disk for SimDisk {
 
     async fn remove_dir(&self, dir: &Path) -> Result<(), IoError> {
         let gone = dir.to_path_buf();
-        self.whole(Request::on_path(IoOp::Remove, dir), move |state, _| {
+        self.submit_atomic(Request::on_path(IoOp::Remove, dir), move |state, _| {
             let ino = state.tree.find(&gone)?;
             match state.tree.node(ino) {
                 Some(Node::Dir { .. }) if state.tree.list(ino)?.is_empty() => {}
@@ -187,7 +187,7 @@ impl Disk for SimDisk {
                 _ => return os_error(errno::ENOTDIR),
             }
             let (dir, name) = state.tree.parent(&gone)?;
-            let now = state.tick();
+            let now = state.next_seq();
             state.tree.unlink(dir, name, now);
             Ok(())
         })
@@ -198,7 +198,7 @@ impl Disk for SimDisk {
 /// The effect of opening: a handle, or the error of the lock in an `Ok`.
 fn open(
     state: &mut DiskState,
-    ending: Ending,
+    completion: Completion,
     path: &Path,
     how: Open,
     awaited: bool,
@@ -216,12 +216,12 @@ fn open(
             Some(Node::Link) | None => return os_error(errno::ELOOP),
         },
         (None, true) => {
-            let now = state.tick();
+            let now = state.next_seq();
             state.tree.create(dir, name, Node::File(Content::default()), now)
         }
     };
-    if !awaited || matches!(ending.verdict, Verdict::Ended { .. }) {
-        return Err(stale()); // The file may have been created; nobody is there to hold it.
+    if !awaited || matches!(completion.outcome, Outcome::Crashed { .. }) {
+        return Err(stale_handle_error()); // The file may have been created; nobody is there to hold it.
     }
     if how.lock && state.locks.contains_key(&ino) {
         return Ok(Err(io::Error::from_raw_os_error(errno::EAGAIN)));

@@ -4,53 +4,58 @@ use std::io;
 
 use super::fault::errno;
 use super::names::Ino;
-use super::state::{DiskState, Ending, Verdict, stale};
-use super::versions::Order;
+use super::state::{Completion, DiskState, Outcome, stale_handle_error};
+use super::versions::SeqNo;
 use crate::BLOCK;
 
 impl DiskState {
     /// A write ends: what reaches the file, and whether it counts as durable.
-    pub(super) fn end_write(&mut self, ino: Ino, dsync: bool, ending: Ending) -> io::Result<()> {
-        let now = self.tick();
-        let Some(write) = self.tree.content_mut(ino).take_in_flight(ending.id) else {
+    pub(super) fn complete_write(
+        &mut self,
+        ino: Ino,
+        dsync: bool,
+        completion: Completion,
+    ) -> io::Result<()> {
+        let now = self.next_seq();
+        let Some(write) = self.tree.content_mut(ino).take_in_flight(completion.id) else {
             return Ok(()); // An empty write was never in flight.
         };
         let mut at = write.at;
-        match ending.verdict {
-            Verdict::LoseWrite => return Ok(()),
-            Verdict::Fail(errno) => {
-                self.land_some(ino, at, &write.bytes, now);
+        match completion.outcome {
+            Outcome::LoseWrite => return Ok(()),
+            Outcome::Fail(errno) => {
+                self.apply_partial_write(ino, at, &write.bytes, now);
                 return Err(io::Error::from_raw_os_error(errno));
             }
-            Verdict::Ended { power: false, .. } => {
-                self.land_some(ino, at, &write.bytes, now);
-                return Err(stale());
+            Outcome::Crashed { is_power_cut: false, .. } => {
+                self.apply_partial_write(ino, at, &write.bytes, now);
+                return Err(stale_handle_error());
             }
             // The cut that follows chooses among old and new, sector by sector.
-            Verdict::Ended { power: true, .. } => {
-                self.land_what_fits(ino, at, &write.bytes, now);
-                return Err(stale());
+            Outcome::Crashed { is_power_cut: true, .. } => {
+                self.apply_blocks_that_fit(ino, at, &write.bytes, now);
+                return Err(stale_handle_error());
             }
-            Verdict::MisdirectWrite(by) => {
+            Outcome::MisdirectWrite(by) => {
                 at = at.saturating_add_signed(by.saturating_mul(BLOCK as i64));
             }
-            Verdict::Run | Verdict::FlipRead => {}
+            Outcome::Normal | Outcome::FlipRead => {}
         }
-        let landed = self.land_what_fits(ino, at, &write.bytes, now);
+        let applied = self.apply_blocks_that_fit(ino, at, &write.bytes, now);
         // Space is the file system's matter: a device that errs in the place knows of none, and
         // answers Ok. What found no space there is lost.
-        let errs_in_place = matches!(ending.verdict, Verdict::MisdirectWrite(_));
-        if landed < write.bytes.len() && !errs_in_place {
+        let is_misdirected = matches!(completion.outcome, Outcome::MisdirectWrite(_));
+        if applied < write.bytes.len() && !is_misdirected {
             return Err(io::Error::from_raw_os_error(errno::ENOSPC));
         }
-        if dsync && landed != 0 {
-            self.tree.content_mut(ino).commit_write(at, landed);
+        if dsync && applied != 0 {
+            self.tree.content_mut(ino).commit_write(at, applied);
         }
         Ok(())
     }
 
     /// Lands the first blocks that there is space for; answers their bytes.
-    fn land_what_fits(&mut self, ino: Ino, at: u64, bytes: &[u8], now: Order) -> usize {
+    fn apply_blocks_that_fit(&mut self, ino: Ino, at: u64, bytes: &[u8], now: SeqNo) -> usize {
         let first = at / BLOCK as u64;
         let mut fits = 0;
         while fits < bytes.len() {
@@ -64,56 +69,56 @@ impl DiskState {
             fits += BLOCK;
         }
         if fits != 0 {
-            self.tree.content_mut(ino).land(at, &bytes[..fits], now);
+            self.tree.content_mut(ino).apply_write(at, &bytes[..fits], now);
         }
         fits
     }
 
-    fn land_some(&mut self, ino: Ino, at: u64, bytes: &[u8], now: Order) {
+    fn apply_partial_write(&mut self, ino: Ino, at: u64, bytes: &[u8], now: SeqNo) {
         let mut rng = self.rng.fork();
         let content = self.tree.content_mut(ino);
-        let before = content.space();
-        content.land_some(at, bytes, now, &mut rng);
-        self.used += content.space() - before;
+        let before = content.allocated_bytes();
+        content.apply_partial_write(at, bytes, now, &mut rng);
+        self.used += content.allocated_bytes() - before;
     }
 
     /// A sync of a file ends.
-    pub(super) fn end_sync(&mut self, ino: Ino, ending: Ending) -> io::Result<()> {
+    pub(super) fn complete_sync(&mut self, ino: Ino, completion: Completion) -> io::Result<()> {
         let content = self.tree.content_mut(ino);
-        match ending.verdict {
-            Verdict::Fail(errno) => {
-                content.doubt_before(ending.begun);
+        match completion.outcome {
+            Outcome::Fail(errno) => {
+                content.mark_sync_failed(completion.submitted_at);
                 Err(io::Error::from_raw_os_error(errno))
             }
-            Verdict::Ended { landed, .. } => {
-                if landed {
-                    content.commit_before(ending.begun);
+            Outcome::Crashed { applied, .. } => {
+                if applied {
+                    content.commit_before(completion.submitted_at);
                 }
-                Err(stale())
+                Err(stale_handle_error())
             }
             _ => {
-                content.commit_before(ending.begun);
+                content.commit_before(completion.submitted_at);
                 Ok(())
             }
         }
     }
 
     /// A sync of a directory ends.
-    pub(super) fn end_sync_dir(&mut self, dir: Ino, ending: Ending) -> io::Result<()> {
-        match ending.verdict {
-            Verdict::Fail(errno) => {
-                self.tree.doubt_before(dir, ending.begun);
+    pub(super) fn complete_sync_dir(&mut self, dir: Ino, completion: Completion) -> io::Result<()> {
+        match completion.outcome {
+            Outcome::Fail(errno) => {
+                self.tree.mark_sync_failed(dir, completion.submitted_at);
                 Err(io::Error::from_raw_os_error(errno))
             }
-            Verdict::Ended { landed, .. } => {
-                if landed {
-                    self.tree.commit_before(dir, ending.begun);
+            Outcome::Crashed { applied, .. } => {
+                if applied {
+                    self.tree.commit_before(dir, completion.submitted_at);
                 }
-                Err(stale())
+                Err(stale_handle_error())
             }
             _ => {
-                self.tree.commit_before(dir, ending.begun);
-                self.collect();
+                self.tree.commit_before(dir, completion.submitted_at);
+                self.collect_orphans();
                 Ok(())
             }
         }

@@ -16,10 +16,10 @@ use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use super::Rng;
-use super::task::{Task, TaskPanic, TaskWaker, Woken, text};
+use super::task::{Task, TaskPanic, TaskWaker, WokenTasks, panic_message};
 
 /// The future handed to `run`; spawned tasks count from 1.
-const MAIN: u64 = 0;
+const MAIN_TASK: u64 = 0;
 
 /// When an event happens: its time, a seeded number that orders events of one microsecond, and a
 /// unique one.
@@ -30,18 +30,18 @@ struct State {
     rng: Rng,
     /// Tasks that are not being polled right now.
     tasks: BTreeMap<u64, Task>,
-    flags: BTreeMap<u64, Arc<TaskWaker>>,
+    wakers: BTreeMap<u64, Arc<TaskWaker>>,
     ready: Vec<u64>,
     events: BTreeMap<EventKey, Box<dyn FnOnce()>>,
     next_id: u64,
-    life: u64,
+    crash_count: u64,
     panics: Vec<TaskPanic>,
 }
 
 /// The executor; shared by the clock, the spawner and the disk of one simulation.
 pub(super) struct Executor {
     state: RefCell<State>,
-    woken: Woken,
+    woken: WokenTasks,
     running: Cell<bool>,
     halted: Cell<bool>,
     steps: Cell<u64>,
@@ -49,13 +49,13 @@ pub(super) struct Executor {
 }
 
 /// Why a run ended before its future did.
-pub(super) enum Stopped {
+pub(super) enum StopReason {
     /// Somebody asked for it.
     Halted,
     /// Nothing can ever run again.
     Deadlock,
     /// More polls than allowed.
-    Endless,
+    PollLimit,
 }
 
 impl Executor {
@@ -65,11 +65,11 @@ impl Executor {
                 now_us: 0,
                 rng,
                 tasks: BTreeMap::new(),
-                flags: BTreeMap::new(),
+                wakers: BTreeMap::new(),
                 ready: Vec::new(),
                 events: BTreeMap::new(),
-                next_id: MAIN + 1,
-                life: 0,
+                next_id: MAIN_TASK + 1,
+                crash_count: 0,
                 panics: Vec::new(),
             }),
             woken: Arc::default(),
@@ -104,7 +104,7 @@ impl Executor {
     }
 
     /// Calls `event` after `delay_us`, between two polls. The key cancels it.
-    pub(super) fn after(&self, delay_us: u64, event: Box<dyn FnOnce()>) -> EventKey {
+    pub(super) fn schedule_after(&self, delay_us: u64, event: Box<dyn FnOnce()>) -> EventKey {
         let mut state = self.state.borrow_mut();
         let id = state.next_id;
         state.next_id += 1;
@@ -123,29 +123,39 @@ impl Executor {
     pub(super) fn spawn(
         &self,
         future: Pin<Box<dyn Future<Output = ()>>>,
-        harness: bool,
+        is_harness: bool,
         spawned_at: &'static Location<'static>,
     ) {
         let mut state = self.state.borrow_mut();
         let id = state.next_id;
         state.next_id += 1;
-        let flag = TaskWaker::queued(id, &self.woken);
-        let waker = Waker::from(Arc::clone(&flag));
-        let life = state.life;
-        state.flags.insert(id, flag);
-        state.tasks.insert(id, Task { future, waker, harness, life, spawned_at, polls: 0 });
+        let task_waker = TaskWaker::queued(id, &self.woken);
+        let waker = Waker::from(Arc::clone(&task_waker));
+        let crash_count = state.crash_count;
+        state.wakers.insert(id, task_waker);
+        state.tasks.insert(
+            id,
+            Task {
+                future,
+                waker,
+                is_harness,
+                crash_count_at_spawn: crash_count,
+                spawned_at,
+                polls: 0,
+            },
+        );
         state.ready.push(id);
     }
 
     /// Drops every task of the program under test, as the death of a process does. A task that
     /// calls this is dropped when its poll returns.
-    pub(super) fn end_life(&self) {
+    pub(super) fn kill_program_tasks(&self) {
         let dead: Vec<Task> = {
             let mut state = self.state.borrow_mut();
-            state.life += 1;
+            state.crash_count += 1;
             let ids: Vec<u64> =
-                state.tasks.iter().filter(|(_, t)| !t.harness).map(|(id, _)| *id).collect();
-            state.flags.retain(|id, _| !ids.contains(id));
+                state.tasks.iter().filter(|(_, t)| !t.is_harness).map(|(id, _)| *id).collect();
+            state.wakers.retain(|id, _| !ids.contains(id));
             ids.iter().filter_map(|id| state.tasks.remove(id)).collect()
         };
         drop(dead);
@@ -161,29 +171,29 @@ impl Executor {
     }
 
     /// Polls `future` to its end, with every spawned task beside it.
-    pub(super) fn run<T>(&self, future: impl Future<Output = T>) -> Result<T, Stopped> {
+    pub(super) fn run<T>(&self, future: impl Future<Output = T>) -> Result<T, StopReason> {
         assert!(!self.running.replace(true), "this simulation is running already: await instead");
-        let _running = Running(&self.running);
+        let _running = RunningGuard(&self.running);
         self.halted.set(false);
         let mut future = pin!(future);
-        let flag = TaskWaker::queued(MAIN, &self.woken);
-        let waker = Waker::from(Arc::clone(&flag));
+        let task_waker = TaskWaker::queued(MAIN_TASK, &self.woken);
+        let waker = Waker::from(Arc::clone(&task_waker));
         {
             let mut state = self.state.borrow_mut();
-            state.flags.insert(MAIN, flag);
-            state.ready.retain(|id| *id != MAIN);
-            state.ready.push(MAIN);
+            state.wakers.insert(MAIN_TASK, task_waker);
+            state.ready.retain(|id| *id != MAIN_TASK);
+            state.ready.push(MAIN_TASK);
         }
         loop {
             if self.halted.replace(false) {
-                return Err(Stopped::Halted);
+                return Err(StopReason::Halted);
             }
-            let Some(id) = self.next_ready() else { return Err(Stopped::Deadlock) };
+            let Some(id) = self.next_ready() else { return Err(StopReason::Deadlock) };
             if self.steps.get() >= self.steps_max.get() {
-                return Err(Stopped::Endless);
+                return Err(StopReason::PollLimit);
             }
             self.steps.set(self.steps.get() + 1);
-            if id == MAIN {
+            if id == MAIN_TASK {
                 let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
                 self.state.borrow_mut().now_us += 1;
                 if let Poll::Ready(value) = polled {
@@ -200,16 +210,16 @@ impl Executor {
     /// ever will.
     fn next_ready(&self) -> Option<u64> {
         loop {
-            self.fire_due();
+            self.fire_due_events();
             let mut state = self.state.borrow_mut();
             let state = &mut *state;
             state.ready.append(&mut self.woken.lock().unwrap_or_else(PoisonError::into_inner));
             if !state.ready.is_empty() {
                 let at = state.rng.index(state.ready.len());
                 let id = state.ready.swap_remove(at);
-                let Some(flag) = state.flags.get(&id) else { continue };
+                let Some(task_waker) = state.wakers.get(&id) else { continue };
                 // Cleared before the poll: a wake during it must count.
-                flag.rearm();
+                task_waker.rearm();
                 return Some(id);
             }
             let ((time, ..), _) = state.events.first_key_value()?;
@@ -217,7 +227,7 @@ impl Executor {
         }
     }
 
-    fn fire_due(&self) {
+    fn fire_due_events(&self) {
         loop {
             let event = {
                 let mut state = self.state.borrow_mut();
@@ -241,14 +251,14 @@ impl Executor {
         let (done, panicked) = match polled {
             Ok(Poll::Pending) => (false, None),
             Ok(Poll::Ready(())) => (true, None),
-            Err(payload) => (true, Some(text(payload.as_ref()))),
+            Err(payload) => (true, Some(panic_message(payload.as_ref()))),
         };
         let mut state = self.state.borrow_mut();
         if let Some(message) = panicked {
             state.panics.push(TaskPanic { spawned_at: task.spawned_at, message });
         }
-        if done || (task.life != state.life && !task.harness) {
-            state.flags.remove(&id);
+        if done || (task.crash_count_at_spawn != state.crash_count && !task.is_harness) {
+            state.wakers.remove(&id);
             drop(state);
             // Destructors may spawn, close files or panic: outside the borrow, and caught.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(task)));
@@ -279,9 +289,9 @@ impl Executor {
 }
 
 /// Clears the flag on every way out, a panic of the main future included.
-struct Running<'a>(&'a Cell<bool>);
+struct RunningGuard<'a>(&'a Cell<bool>);
 
-impl Drop for Running<'_> {
+impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         self.0.set(false);
     }

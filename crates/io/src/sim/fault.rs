@@ -42,7 +42,7 @@ pub mod errno {
 
 /// What a fault does to the operations it meets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Effect {
+pub(super) enum FaultEffect {
     Fail(i32),
     Delay(Duration),
     Stall,
@@ -67,7 +67,7 @@ pub(super) enum Effect {
 /// Without narrowing a fault meets the next operation of any kind on any path, once.
 #[derive(Debug, Clone)]
 pub struct Fault {
-    effect: Effect,
+    effect: FaultEffect,
     op: Option<IoOp>,
     path: Option<String>,
     bytes: Option<Range<u64>>,
@@ -76,7 +76,7 @@ pub struct Fault {
 }
 
 impl Fault {
-    fn new(effect: Effect) -> Self {
+    fn new(effect: FaultEffect) -> Self {
         Fault { effect, op: None, path: None, bytes: None, skip: 0, times: 1 }
     }
 
@@ -84,46 +84,46 @@ impl Fault {
     /// sectors behind; a failed sync leaves what it should have covered in doubt for good (see
     /// the [module](super) text); everything else that fails changes nothing.
     pub fn fail(errno: i32) -> Self {
-        Fault::new(Effect::Fail(errno))
+        Fault::new(FaultEffect::Fail(errno))
     }
 
     /// The operation takes this much longer.
     pub fn delay(by: Duration) -> Self {
-        Fault::new(Effect::Delay(by))
+        Fault::new(FaultEffect::Delay(by))
     }
 
     /// The operation does not return until the fault is lifted.
     pub fn stall() -> Self {
-        Fault::new(Effect::Stall)
+        Fault::new(FaultEffect::Stall)
     }
 
     /// The run ends when the operation begins, with the operation in flight
     /// ([`Sim::run_until_halt`](super::Sim::run_until_halt)): a crash at this very place.
     pub fn halt() -> Self {
-        Fault::new(Effect::Halt)
+        Fault::new(FaultEffect::Halt)
     }
 
     /// The operation ends as it would, and the task that awaits its answer panics there, as at an
     /// assertion of its own.
     pub fn panic() -> Self {
-        Fault::new(Effect::Panic)
+        Fault::new(FaultEffect::Panic)
     }
 
     /// A write answers Ok and changes nothing. Meets only writes.
     pub fn lose_write() -> Self {
-        Fault::new(Effect::LoseWrite).of(IoOp::Write)
+        Fault::new(FaultEffect::LoseWrite).of(IoOp::Write)
     }
 
     /// A write answers Ok and lands this many blocks away, in the same file (not below its start), as far
     /// as there is space: where there is none it is lost.
     /// Meets only writes.
     pub fn misdirect_write(by_blocks: i64) -> Self {
-        Fault::new(Effect::MisdirectWrite(by_blocks)).of(IoOp::Write)
+        Fault::new(FaultEffect::MisdirectWrite(by_blocks)).of(IoOp::Write)
     }
 
     /// A read answers with one seeded bit turned over; the file is as it was. Meets only reads.
     pub fn flip_read() -> Self {
-        Fault::new(Effect::FlipRead).of(IoOp::Read)
+        Fault::new(FaultEffect::FlipRead).of(IoOp::Read)
     }
 
     /// Only operations of this kind.
@@ -167,14 +167,14 @@ impl Fault {
         self.times(u64::MAX)
     }
 
-    fn fits(&self, asked: &Request<'_>) -> bool {
-        let (op, path, other) = (asked.op, asked.path, asked.to);
+    fn matches(&self, request: &Request<'_>) -> bool {
+        let (op, path, other) = (request.op, request.path, request.to);
         let contains = |part: &str| {
             [Some(path), other].into_iter().flatten().any(|p| p.to_string_lossy().contains(part))
         };
         let touches = |bytes: &Range<u64>| {
-            let at = asked.at.unwrap_or(u64::MAX);
-            at < bytes.end && bytes.start < at.saturating_add(asked.len as u64)
+            let at = request.at.unwrap_or(u64::MAX);
+            at < bytes.end && bytes.start < at.saturating_add(request.len as u64)
         };
         self.op.is_none_or(|wanted| wanted == op)
             && self.path.as_deref().is_none_or(contains)
@@ -186,7 +186,7 @@ impl Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FaultId(u64);
 
-struct InForce {
+struct InjectedFault {
     id: FaultId,
     fault: Fault,
     lifted: bool,
@@ -196,25 +196,25 @@ struct InForce {
 /// The faults in force. More than one may meet an operation.
 #[derive(Default)]
 pub(super) struct Faults {
-    list: Vec<InForce>,
+    list: Vec<InjectedFault>,
 }
 
 impl Faults {
     pub(super) fn inject(&mut self, fault: Fault) -> FaultId {
         let id = FaultId(self.list.len() as u64);
-        self.list.push(InForce { id, fault, lifted: false, hits: 0 });
+        self.list.push(InjectedFault { id, fault, lifted: false, hits: 0 });
         id
     }
 
     pub(super) fn lift(&mut self, id: FaultId) {
-        for in_force in self.list.iter_mut().filter(|f| f.id == id) {
-            in_force.lifted = true;
+        for injected in self.list.iter_mut().filter(|f| f.id == id) {
+            injected.lifted = true;
         }
     }
 
     pub(super) fn lift_all(&mut self) {
-        for in_force in &mut self.list {
-            in_force.lifted = true;
+        for injected in &mut self.list {
+            injected.lifted = true;
         }
     }
 
@@ -224,19 +224,19 @@ impl Faults {
     }
 
     /// What goes wrong with this operation; counts down.
-    pub(super) fn meet(&mut self, asked: &Request<'_>) -> Vec<(FaultId, Effect)> {
-        let mut met = Vec::new();
-        for in_force in self.list.iter_mut().filter(|f| !f.lifted) {
-            if !in_force.fault.fits(asked) {
+    pub(super) fn trigger(&mut self, request: &Request<'_>) -> Vec<(FaultId, FaultEffect)> {
+        let mut triggered = Vec::new();
+        for injected in self.list.iter_mut().filter(|f| !f.lifted) {
+            if !injected.fault.matches(request) {
                 continue;
             }
-            if in_force.fault.skip > 0 {
-                in_force.fault.skip -= 1;
-            } else if in_force.hits < in_force.fault.times {
-                in_force.hits += 1;
-                met.push((in_force.id, in_force.fault.effect.clone()));
+            if injected.fault.skip > 0 {
+                injected.fault.skip -= 1;
+            } else if injected.hits < injected.fault.times {
+                injected.hits += 1;
+                triggered.push((injected.id, injected.fault.effect.clone()));
             }
         }
-        met
+        triggered
     }
 }

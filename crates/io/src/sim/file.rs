@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
 
-use super::content::InFlight;
+use super::content::InFlightWrite;
 use super::disk::SimDisk;
 use super::fault::errno;
 use super::names::Ino;
-use super::state::{Ending, Verdict};
-use super::submit::{Request, whole};
+use super::state::{Completion, Outcome};
+use super::submit::{Request, atomic};
 use crate::aligned::AlignedBytes;
 use crate::{BLOCK, Buf, File, IoError, IoOp};
 
@@ -41,8 +41,8 @@ impl SimFile {
         self.disk.inner.state.borrow().handles.get(&self.handle).map(|h| h.ino)
     }
 
-    fn stale(&self, op: IoOp) -> IoError {
-        IoError::new(op, &self.path, super::state::stale())
+    fn stale_error(&self, op: IoOp) -> IoError {
+        IoError::new(op, &self.path, super::state::stale_handle_error())
     }
 
     fn check_aligned(&self, what: &str, at: u64, len: usize) {
@@ -66,7 +66,8 @@ impl SimFile {
 
     fn check_no_overlap(&self, ino: Ino, at: u64, len: usize) {
         let state = self.disk.inner.state.borrow();
-        let other = state.tree.content(ino).overlapping(at, len).map(|w| (w.at, w.bytes.len()));
+        let other =
+            state.tree.content(ino).overlapping_write(at, len).map(|w| (w.at, w.bytes.len()));
         drop(state);
         if let Some((other_at, other_len)) = other {
             self.violation(&format!(
@@ -89,76 +90,78 @@ impl File for SimFile {
         if len == 0 {
             self.violation("read of 0 bytes");
         }
-        let Some(ino) = self.ino() else { return Err(self.stale(IoOp::Read).at(at)) };
-        let reads = self.disk.inner.reads.clone();
-        let effect = whole(move |state, ending: Ending| {
+        let Some(ino) = self.ino() else { return Err(self.stale_error(IoOp::Read).at(at)) };
+        let reads = self.disk.inner.read_buffers.clone();
+        let effect = atomic(move |state, completion: Completion| {
             let mut buf = reads.alloc(len).expect("reads have no limit");
             let mut rng = state.rng.fork();
             let count = state.tree.content(ino).read(at, len, &mut rng, buf.as_mut());
-            if ending.verdict == Verdict::FlipRead && count != 0 {
+            if completion.outcome == Outcome::FlipRead && count != 0 {
                 buf.as_mut()[rng.index(count)] ^= 1 << rng.below(8);
             }
             let mut bytes = buf.freeze(len);
             bytes.truncate(count);
             Ok(bytes)
         });
-        let answer = self.disk.submit(&self.request(IoOp::Read, Some(at), len), effect);
-        answer.await.map_err(|e| IoError::new(IoOp::Read, &self.path, e).at(at))
+        let pending = self.disk.submit(&self.request(IoOp::Read, Some(at), len), effect);
+        pending.await.map_err(|e| IoError::new(IoOp::Read, &self.path, e).at(at))
     }
 
     async fn write_at(&self, bytes: AlignedBytes, at: u64) -> Result<(), IoError> {
         let len = bytes.as_ref().len();
         self.check_aligned("write", at, len);
         self.check_writable("write");
-        let Some(ino) = self.ino() else { return Err(self.stale(IoOp::Write).at(at)) };
+        let Some(ino) = self.ino() else { return Err(self.stale_error(IoOp::Write).at(at)) };
         self.check_no_overlap(ino, at, len);
         let dsync = self.disk.inner.state.borrow().handles[&self.handle].dsync;
-        let answer = self.disk.submit_with(
+        let pending = self.disk.submit_with(
             &self.request(IoOp::Write, Some(at), len),
             |state, op| {
                 if len != 0 {
                     let bytes = Rc::from(bytes.as_ref());
-                    state.tree.content_mut(ino).in_flight.push(InFlight { op, at, bytes });
+                    state.tree.content_mut(ino).in_flight.push(InFlightWrite { op, at, bytes });
                 }
             },
             {
                 // Held until the write has ended: the device reads from this memory.
                 let held = bytes.clone();
                 let path = Rc::clone(&self.path);
-                move |state, ending| {
-                    state.note_harm(&path, at, len, ending.verdict);
-                    let ended = state.end_write(ino, dsync, ending);
+                move |state, completion| {
+                    state.record_damage(&path, at, len, completion.outcome);
+                    let ended = state.complete_write(ino, dsync, completion);
                     drop(held);
                     ended
                 }
             },
         );
-        answer.await.map_err(|e| IoError::new(IoOp::Write, &self.path, e).at(at))
+        pending.await.map_err(|e| IoError::new(IoOp::Write, &self.path, e).at(at))
     }
 
     async fn sync(&self) -> Result<(), IoError> {
-        let Some(ino) = self.ino() else { return Err(self.stale(IoOp::Sync)) };
+        let Some(ino) = self.ino() else { return Err(self.stale_error(IoOp::Sync)) };
         let request = self.request(IoOp::Sync, None, 0);
-        let answer = self.disk.submit(&request, move |state, ending| state.end_sync(ino, ending));
-        answer.await.map_err(|e| IoError::new(IoOp::Sync, &self.path, e))
+        let pending = self
+            .disk
+            .submit(&request, move |state, completion| state.complete_sync(ino, completion));
+        pending.await.map_err(|e| IoError::new(IoOp::Sync, &self.path, e))
     }
 
     async fn allocate(&self, len: u64) -> Result<(), IoError> {
         self.check_writable("allocate");
-        let Some(ino) = self.ino() else { return Err(self.stale(IoOp::Allocate)) };
-        let effect = whole(move |state, _| {
-            let needs = state.tree.content(ino).allocation_needs(len);
+        let Some(ino) = self.ino() else { return Err(self.stale_error(IoOp::Allocate)) };
+        let effect = atomic(move |state, _| {
+            let needs = state.tree.content(ino).space_needed_for(len);
             let used = state.used.saturating_add(needs);
             if used > state.limits.capacity {
                 return Err(std::io::Error::from_raw_os_error(errno::ENOSPC));
             }
             state.used = used;
-            let now = state.tick();
+            let now = state.next_seq();
             state.tree.content_mut(ino).allocate(len, now);
             Ok(())
         });
-        let answer = self.disk.submit(&self.request(IoOp::Allocate, Some(len), 0), effect);
-        answer.await.map_err(|e| IoError::new(IoOp::Allocate, &self.path, e).at(len))
+        let pending = self.disk.submit(&self.request(IoOp::Allocate, Some(len), 0), effect);
+        pending.await.map_err(|e| IoError::new(IoOp::Allocate, &self.path, e).at(len))
     }
 
     /// As on ext4, a call that runs out of space keeps the blocks that it got, and the file grows by them.
@@ -168,10 +171,10 @@ impl File for SimFile {
             let mut state = self.disk.inner.state.borrow_mut();
             let free = state.limits.capacity.saturating_sub(state.used);
             let reached = reserved.saturating_add(crate::align_down(free));
-            let needs = state.tree.content(ino).allocation_needs(reached.min(len));
+            let needs = state.tree.content(ino).space_needed_for(reached.min(len));
             if reserved < reached && reached < len && needs <= free {
                 state.used += needs;
-                let now = state.tick();
+                let now = state.next_seq();
                 state.tree.content_mut(ino).allocate(reached, now);
             }
         }
@@ -180,39 +183,39 @@ impl File for SimFile {
 
     async fn set_len(&self, len: u64) -> Result<(), IoError> {
         self.check_writable("set length");
-        let Some(ino) = self.ino() else { return Err(self.stale(IoOp::SetLen)) };
-        let cut_off = {
+        let Some(ino) = self.ino() else { return Err(self.stale_error(IoOp::SetLen)) };
+        let conflicting_write = {
             let state = self.disk.inner.state.borrow();
             let content = state.tree.content(ino);
-            let cuts = len < content.len();
-            cuts.then(|| content.reaching_beyond(len).map(|w| w.at)).flatten()
+            let shrinks = len < content.len();
+            shrinks.then(|| content.write_extending_beyond(len).map(|w| w.at)).flatten()
         };
-        if let Some(at) = cut_off {
+        if let Some(at) = conflicting_write {
             self.violation(&format!(
                 "cut to {len} bytes while a write at {at} that reaches beyond is in flight"
             ));
         }
-        let effect = whole(move |state, _| {
-            let now = state.tick();
+        let effect = atomic(move |state, _| {
+            let now = state.next_seq();
             let content = state.tree.content_mut(ino);
-            let before = content.space();
+            let before = content.allocated_bytes();
             content.set_len(len, now);
-            state.used = state.used + content.space() - before;
+            state.used = state.used + content.allocated_bytes() - before;
             Ok(())
         });
-        let answer = self.disk.submit(&self.request(IoOp::SetLen, Some(len), 0), effect);
-        answer.await.map_err(|e| IoError::new(IoOp::SetLen, &self.path, e).at(len))
+        let pending = self.disk.submit(&self.request(IoOp::SetLen, Some(len), 0), effect);
+        pending.await.map_err(|e| IoError::new(IoOp::SetLen, &self.path, e).at(len))
     }
 
     async fn len(&self) -> Result<u64, IoError> {
-        let Some(ino) = self.ino() else { return Err(self.stale(IoOp::SetLen)) };
-        let effect = whole(move |state, _| Ok(state.tree.content(ino).len()));
-        let answer = self.disk.submit(&self.request(IoOp::SetLen, None, 0), effect);
-        answer.await.map_err(|e| IoError::new(IoOp::SetLen, &self.path, e))
+        let Some(ino) = self.ino() else { return Err(self.stale_error(IoOp::SetLen)) };
+        let effect = atomic(move |state, _| Ok(state.tree.content(ino).len()));
+        let pending = self.disk.submit(&self.request(IoOp::SetLen, None, 0), effect);
+        pending.await.map_err(|e| IoError::new(IoOp::SetLen, &self.path, e))
     }
 
     async fn is_linked(&self) -> Result<bool, IoError> {
-        let Some(ino) = self.ino() else { return Err(self.stale(IoOp::SetLen)) };
+        let Some(ino) = self.ino() else { return Err(self.stale_error(IoOp::SetLen)) };
         Ok(self.disk.inner.state.borrow().hard_links.contains(&ino))
     }
 
@@ -221,7 +224,7 @@ impl File for SimFile {
             let mut state = self.disk.inner.state.borrow_mut();
             let Some(handle) = state.handles.get_mut(&self.handle) else {
                 drop(state);
-                return Err(self.stale(IoOp::Close));
+                return Err(self.stale_error(IoOp::Close));
             };
             handle.closed = true;
             handle.in_flight
@@ -232,9 +235,9 @@ impl File for SimFile {
                 "closed with {in_flight} operations in flight: await every read and write first"
             ));
         }
-        let effect = whole(move |_, _| Ok(()));
-        let answer = self.disk.submit(&self.request(IoOp::Close, None, 0), effect);
-        answer.await.map_err(|e| IoError::new(IoOp::Close, &self.path, e))
+        let effect = atomic(move |_, _| Ok(()));
+        let pending = self.disk.submit(&self.request(IoOp::Close, None, 0), effect);
+        pending.await.map_err(|e| IoError::new(IoOp::Close, &self.path, e))
     }
 }
 

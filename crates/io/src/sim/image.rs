@@ -47,8 +47,8 @@ impl SimDisk {
     pub fn image_of_power_cut(&self, seed: u64) -> Image {
         let mut rng = Rng::new(seed);
         let mut tree = self.inner.state.borrow().tree.clone();
-        tree.land_in_flight();
-        tree.cut(&mut rng);
+        tree.apply_in_flight_writes();
+        tree.power_cut(&mut rng);
         Image { tree }
     }
 }
@@ -60,7 +60,7 @@ impl Sim {
         {
             let mut state = sim.disk().inner.state.borrow_mut();
             state.tree = image.tree.clone();
-            state.recount();
+            state.recompute_used_space();
         }
         sim
     }

@@ -62,7 +62,6 @@
 mod clock;
 mod content;
 mod control;
-mod cut;
 mod damage;
 mod disk;
 mod effects;
@@ -71,6 +70,7 @@ mod fault;
 mod file;
 mod image;
 mod names;
+mod power_cut;
 mod rng;
 mod state;
 mod store;
@@ -96,7 +96,7 @@ pub use task::TaskPanic;
 pub use trace::Event;
 
 use crate::Platform;
-use executor::{Executor, Stopped};
+use executor::{Executor, StopReason};
 
 /// Polls after which a run counts as endless, unless told otherwise.
 const STEPS_MAX: u64 = 50_000_000;
@@ -169,13 +169,13 @@ impl Sim {
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         match self.executor.run(future) {
             Ok(value) => {
-                self.check();
+                self.assert_no_failures();
                 value
             }
-            Err(Stopped::Halted) => {
+            Err(StopReason::Halted) => {
                 panic!("seed {}: the simulation halted; use run_until_halt", self.seed)
             }
-            Err(stopped) => self.stuck(&stopped),
+            Err(stopped) => self.panic_with_diagnostics(&stopped),
         }
     }
 
@@ -191,14 +191,14 @@ impl Sim {
         self.executor.set_steps_max(self.executor.steps().saturating_add(STEPS_MAX));
         match ended {
             Ok(value) => {
-                self.check();
+                self.assert_no_failures();
                 Some(value)
             }
-            Err(Stopped::Halted | Stopped::Endless) => {
-                self.check();
+            Err(StopReason::Halted | StopReason::PollLimit) => {
+                self.assert_no_failures();
                 None
             }
-            Err(stopped @ Stopped::Deadlock) => self.stuck(&stopped),
+            Err(stopped @ StopReason::Deadlock) => self.panic_with_diagnostics(&stopped),
         }
     }
 
@@ -212,27 +212,29 @@ impl Sim {
         self.executor.take_panics()
     }
 
-    fn stuck(&self, stopped: &Stopped) -> ! {
+    fn panic_with_diagnostics(&self, stopped: &StopReason) -> ! {
         let why = match stopped {
-            Stopped::Deadlock => "deadlock: nothing can run, and no timer or I/O will end",
-            Stopped::Endless | Stopped::Halted => "no end in sight: the poll limit was exceeded",
+            StopReason::Deadlock => "deadlock: nothing can run, and no timer or I/O will end",
+            StopReason::PollLimit | StopReason::Halted => {
+                "no end in sight: the poll limit was exceeded"
+            }
         };
         panic!(
             "seed {}: {why}\n{}{}{}",
             self.seed,
             self.executor.describe(),
             self.disk().describe(),
-            self.complaints().unwrap_or_default(),
+            self.take_failure_report().unwrap_or_default(),
         );
     }
 
-    fn check(&self) {
-        if let Some(complaints) = self.complaints() {
-            panic!("seed {}:\n{complaints}", self.seed);
+    fn assert_no_failures(&self) {
+        if let Some(report) = self.take_failure_report() {
+            panic!("seed {}:\n{report}", self.seed);
         }
     }
 
-    fn complaints(&self) -> Option<String> {
+    fn take_failure_report(&self) -> Option<String> {
         let mut lines = String::new();
         for broken in self.disk().take_violations() {
             lines += &format!("  the caller broke the contract of the disk: {broken}\n");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 
-use super::versions::Order;
+use super::versions::SeqNo;
 
 /// A file, directory or symbolic link, whatever its names are.
 pub(super) type Ino = u64;
@@ -13,19 +13,19 @@ pub(super) type Entries = BTreeMap<OsString, Ino>;
 
 /// One entry made to lead somewhere, or nowhere.
 #[derive(Clone)]
-pub(super) struct Effect {
+pub(super) struct EntryUpdate {
     pub(super) dir: Ino,
     name: OsString,
     target: Option<Ino>,
     synced: bool,
 }
 
-impl Effect {
+impl EntryUpdate {
     pub(super) fn new(dir: Ino, name: &OsStr, target: Option<Ino>) -> Self {
-        Effect { dir, name: name.to_owned(), target, synced: false }
+        EntryUpdate { dir, name: name.to_owned(), target, synced: false }
     }
 
-    pub(super) fn names(&self, dir: Ino, name: &OsStr) -> bool {
+    pub(super) fn is_for_entry(&self, dir: Ino, name: &OsStr) -> bool {
         self.dir == dir && self.name == name
     }
 
@@ -40,10 +40,10 @@ impl Effect {
 /// A creation or removal (one effect) or a rename (two): kept whole or not at all.
 #[derive(Clone)]
 struct NameChange {
-    effects: Vec<Effect>,
-    landed: Order,
+    updates: Vec<EntryUpdate>,
+    applied_at: SeqNo,
     /// A sync of its directory failed: no later one makes it durable.
-    doubtful: bool,
+    sync_failed: bool,
 }
 
 /// The changes that wait, oldest first.
@@ -53,42 +53,45 @@ pub(super) struct NameChanges {
 }
 
 impl NameChanges {
-    pub(super) fn push(&mut self, effects: Vec<Effect>, landed: Order) {
-        self.list.push(NameChange { effects, landed, doubtful: false });
+    pub(super) fn push(&mut self, updates: Vec<EntryUpdate>, applied_at: SeqNo) {
+        self.list.push(NameChange { updates, applied_at, sync_failed: false });
     }
 
     /// The nodes that a waiting change leads to.
     pub(super) fn targets(&self) -> impl Iterator<Item = Ino> {
-        self.list.iter().flat_map(|c| &c.effects).filter_map(|e| e.target)
+        self.list.iter().flat_map(|c| &c.updates).filter_map(|e| e.target)
     }
 
     /// A sync of `dir` that began at `begun` succeeded: what is durable with it, in order.
-    pub(super) fn synced_before(&mut self, dir: Ino, begun: Order) -> Vec<Effect> {
-        for change in self.list.iter_mut().filter(|c| c.landed < begun && !c.doubtful) {
-            for effect in change.effects.iter_mut().filter(|e| e.dir == dir) {
-                effect.synced = true;
+    pub(super) fn take_synced(&mut self, dir: Ino, begun: SeqNo) -> Vec<EntryUpdate> {
+        for change in self.list.iter_mut().filter(|c| c.applied_at < begun && !c.sync_failed) {
+            for update in change.updates.iter_mut().filter(|e| e.dir == dir) {
+                update.synced = true;
             }
         }
-        self.keep(|effects| effects.iter().all(|e| e.synced))
+        self.take_selected(|updates| updates.iter().all(|e| e.synced))
     }
 
     /// A sync of `dir` that began at `begun` failed.
-    pub(super) fn doubt_before(&mut self, dir: Ino, begun: Order) {
-        for change in self.list.iter_mut().filter(|c| c.landed < begun) {
-            change.doubtful |= change.effects.iter().any(|e| e.dir == dir);
+    pub(super) fn mark_sync_failed(&mut self, dir: Ino, begun: SeqNo) {
+        for change in self.list.iter_mut().filter(|c| c.applied_at < begun) {
+            change.sync_failed |= change.updates.iter().any(|e| e.dir == dir);
         }
     }
 
     /// Takes out the changes that `kept` names, and before each of them the older changes of the
     /// same names: the order of one name is never turned round. Answers their effects in order.
-    pub(super) fn keep(&mut self, mut kept: impl FnMut(&[Effect]) -> bool) -> Vec<Effect> {
+    pub(super) fn take_selected(
+        &mut self,
+        mut kept: impl FnMut(&[EntryUpdate]) -> bool,
+    ) -> Vec<EntryUpdate> {
         let mut names: BTreeSet<(Ino, OsString)> = BTreeSet::new();
         let mut rest = Vec::new();
         let mut done = Vec::new();
         for change in std::mem::take(&mut self.list).into_iter().rev() {
-            let drawn = kept(&change.effects);
-            if drawn || change.effects.iter().any(|e| names.contains(&(e.dir, e.name.clone()))) {
-                names.extend(change.effects.iter().map(|e| (e.dir, e.name.clone())));
+            let drawn = kept(&change.updates);
+            if drawn || change.updates.iter().any(|e| names.contains(&(e.dir, e.name.clone()))) {
+                names.extend(change.updates.iter().map(|e| (e.dir, e.name.clone())));
                 done.push(change);
             } else {
                 rest.push(change);
@@ -96,6 +99,6 @@ impl NameChanges {
         }
         rest.reverse();
         self.list = rest;
-        done.into_iter().rev().flat_map(|change| change.effects).collect()
+        done.into_iter().rev().flat_map(|change| change.updates).collect()
     }
 }

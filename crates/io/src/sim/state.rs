@@ -8,52 +8,53 @@ use super::Rng;
 use super::executor::EventKey;
 use super::fault::{FaultId, Faults, errno};
 use super::names::Ino;
-use super::trace::{EventAt, Trace};
+use super::trace::{EventIndex, Trace};
 use super::tree::{Node, Tree};
-use super::versions::Order;
+use super::versions::SeqNo;
 use crate::{BLOCK, IoOp};
 
 /// How an operation in flight ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Run,
+pub(super) enum Outcome {
+    Normal,
     Fail(i32),
     LoseWrite,
     MisdirectWrite(i64),
     FlipRead,
     /// The power went, or the process: nobody hears the answer. `landed` says whether an operation
     /// that has no parts happened.
-    Ended {
-        power: bool,
-        landed: bool,
+    Crashed {
+        is_power_cut: bool,
+        applied: bool,
     },
 }
 
 /// What an operation knows about itself when it ends.
 #[derive(Clone, Copy)]
-pub(super) struct Ending {
+pub(super) struct Completion {
     pub(super) id: u64,
     /// When it was submitted.
-    pub(super) begun: Order,
-    pub(super) verdict: Verdict,
+    pub(super) submitted_at: SeqNo,
+    pub(super) outcome: Outcome,
 }
 
 /// What to do when an operation ends: change the disk, keep the answer, say whom to wake and which
 /// error number was answered.
-pub(super) type Finish = Box<dyn FnOnce(&mut DiskState, Ending) -> (Option<Waker>, Option<i32>)>;
+pub(super) type CompletionCallback =
+    Box<dyn FnOnce(&mut DiskState, Completion) -> (Option<Waker>, Option<i32>)>;
 
 /// An operation in flight.
-pub(super) struct Op {
+pub(super) struct InFlightOp {
     pub(super) kind: IoOp,
-    pub(super) begun: Order,
-    pub(super) verdict: Verdict,
+    pub(super) submitted_at: SeqNo,
+    pub(super) outcome: Outcome,
     pub(super) handle: Option<u64>,
     pub(super) event: Option<EventKey>,
     /// Faults that keep it from returning.
     pub(super) stalled_by: Vec<FaultId>,
-    pub(super) traced: EventAt,
-    pub(super) finish: Finish,
-    pub(super) what: String,
+    pub(super) trace_index: EventIndex,
+    pub(super) finish: CompletionCallback,
+    pub(super) description: String,
 }
 
 /// An open file description.
@@ -90,7 +91,7 @@ pub(super) struct DiskState {
     pub(super) tree: Tree,
     pub(super) handles: BTreeMap<u64, Handle>,
     pub(super) locks: BTreeMap<Ino, u64>,
-    pub(super) ops: BTreeMap<u64, Op>,
+    pub(super) ops: BTreeMap<u64, InFlightOp>,
     /// Unlinked nodes that a handle or a power cut could still bring back.
     orphans: BTreeSet<Ino>,
     /// Files that count as having a second name.
@@ -102,8 +103,8 @@ pub(super) struct DiskState {
     /// Bytes taken, of the capacity.
     pub(super) used: u64,
     pub(super) violations: Vec<String>,
-    pub(super) harm: Vec<Harm>,
-    order: Order,
+    pub(super) damaged_ranges: Vec<Harm>,
+    last_seq: SeqNo,
     next_id: u64,
 }
 
@@ -127,16 +128,16 @@ impl DiskState {
             },
             used: 0,
             violations: Vec::new(),
-            harm: Vec::new(),
-            order: 0,
+            damaged_ranges: Vec::new(),
+            last_seq: 0,
             next_id: 1,
         }
     }
 
     /// The next place in the order of everything that begins or returns.
-    pub(super) fn tick(&mut self) -> Order {
-        self.order += 1;
-        self.order
+    pub(super) fn next_seq(&mut self) -> SeqNo {
+        self.last_seq += 1;
+        self.last_seq
     }
 
     pub(super) fn new_id(&mut self) -> u64 {
@@ -145,13 +146,13 @@ impl DiskState {
     }
 
     /// Keeps in mind what a write that lies leaves behind.
-    pub(super) fn note_harm(&mut self, path: &Path, at: u64, len: usize, verdict: Verdict) {
-        let mut harmed = |at| self.harm.push(Harm { path: path.to_path_buf(), at, len });
-        match verdict {
-            Verdict::LoseWrite => harmed(at),
-            Verdict::MisdirectWrite(by) => {
-                harmed(at);
-                harmed(at.saturating_add_signed(by.saturating_mul(BLOCK as i64)));
+    pub(super) fn record_damage(&mut self, path: &Path, at: u64, len: usize, outcome: Outcome) {
+        let mut record = |at| self.damaged_ranges.push(Harm { path: path.to_path_buf(), at, len });
+        match outcome {
+            Outcome::LoseWrite => record(at),
+            Outcome::MisdirectWrite(by) => {
+                record(at);
+                record(at.saturating_add_signed(by.saturating_mul(BLOCK as i64)));
             }
             _ => {}
         }
@@ -159,19 +160,20 @@ impl DiskState {
 
     /// How long the next operation takes: now and then much longer than the others, so that
     /// completions overtake each other.
-    pub(super) fn draw_delay_us(&mut self) -> u64 {
+    pub(super) fn random_delay_us(&mut self) -> u64 {
         let (least, most) = self.limits.delay_us;
         let delay = self.rng.between(least, most);
         if self.rng.chance(1, 16) { delay * 8 } else { delay }
     }
 
     /// Ends an operation: its effect, its trace, its handle.
-    pub(super) fn end(&mut self, id: u64, verdict: Option<Verdict>) -> Option<Waker> {
+    pub(super) fn complete(&mut self, id: u64, outcome: Option<Outcome>) -> Option<Waker> {
         let op = self.ops.remove(&id)?;
-        let verdict = verdict.unwrap_or(op.verdict);
-        let (waker, errno) = (op.finish)(self, Ending { id, begun: op.begun, verdict });
-        let ended = self.tick();
-        self.trace.end(op.kind, op.traced, ended, errno);
+        let outcome = outcome.unwrap_or(op.outcome);
+        let (waker, errno) =
+            (op.finish)(self, Completion { id, submitted_at: op.submitted_at, outcome });
+        let ended = self.next_seq();
+        self.trace.end(op.kind, op.trace_index, ended, errno);
         if let Some(handle) = op.handle {
             if let Some(handle) = self.handles.get_mut(&handle) {
                 handle.in_flight -= 1;
@@ -194,7 +196,7 @@ impl DiskState {
     }
 
     /// The name of `ino` was taken away: without a handle its space is free.
-    pub(super) fn unlinked(&mut self, ino: Ino) {
+    pub(super) fn on_unlinked(&mut self, ino: Ino) {
         self.orphans.insert(ino);
         self.free_if_unused(ino);
     }
@@ -204,12 +206,12 @@ impl DiskState {
             && !self.handles.values().any(|h| h.ino == ino)
             && let Some(Node::File(content)) = self.tree.node(ino)
         {
-            self.used = self.used.saturating_sub(content.space());
+            self.used = self.used.saturating_sub(content.allocated_bytes());
         }
     }
 
     /// Forgets unlinked files that nothing can bring back.
-    pub(super) fn collect(&mut self) {
+    pub(super) fn collect_orphans(&mut self) {
         if self.orphans.is_empty() {
             return;
         }
@@ -221,20 +223,20 @@ impl DiskState {
 
     /// Bytes taken by the files that have a name.
     pub(super) fn named_bytes(&self) -> u64 {
-        self.space_of(&self.tree.linked())
+        self.space_of(&self.tree.linked_inodes())
     }
 
     fn space_of(&self, nodes: &BTreeSet<Ino>) -> u64 {
         let space = |ino: &Ino| match self.tree.node(*ino) {
-            Some(Node::File(content)) => Some(content.space()),
+            Some(Node::File(content)) => Some(content.allocated_bytes()),
             _ => None,
         };
         nodes.iter().filter_map(space).sum()
     }
 
     /// Counts the bytes taken afresh: names may have come back or gone.
-    pub(super) fn recount(&mut self) {
-        let mut counted = self.tree.linked();
+    pub(super) fn recompute_used_space(&mut self) {
+        let mut counted = self.tree.linked_inodes();
         self.orphans.retain(|ino| !counted.contains(ino));
         counted.extend(self.handles.values().map(|h| h.ino));
         self.used = self.space_of(&counted);
@@ -242,7 +244,11 @@ impl DiskState {
 
     /// Ends everything in flight, every handle and every lock. With `power`, keeps what was synced
     /// and a part of the rest; without, everything that landed. A function of the state and `rng`.
-    pub(super) fn end_life(&mut self, power: bool, rng: &mut Rng) -> (Vec<Waker>, Vec<EventKey>) {
+    pub(super) fn crash(
+        &mut self,
+        is_power_cut: bool,
+        rng: &mut Rng,
+    ) -> (Vec<Waker>, Vec<EventKey>) {
         let mut wakers = Vec::new();
         let mut events = Vec::new();
         let mut in_flight: Vec<u64> = self.ops.keys().copied().collect();
@@ -251,16 +257,21 @@ impl DiskState {
             events.extend(self.ops.get(&id).and_then(|op| op.event));
             // What a write or a failed sync leaves is drawn from the cut's own seed.
             let own = std::mem::replace(&mut self.rng, rng.fork());
-            wakers.extend(self.end(id, Some(Verdict::Ended { power, landed: rng.chance(1, 2) })));
+            wakers.extend(
+                self.complete(
+                    id,
+                    Some(Outcome::Crashed { is_power_cut, applied: rng.chance(1, 2) }),
+                ),
+            );
             self.rng = own;
         }
         self.handles.clear();
         self.locks.clear();
-        if power {
-            self.tree.cut(rng);
+        if is_power_cut {
+            self.tree.power_cut(rng);
         }
-        self.collect();
-        self.recount();
+        self.collect_orphans();
+        self.recompute_used_space();
         (wakers, events)
     }
 
@@ -270,12 +281,12 @@ impl DiskState {
             .values()
             .map(|op| {
                 let why = if op.stalled_by.is_empty() { "" } else { ", stalled by a fault" };
-                format!("  in flight: {}{why}\n", op.what)
+                format!("  in flight: {}{why}\n", op.description)
             })
             .collect()
     }
 }
 
-pub(super) fn stale() -> std::io::Error {
+pub(super) fn stale_handle_error() -> std::io::Error {
     std::io::Error::from_raw_os_error(errno::ESTALE)
 }

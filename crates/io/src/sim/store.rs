@@ -55,7 +55,7 @@ pub enum StoreFault {
 }
 
 type Objects = BTreeMap<String, Bytes>;
-type Rule = Box<dyn FnMut(StoreOp, &str) -> Option<StoreFault>>;
+type FaultRule = Box<dyn FnMut(StoreOp, &str) -> Option<StoreFault>>;
 type Watcher = Box<dyn FnMut(&Objects)>;
 
 /// The store. Clones share its objects.
@@ -66,7 +66,7 @@ struct Inner {
     platform: SimPlatform,
     rng: RefCell<Rng>,
     objects: RefCell<Objects>,
-    rule: RefCell<Rule>,
+    rule: RefCell<FaultRule>,
     watcher: RefCell<Watcher>,
 }
 
@@ -99,8 +99,8 @@ impl SimStore {
     }
 
     /// Reads or changes the objects without a request.
-    pub fn with<T>(&self, look: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T) -> T {
-        look(&mut self.0.objects.borrow_mut())
+    pub fn with<T>(&self, access: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T) -> T {
+        access(&mut self.0.objects.borrow_mut())
     }
 
     fn request<T: 'static>(
@@ -112,7 +112,7 @@ impl SimStore {
     ) -> Request<T> {
         let (inner, key) = (Rc::clone(&self.0), key.to_owned());
         let fault = (inner.rule.borrow_mut())(op, &key);
-        let [there, back] =
+        let [request_latency, reply_latency] =
             [(); 2].map(|()| Duration::from_micros(inner.rng.borrow_mut().between(50, 5_000)));
         let slot = Rc::new((Cell::new(None), Cell::new(None::<Waker>)));
         let filled = Rc::clone(&slot);
@@ -123,7 +123,7 @@ impl SimStore {
                 filled.0.set(Some(result.map_err(failed)));
                 filled.1.take().into_iter().for_each(Waker::wake);
             };
-            clock.sleep(there).await;
+            clock.sleep(request_latency).await;
             match fault {
                 Some(StoreFault::Fail(after)) => {
                     clock.sleep(after).await;
@@ -140,7 +140,7 @@ impl SimStore {
             if matches!(op, StoreOp::Put | StoreOp::PutIf | StoreOp::Delete) {
                 (inner.watcher.borrow_mut())(&inner.objects.borrow());
             }
-            clock.sleep(back).await;
+            clock.sleep(reply_latency).await;
             match fault {
                 Some(StoreFault::Late(_)) => {}
                 Some(StoreFault::LoseReply) => reply(Err(StoreErrorKind::Unavailable)),
@@ -177,13 +177,13 @@ impl ObjectStore for SimStore {
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
         assert!(!range.is_empty(), "an empty range of {key}");
-        let place = self.0.rng.borrow_mut().next_u64() as usize;
+        let flip_position = self.0.rng.borrow_mut().next_u64() as usize;
         self.request(StoreOp::GetRange, key, move |objects, key, fault| {
             let object = objects.get(key).ok_or(StoreErrorKind::NotFound)?;
             let [from, to] = [range.start, range.end].map(|at| (at as usize).min(object.len()));
             let mut bytes = object[from..to].to_vec();
             if fault == Some(StoreFault::Flip) && to > from {
-                bytes[place % (to - from)] ^= 1;
+                bytes[flip_position % (to - from)] ^= 1;
             }
             Ok(bytes.into())
         })
@@ -210,7 +210,7 @@ impl ObjectStore for SimStore {
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        let parts = Parts { store: self.clone(), key: key.to_owned(), parts: Vec::new() };
+        let parts = MultipartUpload { store: self.clone(), key: key.to_owned(), parts: Vec::new() };
         self.request(StoreOp::Part, key, |_, _, _| Ok(Box::new(parts) as Box<dyn Upload>))
     }
 
@@ -229,14 +229,14 @@ impl ObjectStore for SimStore {
     }
 }
 
-struct Parts {
+struct MultipartUpload {
     store: SimStore,
     key: String,
     /// Each is empty until it has arrived.
     parts: Vec<Rc<Cell<Bytes>>>,
 }
 
-impl Upload for Parts {
+impl Upload for MultipartUpload {
     fn part(&mut self, bytes: Bytes) -> Request<()> {
         let part = Rc::<Cell<Bytes>>::default();
         self.parts.push(Rc::clone(&part));

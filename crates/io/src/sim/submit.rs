@@ -10,8 +10,8 @@ use std::task::{Context, Poll, Waker};
 
 use super::disk::SimDisk;
 use super::executor::EventKey;
-use super::fault::{Effect, FaultId};
-use super::state::{DiskState, Ending, Op, Verdict, stale};
+use super::fault::{FaultEffect, FaultId};
+use super::state::{Completion, DiskState, InFlightOp, Outcome, stale_handle_error};
 use crate::{IoError, IoOp};
 
 /// What is asked of the disk.
@@ -32,30 +32,30 @@ impl<'a> Request<'a> {
 }
 
 /// Where an answer waits for its future, or the future for its answer.
-struct Slot<T> {
-    answer: Cell<Option<io::Result<T>>>,
+struct ResultSlot<T> {
+    result: Cell<Option<io::Result<T>>>,
     waker: Cell<Option<Waker>>,
     panics: Cell<bool>,
 }
 
-impl<T> Slot<T> {
+impl<T> ResultSlot<T> {
     fn new() -> Self {
-        Slot { answer: Cell::new(None), waker: Cell::new(None), panics: Cell::new(false) }
+        ResultSlot { result: Cell::new(None), waker: Cell::new(None), panics: Cell::new(false) }
     }
 }
 
 /// The future of an operation that was submitted. Dropping it does not stop the operation.
-pub(super) struct Answer<T> {
-    slot: Rc<Slot<T>>,
+pub(super) struct OpFuture<T> {
+    slot: Rc<ResultSlot<T>>,
 }
 
-impl<T> Future for Answer<T> {
+impl<T> Future for OpFuture<T> {
     type Output = io::Result<T>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
-        match self.slot.answer.take() {
+        match self.slot.result.take() {
             Some(_) if self.slot.panics.get() => panic!("panic injected by a simulated fault"),
-            Some(answer) => Poll::Ready(answer),
+            Some(result) => Poll::Ready(result),
             None => {
                 self.slot.waker.set(Some(cx.waker().clone()));
                 Poll::Pending
@@ -65,8 +65,8 @@ impl<T> Future for Answer<T> {
 }
 
 /// What the faults in force make of an operation.
-struct Met {
-    verdict: Verdict,
+struct FaultPlan {
+    outcome: Outcome,
     stalled_by: Vec<FaultId>,
     delay_us: u64,
     panics: bool,
@@ -77,8 +77,8 @@ impl SimDisk {
     pub(super) fn submit<T: 'static>(
         &self,
         request: &Request<'_>,
-        effect: impl FnOnce(&mut DiskState, Ending) -> io::Result<T> + 'static,
-    ) -> Answer<T> {
+        effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
+    ) -> OpFuture<T> {
         self.submit_with(request, |_, _| (), effect)
     }
 
@@ -87,74 +87,85 @@ impl SimDisk {
         &self,
         request: &Request<'_>,
         prepare: impl FnOnce(&mut DiskState, u64),
-        effect: impl FnOnce(&mut DiskState, Ending) -> io::Result<T> + 'static,
-    ) -> Answer<T> {
-        let slot = Rc::new(Slot::new());
-        let answer = Answer { slot: Rc::clone(&slot) };
+        effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
+    ) -> OpFuture<T> {
+        let slot = Rc::new(ResultSlot::new());
+        let future = OpFuture { slot: Rc::clone(&slot) };
         let mut state = self.inner.state.borrow_mut();
         let state = &mut *state;
         if let Some(handle) = request.handle {
             let Some(handle) = state.handles.get_mut(&handle) else {
-                slot.answer.set(Some(Err(stale())));
-                return answer;
+                slot.result.set(Some(Err(stale_handle_error())));
+                return future;
             };
             handle.in_flight += 1;
         }
         let id = state.new_id();
-        let begun = state.tick();
+        let submitted_at = state.next_seq();
         let dsync = request.handle.is_some_and(|h| state.handles[&h].dsync);
-        let place = (request.at, request.len);
-        let traced = state.trace.begin(request.op, request.path, request.to, place, dsync, begun);
-        let Met { verdict, stalled_by, delay_us, panics } = self.meet_faults(state, request);
+        let extent = (request.at, request.len);
+        let trace_index =
+            state.trace.begin(request.op, request.path, request.to, extent, dsync, submitted_at);
+        let FaultPlan { outcome, stalled_by, delay_us, panics } = self.apply_faults(state, request);
         slot.panics.set(panics);
         prepare(state, id);
-        let finish = move |state: &mut DiskState, ending: Ending| {
-            let result = effect(state, ending);
+        let finish = move |state: &mut DiskState, completion: Completion| {
+            let result = effect(state, completion);
             let errno = result.as_ref().err().and_then(io::Error::raw_os_error);
-            slot.answer.set(Some(result));
+            slot.result.set(Some(result));
             (slot.waker.take(), errno)
         };
         let event = stalled_by.is_empty().then(|| self.schedule(id, delay_us));
-        let what = match request.at {
+        let description = match request.at {
             Some(at) => format!("{:?} of {} at {at}", request.op, request.path.display()),
             None => format!("{:?} of {}", request.op, request.path.display()),
         };
         let (kind, handle, finish) = (request.op, request.handle, Box::new(finish));
-        let op = Op { kind, begun, verdict, handle, event, stalled_by, traced, finish, what };
+        let op = InFlightOp {
+            kind,
+            submitted_at,
+            outcome,
+            handle,
+            event,
+            stalled_by,
+            trace_index,
+            finish,
+            description,
+        };
         state.ops.insert(id, op);
-        answer
+        future
     }
 
-    fn meet_faults(&self, state: &mut DiskState, request: &Request<'_>) -> Met {
+    fn apply_faults(&self, state: &mut DiskState, request: &Request<'_>) -> FaultPlan {
         let (bytes, now_us) = (request.len as u64, self.inner.executor.now_us());
-        let delay_us = state.draw_delay_us()
+        let delay_us = state.random_delay_us()
             + state.limits.throttles.delay_us(request.op, request.path, bytes, now_us);
-        let (verdict, stalled_by) = (Verdict::Run, Vec::new());
-        let mut met = Met { verdict, stalled_by, delay_us, panics: false };
-        for (fault, effect) in state.faults.meet(request) {
+        let (outcome, stalled_by) = (Outcome::Normal, Vec::new());
+        let mut plan = FaultPlan { outcome, stalled_by, delay_us, panics: false };
+        for (fault, effect) in state.faults.trigger(request) {
             match effect {
-                Effect::Fail(errno) => met.verdict = Verdict::Fail(errno),
-                Effect::LoseWrite => met.verdict = Verdict::LoseWrite,
-                Effect::MisdirectWrite(by) => met.verdict = Verdict::MisdirectWrite(by),
-                Effect::FlipRead => met.verdict = Verdict::FlipRead,
-                Effect::Delay(by) => {
+                FaultEffect::Fail(errno) => plan.outcome = Outcome::Fail(errno),
+                FaultEffect::LoseWrite => plan.outcome = Outcome::LoseWrite,
+                FaultEffect::MisdirectWrite(by) => plan.outcome = Outcome::MisdirectWrite(by),
+                FaultEffect::FlipRead => plan.outcome = Outcome::FlipRead,
+                FaultEffect::Delay(by) => {
                     let by = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
-                    met.delay_us = met.delay_us.saturating_add(by);
+                    plan.delay_us = plan.delay_us.saturating_add(by);
                 }
-                Effect::Stall => met.stalled_by.push(fault),
-                Effect::Halt => self.inner.executor.halt(),
-                Effect::Panic => met.panics = true,
+                FaultEffect::Stall => plan.stalled_by.push(fault),
+                FaultEffect::Halt => self.inner.executor.halt(),
+                FaultEffect::Panic => plan.panics = true,
             }
         }
-        met
+        plan
     }
 
     fn schedule(&self, id: u64, delay_us: u64) -> EventKey {
         let disk = self.clone();
-        self.inner.executor.after(
+        self.inner.executor.schedule_after(
             delay_us,
             Box::new(move || {
-                let waker = disk.inner.state.borrow_mut().end(id, None);
+                let waker = disk.inner.state.borrow_mut().complete(id, None);
                 // Outside the borrow: a waker is somebody else's code.
                 if let Some(waker) = waker {
                     waker.wake();
@@ -164,16 +175,16 @@ impl SimDisk {
     }
 
     /// Submits an operation that happens whole or not at all, and awaits it.
-    pub(super) async fn whole<T: 'static>(
+    pub(super) async fn submit_atomic<T: 'static>(
         &self,
         request: Request<'_>,
-        effect: impl FnOnce(&mut DiskState, Ending) -> io::Result<T> + 'static,
+        effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
     ) -> Result<T, IoError> {
         let (op, path) = (request.op, request.path.to_path_buf());
-        self.submit(&request, whole(effect)).await.map_err(|e| IoError::new(op, path, e))
+        self.submit(&request, atomic(effect)).await.map_err(|e| IoError::new(op, path, e))
     }
 
-    pub(super) fn resume(&self, lifted: impl Fn(FaultId) -> bool) {
+    pub(super) fn resume_stalled(&self, lifted: impl Fn(FaultId) -> bool) {
         let mut state = self.inner.state.borrow_mut();
         for (id, op) in &mut state.ops {
             op.stalled_by.retain(|by| !lifted(*by));
@@ -185,18 +196,18 @@ impl SimDisk {
 }
 
 /// The effect of an operation that has no parts: on a fault nothing, at a power cut all or nothing.
-pub(super) fn whole<T>(
-    effect: impl FnOnce(&mut DiskState, Ending) -> io::Result<T>,
-) -> impl FnOnce(&mut DiskState, Ending) -> io::Result<T> {
-    move |state, ending| match ending.verdict {
-        Verdict::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
-        Verdict::Ended { landed, .. } => {
-            if landed {
+pub(super) fn atomic<T>(
+    effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T>,
+) -> impl FnOnce(&mut DiskState, Completion) -> io::Result<T> {
+    move |state, completion| match completion.outcome {
+        Outcome::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
+        Outcome::Crashed { applied, .. } => {
+            if applied {
                 // Nobody hears the answer.
-                let _ = effect(state, ending);
+                let _ = effect(state, completion);
             }
-            Err(stale())
+            Err(stale_handle_error())
         }
-        _ => effect(state, ending),
+        _ => effect(state, completion),
     }
 }

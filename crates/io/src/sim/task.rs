@@ -22,25 +22,25 @@ pub(super) struct Task {
     pub(super) future: Pin<Box<dyn Future<Output = ()>>>,
     pub(super) waker: Waker,
     /// Survives power cuts and kills: the harness, not the program under test.
-    pub(super) harness: bool,
-    pub(super) life: u64,
+    pub(super) is_harness: bool,
+    pub(super) crash_count_at_spawn: u64,
     pub(super) spawned_at: &'static Location<'static>,
     pub(super) polls: u64,
 }
 
 /// Tasks woken since the executor last looked. The only thing a waker touches.
-pub(super) type Woken = Arc<Mutex<Vec<u64>>>;
+pub(super) type WokenTasks = Arc<Mutex<Vec<u64>>>;
 
 /// Puts a task on the list of the woken, once until it is polled.
 pub(super) struct TaskWaker {
     task: u64,
     queued: AtomicBool,
-    woken: Woken,
+    woken: WokenTasks,
 }
 
 impl TaskWaker {
     /// A waker of a task that is on the executor's list already.
-    pub(super) fn queued(task: u64, woken: &Woken) -> Arc<Self> {
+    pub(super) fn queued(task: u64, woken: &WokenTasks) -> Arc<Self> {
         Arc::new(TaskWaker { task, queued: AtomicBool::new(true), woken: Arc::clone(woken) })
     }
 
@@ -63,7 +63,7 @@ impl Wake for TaskWaker {
 }
 
 /// What a panic said.
-pub(super) fn text(payload: &(dyn Any + Send)) -> String {
+pub(super) fn panic_message(payload: &(dyn Any + Send)) -> String {
     if let Some(text) = payload.downcast_ref::<&str>() {
         (*text).to_owned()
     } else if let Some(text) = payload.downcast_ref::<String>() {

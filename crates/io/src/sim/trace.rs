@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-use super::versions::Order;
+use super::versions::SeqNo;
 use crate::IoOp;
 
 /// Events kept; older ones are forgotten (counts are not).
@@ -39,22 +39,22 @@ pub struct Event {
 #[derive(Default)]
 pub(super) struct Trace {
     events: VecDeque<Event>,
-    forgotten: u64,
-    counts: [Count; KINDS],
+    dropped_events: u64,
+    counts: [OpCounters; OP_KINDS],
 }
 
 #[derive(Default, Clone, Copy)]
-struct Count {
+struct OpCounters {
     begun: u64,
     failed: u64,
     bytes: u64,
 }
 
-const KINDS: usize = IoOp::Remove as usize + 1;
+const OP_KINDS: usize = IoOp::Remove as usize + 1;
 
 /// Where an event stands; still right after older ones were forgotten.
 #[derive(Clone, Copy)]
-pub(super) struct EventAt(u64);
+pub(super) struct EventIndex(u64);
 
 impl Trace {
     pub(super) fn begin(
@@ -62,17 +62,17 @@ impl Trace {
         op: IoOp,
         path: &Path,
         to: Option<&Path>,
-        place: (Option<u64>, usize),
+        extent: (Option<u64>, usize),
         dsync: bool,
-        begun: Order,
-    ) -> EventAt {
-        let (at, len) = place;
+        begun: SeqNo,
+    ) -> EventIndex {
+        let (at, len) = extent;
         let count = &mut self.counts[op as usize];
         count.begun += 1;
         count.bytes += len as u64;
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
-            self.forgotten += 1;
+            self.dropped_events += 1;
         }
         self.events.push_back(Event {
             op,
@@ -85,15 +85,15 @@ impl Trace {
             ended: None,
             errno: None,
         });
-        EventAt(self.forgotten + self.events.len() as u64 - 1)
+        EventIndex(self.dropped_events + self.events.len() as u64 - 1)
     }
 
-    pub(super) fn end(&mut self, op: IoOp, at: EventAt, ended: Order, errno: Option<i32>) {
+    pub(super) fn end(&mut self, op: IoOp, at: EventIndex, ended: SeqNo, errno: Option<i32>) {
         if errno.is_some() {
             self.counts[op as usize].failed += 1;
         }
         if let Some(event) =
-            at.0.checked_sub(self.forgotten).and_then(|i| self.events.get_mut(i as usize))
+            at.0.checked_sub(self.dropped_events).and_then(|i| self.events.get_mut(i as usize))
         {
             event.ended = Some(ended);
             event.errno = errno;
@@ -106,7 +106,7 @@ impl Trace {
 
     /// Forgets the events, not the counts.
     pub(super) fn clear(&mut self) {
-        self.forgotten += self.events.len() as u64;
+        self.dropped_events += self.events.len() as u64;
         self.events.clear();
     }
 

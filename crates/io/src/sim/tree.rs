@@ -12,10 +12,10 @@ use std::path::{Component, Path, PathBuf};
 
 use super::Rng;
 use super::content::Content;
-use super::cut::Mood;
 use super::fault::errno;
-use super::names::{Effect, Entries, Ino, NameChanges};
-use super::versions::Order;
+use super::names::{Entries, EntryUpdate, Ino, NameChanges};
+use super::power_cut::SurvivalPolicy;
+use super::versions::SeqNo;
 
 pub(super) const ROOT: Ino = 1;
 
@@ -23,7 +23,7 @@ pub(super) const ROOT: Ino = 1;
 pub(super) enum Node {
     File(Content),
     Dir {
-        now: Entries,
+        visible: Entries,
         durable: Entries,
     },
     /// A symbolic link: never followed here, but it must be met to be refused.
@@ -32,7 +32,7 @@ pub(super) enum Node {
 
 impl Node {
     pub(super) fn empty_dir() -> Node {
-        Node::Dir { now: Entries::new(), durable: Entries::new() }
+        Node::Dir { visible: Entries::new(), durable: Entries::new() }
     }
 }
 
@@ -40,8 +40,8 @@ impl Node {
 #[derive(Clone)]
 pub(super) struct Tree {
     nodes: BTreeMap<Ino, Node>,
-    waiting: NameChanges,
-    next: Ino,
+    pending: NameChanges,
+    next_ino: Ino,
 }
 
 fn os_error(errno: i32) -> io::Error {
@@ -51,7 +51,7 @@ fn os_error(errno: i32) -> io::Error {
 impl Tree {
     pub(super) fn new() -> Self {
         let nodes = BTreeMap::from([(ROOT, Node::empty_dir())]);
-        Tree { nodes, waiting: NameChanges::default(), next: ROOT + 1 }
+        Tree { nodes, pending: NameChanges::default(), next_ino: ROOT + 1 }
     }
 
     pub(super) fn node(&self, ino: Ino) -> Option<&Node> {
@@ -75,7 +75,7 @@ impl Tree {
 
     fn entries(&self, ino: Ino) -> io::Result<&Entries> {
         match self.nodes.get(&ino) {
-            Some(Node::Dir { now, .. }) => Ok(now),
+            Some(Node::Dir { visible, .. }) => Ok(visible),
             Some(_) => Err(os_error(errno::ENOTDIR)),
             None => Err(os_error(errno::ENOENT)),
         }
@@ -84,7 +84,7 @@ impl Tree {
     /// The node at `path`. No component may be a symbolic link that would have to be followed.
     pub(super) fn find(&self, path: &Path) -> io::Result<Ino> {
         let mut at = ROOT;
-        for name in names(path)? {
+        for name in path_components(path)? {
             at = *self.entries(at)?.get(name).ok_or_else(|| os_error(errno::ENOENT))?;
         }
         Ok(at)
@@ -97,7 +97,7 @@ impl Tree {
 
     /// The directory that holds the last component of `path`, and that component.
     pub(super) fn parent<'p>(&self, path: &'p Path) -> io::Result<(Ino, &'p OsStr)> {
-        let mut components = names(path)?;
+        let mut components = path_components(path)?;
         let last = components.pop().ok_or_else(|| os_error(errno::EINVAL))?;
         let mut at = ROOT;
         for name in components {
@@ -118,23 +118,28 @@ impl Tree {
     }
 
     /// Adds `node` under a name that is free.
-    pub(super) fn create(&mut self, dir: Ino, name: &OsStr, node: Node, now: Order) -> Ino {
-        let ino = self.next;
-        self.next += 1;
+    pub(super) fn create(&mut self, dir: Ino, name: &OsStr, node: Node, now: SeqNo) -> Ino {
+        let ino = self.next_ino;
+        self.next_ino += 1;
         self.nodes.insert(ino, node);
-        self.change(vec![Effect::new(dir, name, Some(ino))], now);
+        self.apply_change(vec![EntryUpdate::new(dir, name, Some(ino))], now);
         ino
     }
 
     /// Removes a name; answers the node, which lives on for who has it open.
-    pub(super) fn unlink(&mut self, dir: Ino, name: &OsStr, now: Order) -> Option<Ino> {
+    pub(super) fn unlink(&mut self, dir: Ino, name: &OsStr, now: SeqNo) -> Option<Ino> {
         let ino = self.child(dir, name)?;
-        self.change(vec![Effect::new(dir, name, None)], now);
+        self.apply_change(vec![EntryUpdate::new(dir, name, None)], now);
         Some(ino)
     }
 
     /// Moves what `from` names to `to`; answers the node that was there before.
-    pub(super) fn rename(&mut self, from: &Path, to: &Path, now: Order) -> io::Result<Option<Ino>> {
+    pub(super) fn rename(
+        &mut self,
+        from: &Path,
+        to: &Path,
+        visible: SeqNo,
+    ) -> io::Result<Option<Ino>> {
         let (from_dir, from_name) = self.parent(from)?;
         let (to_dir, to_name) = self.parent(to)?;
         let moved = self.child(from_dir, from_name).ok_or_else(|| os_error(errno::ENOENT))?;
@@ -148,15 +153,18 @@ impl Tree {
         }
         match replaced.and_then(|ino| self.nodes.get(&ino)) {
             None => {}
-            Some(Node::Dir { now, .. }) if is_dir && now.is_empty() => {}
+            Some(Node::Dir { visible, .. }) if is_dir && visible.is_empty() => {}
             Some(Node::Dir { .. }) if is_dir => return Err(os_error(errno::ENOTEMPTY)),
             Some(Node::Dir { .. }) => return Err(os_error(errno::EISDIR)),
             Some(_) if is_dir => return Err(os_error(errno::ENOTDIR)),
             Some(_) => {}
         }
-        self.change(
-            vec![Effect::new(from_dir, from_name, None), Effect::new(to_dir, to_name, Some(moved))],
-            now,
+        self.apply_change(
+            vec![
+                EntryUpdate::new(from_dir, from_name, None),
+                EntryUpdate::new(to_dir, to_name, Some(moved)),
+            ],
+            visible,
         );
         Ok(replaced)
     }
@@ -174,53 +182,53 @@ impl Tree {
         })
     }
 
-    fn change(&mut self, effects: Vec<Effect>, landed: Order) {
-        for effect in &effects {
-            if let Some(Node::Dir { now, .. }) = self.nodes.get_mut(&effect.dir) {
-                effect.apply(now);
+    fn apply_change(&mut self, updates: Vec<EntryUpdate>, applied_at: SeqNo) {
+        for update in &updates {
+            if let Some(Node::Dir { visible, .. }) = self.nodes.get_mut(&update.dir) {
+                update.apply(visible);
             }
         }
-        self.waiting.push(effects, landed);
+        self.pending.push(updates, applied_at);
     }
 
     /// A sync of `dir` that began at `begun` succeeded.
-    pub(super) fn commit_before(&mut self, dir: Ino, begun: Order) {
-        let done = self.waiting.synced_before(dir, begun);
+    pub(super) fn commit_before(&mut self, dir: Ino, begun: SeqNo) {
+        let done = self.pending.take_synced(dir, begun);
         self.make_durable(&done);
     }
 
     /// A sync of `dir` that began at `begun` failed: no later one makes up for it.
-    pub(super) fn doubt_before(&mut self, dir: Ino, begun: Order) {
-        self.waiting.doubt_before(dir, begun);
+    pub(super) fn mark_sync_failed(&mut self, dir: Ino, begun: SeqNo) {
+        self.pending.mark_sync_failed(dir, begun);
     }
 
-    fn make_durable(&mut self, effects: &[Effect]) {
-        for effect in effects {
-            if let Some(Node::Dir { durable, .. }) = self.nodes.get_mut(&effect.dir) {
-                effect.apply(durable);
+    fn make_durable(&mut self, updates: &[EntryUpdate]) {
+        for update in updates {
+            if let Some(Node::Dir { durable, .. }) = self.nodes.get_mut(&update.dir) {
+                update.apply(durable);
             }
         }
     }
 
     /// Lands every write that is in flight, for a cut to choose from.
-    pub(super) fn land_in_flight(&mut self) {
+    pub(super) fn apply_in_flight_writes(&mut self) {
         for node in self.nodes.values_mut() {
             if let Node::File(content) = node {
-                content.land_in_flight();
+                content.apply_in_flight_writes();
             }
         }
     }
 
     /// What a power cut leaves of names and of bytes.
-    pub(super) fn cut(&mut self, rng: &mut Rng) {
-        let mood = Mood::draw(rng);
-        let kept = self.waiting.keep(|_| mood.keeps(rng));
+    pub(super) fn power_cut(&mut self, rng: &mut Rng) {
+        let policy = SurvivalPolicy::random(rng);
+        let kept = self.pending.take_selected(|_| policy.keeps(rng));
         self.make_durable(&kept);
-        self.waiting = NameChanges::default();
+        self.pending = NameChanges::default();
         for node in self.nodes.values_mut() {
             match node {
-                Node::File(content) => content.cut(rng),
-                Node::Dir { now, durable } => now.clone_from(durable),
+                Node::File(content) => content.power_cut(rng),
+                Node::Dir { visible, durable } => visible.clone_from(durable),
                 Node::Link => {}
             }
         }
@@ -231,27 +239,27 @@ impl Tree {
     pub(super) fn forget_unreachable(&mut self, open: &BTreeSet<Ino>) {
         let mut reached = open.clone();
         let mut todo = vec![ROOT];
-        todo.extend(self.waiting.targets());
+        todo.extend(self.pending.targets());
         while let Some(ino) = todo.pop() {
             if !reached.insert(ino) {
                 continue;
             }
-            if let Some(Node::Dir { now, durable }) = self.nodes.get(&ino) {
-                todo.extend(now.values().chain(durable.values()));
+            if let Some(Node::Dir { visible, durable }) = self.nodes.get(&ino) {
+                todo.extend(visible.values().chain(durable.values()));
             }
         }
         self.nodes.retain(|ino, _| reached.contains(ino));
     }
 
     /// The nodes that names lead to, as the process sees them.
-    pub(super) fn linked(&self) -> BTreeSet<Ino> {
+    pub(super) fn linked_inodes(&self) -> BTreeSet<Ino> {
         let mut reached = BTreeSet::new();
         let mut todo = vec![ROOT];
         while let Some(ino) = todo.pop() {
             if reached.insert(ino)
-                && let Some(Node::Dir { now, .. }) = self.nodes.get(&ino)
+                && let Some(Node::Dir { visible, .. }) = self.nodes.get(&ino)
             {
-                todo.extend(now.values());
+                todo.extend(visible.values());
             }
         }
         reached
@@ -264,8 +272,8 @@ impl Tree {
         while let Some((path, ino)) = todo.pop() {
             match self.nodes.get(&ino) {
                 Some(Node::File(_)) => found.push((path, ino)),
-                Some(Node::Dir { now, .. }) => {
-                    todo.extend(now.iter().map(|(name, ino)| (path.join(name), *ino)));
+                Some(Node::Dir { visible, .. }) => {
+                    todo.extend(visible.iter().map(|(name, ino)| (path.join(name), *ino)));
                 }
                 Some(Node::Link) | None => {}
             }
@@ -275,30 +283,30 @@ impl Tree {
     }
 
     /// Adds a name durably, at once, with the directories above it: how tests put files in place.
-    pub(super) fn plant(&mut self, path: &Path, node: Node) -> io::Result<Ino> {
-        let mut components = names(path)?;
+    pub(super) fn insert_durably(&mut self, path: &Path, node: Node) -> io::Result<Ino> {
+        let mut components = path_components(path)?;
         let last = components.pop().ok_or_else(|| os_error(errno::EINVAL))?;
         let mut at = ROOT;
         for name in components {
             at = match self.child(at, name) {
                 Some(ino) => ino,
-                None => self.plant_at(at, name, Node::empty_dir()),
+                None => self.insert_child_durably(at, name, Node::empty_dir()),
             };
             self.entries(at)?;
         }
-        Ok(self.plant_at(at, last, node))
+        Ok(self.insert_child_durably(at, last, node))
     }
 
-    fn plant_at(&mut self, dir: Ino, name: &OsStr, node: Node) -> Ino {
-        let ino = self.next;
-        self.next += 1;
+    fn insert_child_durably(&mut self, dir: Ino, name: &OsStr, node: Node) -> Ino {
+        let ino = self.next_ino;
+        self.next_ino += 1;
         self.nodes.insert(ino, node);
         self.set_durably(dir, name, Some(ino));
         ino
     }
 
     /// Removes a name durably, at once.
-    pub(super) fn uproot(&mut self, path: &Path) -> io::Result<Ino> {
+    pub(super) fn remove_durably(&mut self, path: &Path) -> io::Result<Ino> {
         let ino = self.find(path)?;
         let (dir, name) = self.parent(path)?;
         self.set_durably(dir, name, None);
@@ -307,19 +315,20 @@ impl Tree {
 
     fn set_durably(&mut self, dir: Ino, name: &OsStr, target: Option<Ino>) {
         // Older changes of this name are settled, so that no power cut turns the order round.
-        let settled = self.waiting.keep(|effects| effects.iter().any(|e| e.names(dir, name)));
+        let settled =
+            self.pending.take_selected(|updates| updates.iter().any(|e| e.is_for_entry(dir, name)));
         self.make_durable(&settled);
-        let effect = Effect::new(dir, name, target);
-        if let Some(Node::Dir { now, durable }) = self.nodes.get_mut(&dir) {
-            effect.apply(now);
-            effect.apply(durable);
+        let update = EntryUpdate::new(dir, name, target);
+        if let Some(Node::Dir { visible, durable }) = self.nodes.get_mut(&dir) {
+            update.apply(visible);
+            update.apply(durable);
         }
     }
 }
 
 /// The components of a path. Relative paths begin at the root; `..` is refused: no path of ours has
 /// one, and a name must never become one.
-fn names(path: &Path) -> io::Result<Vec<&OsStr>> {
+fn path_components(path: &Path) -> io::Result<Vec<&OsStr>> {
     let mut names = Vec::new();
     for component in path.components() {
         match component {

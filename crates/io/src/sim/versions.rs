@@ -3,14 +3,14 @@
 use std::rc::Rc;
 
 use super::Rng;
-use super::cut::Mood;
+use super::power_cut::SurvivalPolicy;
 use crate::BLOCK;
 
 /// The bytes of one block.
 pub(super) type Block = Rc<[u8]>;
 
 /// A place in the one order of everything that began or returned.
-pub(super) type Order = u64;
+pub(super) type SeqNo = u64;
 
 pub(super) fn zeros() -> Block {
     Rc::from([0; BLOCK].as_slice())
@@ -23,19 +23,19 @@ pub(super) fn zeroed_from(block: &Block, from: usize) -> Block {
 }
 
 #[derive(Clone)]
-enum Change {
+enum BlockChange {
     Data(Block),
     /// Bytes from here to the block's end became zero, with the cut of this order.
-    ZeroFrom(usize, Order),
+    ZeroFrom(usize, SeqNo),
 }
 
 #[derive(Clone)]
 struct Version {
-    change: Change,
+    change: BlockChange,
     /// When the write returned.
-    landed: Order,
+    applied_at: SeqNo,
     /// A sync that should have covered it failed: no later sync does.
-    doubtful: bool,
+    sync_failed: bool,
 }
 
 /// The changes of one block that are not durable, oldest first.
@@ -49,38 +49,45 @@ impl Versions {
         self.list.is_empty()
     }
 
-    pub(super) fn push_data(&mut self, data: Block, landed: Order) {
-        self.list.push(Version { change: Change::Data(data), landed, doubtful: false });
+    pub(super) fn push_data(&mut self, data: Block, applied_at: SeqNo) {
+        self.list.push(Version { change: BlockChange::Data(data), applied_at, sync_failed: false });
     }
 
     /// The file was cut `from` bytes into the block.
-    pub(super) fn push_cut(&mut self, from: usize, landed: Order) {
-        let change = Change::ZeroFrom(from, landed);
-        self.list.push(Version { change, landed, doubtful: false });
+    pub(super) fn push_truncation(&mut self, from: usize, applied_at: SeqNo) {
+        let change = BlockChange::ZeroFrom(from, applied_at);
+        self.list.push(Version { change, applied_at, sync_failed: false });
     }
 
     /// Makes durable what returned before `begun`, and cuts up to the one of order `cuts_to`.
     pub(super) fn commit_before(
         &mut self,
         base: Option<Block>,
-        begun: Order,
-        cuts_to: Order,
+        begun: SeqNo,
+        truncations_up_to: SeqNo,
     ) -> Option<Block> {
         self.commit(base, |version| match version.change {
-            Change::Data(_) => version.landed < begun && !version.doubtful,
-            Change::ZeroFrom(_, cut) => cut <= cuts_to,
+            BlockChange::Data(_) => version.applied_at < begun && !version.sync_failed,
+            BlockChange::ZeroFrom(_, truncated_at) => truncated_at <= truncations_up_to,
         })
     }
 
     /// Makes only cuts durable, up to the one of order `cuts_to`.
-    pub(super) fn commit_cuts(&mut self, base: Option<Block>, cuts_to: Order) -> Option<Block> {
-        self.commit(base, |v| matches!(v.change, Change::ZeroFrom(_, cut) if cut <= cuts_to))
+    pub(super) fn commit_truncations(
+        &mut self,
+        base: Option<Block>,
+        truncations_up_to: SeqNo,
+    ) -> Option<Block> {
+        self.commit(
+            base,
+            |v| matches!(v.change, BlockChange::ZeroFrom(_, cut) if cut <= truncations_up_to),
+        )
     }
 
     /// Makes the newest change durable.
     pub(super) fn commit_newest(&mut self, base: Option<Block>) -> Option<Block> {
-        let newest = self.list.last().map(|v| v.landed);
-        self.commit(base, |v| Some(v.landed) == newest)
+        let newest = self.list.last().map(|v| v.applied_at);
+        self.commit(base, |v| Some(v.applied_at) == newest)
     }
 
     /// Moves the changes that `covered` names into the durable content.
@@ -92,14 +99,14 @@ impl Versions {
         let mut rest: Vec<Version> = Vec::new();
         for version in self.list.drain(..) {
             match (covered(&version), &version.change) {
-                (true, Change::Data(data)) => {
+                (true, BlockChange::Data(data)) => {
                     base = Some(Rc::clone(data));
                     rest.clear(); // Older ones are overwritten on the medium.
                 }
-                (true, Change::ZeroFrom(from, _)) => {
+                (true, BlockChange::ZeroFrom(from, _)) => {
                     base = base.filter(|_| *from != 0).map(|b| zeroed_from(&b, *from));
                     for older in &mut rest {
-                        if let Change::Data(data) = &mut older.change {
+                        if let BlockChange::Data(data) = &mut older.change {
                             *data = zeroed_from(data, *from);
                         }
                     }
@@ -112,28 +119,34 @@ impl Versions {
     }
 
     /// No later sync makes what returned before `begun` durable.
-    pub(super) fn doubt_before(&mut self, begun: Order) {
-        for version in self.list.iter_mut().filter(|v| v.landed < begun) {
-            version.doubtful = true;
+    pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
+        for version in self.list.iter_mut().filter(|v| v.applied_at < begun) {
+            version.sync_failed = true;
         }
     }
 
     /// What a power cut leaves of the block, where cuts up to the one of order `cuts_to` are kept:
     /// each unit as some version had it, then zeroed by the kept cuts that came after that version.
-    pub(super) fn choose(&self, base: &Block, cuts_to: Order, mood: Mood, rng: &mut Rng) -> Block {
+    pub(super) fn after_power_cut(
+        &self,
+        base: &Block,
+        truncations_up_to: SeqNo,
+        policy: SurvivalPolicy,
+        rng: &mut Rng,
+    ) -> Block {
         let mut block = base.to_vec();
-        mood.each_unit(rng, |unit, rng| {
-            let chosen = mood.version(rng, self.list.len());
+        policy.for_each_tear_unit(rng, |unit, rng| {
+            let chosen = policy.surviving_version(rng, self.list.len());
             let mut since = 0;
             for (i, version) in self.list[..chosen].iter().enumerate() {
-                if let Change::Data(data) = &version.change {
+                if let BlockChange::Data(data) = &version.change {
                     block[unit.clone()].copy_from_slice(&data[unit.clone()]);
                     since = i + 1;
                 }
             }
             for version in &self.list[since..] {
-                if let Change::ZeroFrom(from, cut) = version.change
-                    && cut <= cuts_to
+                if let BlockChange::ZeroFrom(from, truncated_at) = version.change
+                    && truncated_at <= truncations_up_to
                 {
                     block[unit.start.max(from).min(unit.end)..unit.end].fill(0);
                 }
@@ -145,7 +158,7 @@ impl Versions {
     /// Changes every version's data.
     pub(super) fn damage(&mut self, change: impl Fn(&Block) -> Block) {
         for version in &mut self.list {
-            if let Change::Data(data) = &mut version.change {
+            if let BlockChange::Data(data) = &mut version.change {
                 *data = change(data);
             }
         }

@@ -6,7 +6,7 @@ use corelog_io::sim::Sim;
 use corelog_io::{Disk, contract};
 
 #[test]
-fn the_simulated_platform_keeps_the_contract() {
+fn the_simulated_platform_passes_the_conformance_suite() {
     for seed in 0..20 {
         let sim = Sim::new(seed);
         sim.run(async {

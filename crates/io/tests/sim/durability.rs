@@ -7,19 +7,22 @@ use std::pin::pin;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{BLOCK, Disk, File, IoOp};
 
-use super::{DSYNC, WRITE, after_cuts, create, durable_file, filled, open, poll_once, shapes};
+use super::{
+    DSYNC, WRITE, contents_after_power_cuts, create, distinct_outcomes, durable_file, filled, open,
+    poll_once,
+};
 
 #[test]
-fn what_was_synced_stays() {
-    let left = after_cuts("/a", async |sim| {
+fn synced_data_survives_a_power_cut() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         durable_file(sim.disk(), "/a", 3, 1).await;
     });
     assert!(left.iter().all(|bytes| bytes.as_deref() == Some(&[1; 3 * BLOCK])));
 }
 
 #[test]
-fn what_was_not_synced_is_kept_or_lost_sector_by_sector() {
-    let left = after_cuts("/a", async |sim| {
+fn unsynced_data_is_kept_or_lost_sector_by_sector() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let file = durable_file(sim.disk(), "/a", 2, 1).await;
         file.write_at(filled(sim.disk(), 2, 2), 0).await.expect("write");
     });
@@ -37,9 +40,9 @@ fn what_was_not_synced_is_kept_or_lost_sector_by_sector() {
 }
 
 #[test]
-fn a_seed_is_the_whole_story() {
+fn the_seed_determines_the_result_of_a_power_cut() {
     let run = || {
-        after_cuts("/a", async |sim| {
+        contents_after_power_cuts("/a", async |sim| {
             let file = durable_file(sim.disk(), "/a", 4, 1).await;
             file.write_at(filled(sim.disk(), 4, 2), 0).await.expect("write");
             file.set_len(5000).await.expect("cut");
@@ -51,8 +54,8 @@ fn a_seed_is_the_whole_story() {
 }
 
 #[test]
-fn of_two_writes_any_sector_shows_either_or_neither() {
-    let left = after_cuts("/a", async |sim| {
+fn after_two_unsynced_writes_any_version_of_a_sector_may_survive() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;
         file.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write");
         file.write_at(filled(sim.disk(), 1, 3), 0).await.expect("write");
@@ -63,7 +66,7 @@ fn of_two_writes_any_sector_shows_either_or_neither() {
 
 #[test]
 fn a_dsync_write_makes_only_itself_durable() {
-    let left = after_cuts("/a", async |sim| {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let plain = durable_file(sim.disk(), "/a", 3, 1).await;
         let dsync = open(sim.disk(), "/a", DSYNC).await;
         plain.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write A");
@@ -76,8 +79,8 @@ fn a_dsync_write_makes_only_itself_durable() {
 }
 
 #[test]
-fn a_dsync_write_on_a_plain_one_of_the_same_block_settles_it() {
-    let left = after_cuts("/a", async |sim| {
+fn a_dsync_write_supersedes_an_unsynced_write_of_the_same_block() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let plain = durable_file(sim.disk(), "/a", 1, 1).await;
         let dsync = open(sim.disk(), "/a", DSYNC).await;
         plain.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write");
@@ -87,8 +90,8 @@ fn a_dsync_write_on_a_plain_one_of_the_same_block_settles_it() {
 }
 
 #[test]
-fn a_dsync_write_carries_the_length_that_reaches_it() {
-    let left = after_cuts("/a", async |sim| {
+fn a_dsync_write_makes_the_file_length_up_to_it_durable() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let plain = durable_file(sim.disk(), "/a", 1, 1).await;
         let dsync = open(sim.disk(), "/a", DSYNC).await;
         plain.allocate(16 * BLOCK as u64).await.expect("allocate");
@@ -103,8 +106,8 @@ fn a_dsync_write_carries_the_length_that_reaches_it() {
 }
 
 #[test]
-fn a_sync_covers_what_returned_before_it_began_and_no_more() {
-    let left = after_cuts("/a", async |sim| {
+fn a_sync_covers_only_writes_completed_before_it_began() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let file = durable_file(sim.disk(), "/a", 2, 1).await;
         file.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write before");
         // The other write is under way when the sync begins and returns before the sync does.
@@ -124,8 +127,8 @@ fn a_sync_covers_what_returned_before_it_began_and_no_more() {
 }
 
 #[test]
-fn after_a_failed_sync_a_later_one_saves_nothing_but_a_rewrite_does() {
-    let left = after_cuts("/a", async |sim| {
+fn after_a_failed_sync_only_rewritten_data_becomes_durable() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let file = durable_file(sim.disk(), "/a", 2, 1).await;
         file.write_at(filled(sim.disk(), 2, 2), 0).await.expect("write");
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync));
@@ -143,7 +146,7 @@ fn after_a_failed_sync_a_later_one_saves_nothing_but_a_rewrite_does() {
 }
 
 #[test]
-fn a_cut_that_was_not_synced_may_come_back_and_one_that_was_does_not() {
+fn a_power_cut_can_undo_only_an_unsynced_truncation() {
     let cut = async |sim: &Sim, synced: bool| {
         let file = durable_file(sim.disk(), "/a", 3, 1).await;
         file.set_len(5000).await.expect("cut");
@@ -152,9 +155,9 @@ fn a_cut_that_was_not_synced_may_come_back_and_one_that_was_does_not() {
         }
         file.set_len(2 * BLOCK as u64).await.expect("grow");
     };
-    let shapes = |left: Vec<Option<Vec<u8>>>| shapes(&left);
-    let unsynced = shapes(after_cuts("/a", async |sim| cut(sim, false).await));
-    let synced = shapes(after_cuts("/a", async |sim| cut(sim, true).await));
+    let shapes = |left: Vec<Option<Vec<u8>>>| distinct_outcomes(&left);
+    let unsynced = shapes(contents_after_power_cuts("/a", async |sim| cut(sim, false).await));
+    let synced = shapes(contents_after_power_cuts("/a", async |sim| cut(sim, true).await));
     // Length, and whether a byte beyond the cut is zero.
     let full = (3 * BLOCK, Some(1));
     let cut = (5000, None);
@@ -164,8 +167,8 @@ fn a_cut_that_was_not_synced_may_come_back_and_one_that_was_does_not() {
 }
 
 #[test]
-fn a_write_after_a_cut_is_not_zeroed_by_it() {
-    let left = after_cuts("/a", async |sim| {
+fn a_truncation_does_not_zero_a_later_synced_write() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let file = durable_file(sim.disk(), "/a", 2, 1).await;
         file.set_len(100).await.expect("cut");
         file.write_at(filled(sim.disk(), 2, 2), 0).await.expect("write");
@@ -175,8 +178,8 @@ fn a_write_after_a_cut_is_not_zeroed_by_it() {
 }
 
 #[test]
-fn a_cut_that_is_kept_zeroes_only_what_was_there_before_it() {
-    let left = after_cuts("/a", async |sim| {
+fn a_surviving_truncation_zeroes_only_older_data() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;
         file.set_len(1024).await.expect("cut");
         file.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write");
@@ -193,8 +196,8 @@ fn a_cut_that_is_kept_zeroes_only_what_was_there_before_it() {
 }
 
 #[test]
-fn a_length_that_a_failed_sync_left_in_doubt_stays_there() {
-    let left = after_cuts("/a", async |sim| {
+fn a_length_change_stays_unsynced_after_a_failed_sync() {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;
         file.allocate(4 * BLOCK as u64).await.expect("allocate");
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync));
@@ -206,7 +209,7 @@ fn a_length_that_a_failed_sync_left_in_doubt_stays_there() {
 }
 
 #[test]
-fn what_lay_beyond_a_lost_length_does_not_come_back_when_the_file_grows() {
+fn data_beyond_a_lost_length_does_not_reappear_when_the_file_grows() {
     let mut shorter = 0;
     for seed in 0..100 {
         let sim = Sim::new(seed);
@@ -232,7 +235,7 @@ fn what_lay_beyond_a_lost_length_does_not_come_back_when_the_file_grows() {
 }
 
 #[test]
-fn a_kill_keeps_all_that_returned_and_a_cut_after_it_does_not() {
+fn a_kill_keeps_completed_writes_without_making_them_durable() {
     let mut lost = 0;
     for seed in 0..50 {
         let sim = Sim::new(seed);
@@ -252,7 +255,7 @@ fn a_kill_keeps_all_that_returned_and_a_cut_after_it_does_not() {
 }
 
 #[test]
-fn what_recovery_reads_after_a_kill_its_sync_makes_durable() {
+fn a_sync_after_a_kill_makes_the_visible_data_durable() {
     for seed in 0..100 {
         let sim = Sim::new(seed);
         let halted = sim.run_until_halt(u64::MAX, async {
@@ -274,7 +277,7 @@ fn what_recovery_reads_after_a_kill_its_sync_makes_durable() {
 }
 
 #[test]
-fn writes_in_flight_land_in_part_at_a_kill_and_at_a_cut() {
+fn a_kill_or_power_cut_applies_writes_in_flight_partially() {
     for power in [false, true] {
         let mut mixed = 0;
         for seed in 0..100 {
@@ -298,7 +301,7 @@ fn writes_in_flight_land_in_part_at_a_kill_and_at_a_cut() {
 }
 
 #[test]
-fn a_read_of_blocks_in_flight_sees_each_sector_old_or_new() {
+fn a_read_during_a_write_sees_each_sector_old_or_new() {
     let sim = Sim::new(5);
     let seen: BTreeSet<u8> = sim.run(async {
         let file = durable_file(sim.disk(), "/a", 2, 1).await;
@@ -316,7 +319,7 @@ fn a_read_of_blocks_in_flight_sees_each_sector_old_or_new() {
 }
 
 #[test]
-fn handles_of_an_ended_life_are_stale_and_the_disk_is_not() {
+fn a_power_cut_makes_handles_stale_but_leaves_the_disk_usable() {
     let sim = Sim::new(3);
     sim.run(async {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;

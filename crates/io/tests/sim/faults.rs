@@ -14,7 +14,7 @@ fn errno_of<T>(result: Result<T, IoError>) -> Option<i32> {
 }
 
 #[test]
-fn a_fault_meets_the_nth_operation_of_a_kind_on_a_path() {
+fn a_fault_affects_the_nth_operation_of_a_kind_on_a_path() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -33,7 +33,7 @@ fn a_fault_meets_the_nth_operation_of_a_kind_on_a_path() {
 }
 
 #[test]
-fn a_bad_sector_fails_what_touches_it() {
+fn a_bad_sector_fails_only_reads_that_overlap_it() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -51,7 +51,7 @@ fn a_bad_sector_fails_what_touches_it() {
 }
 
 #[test]
-fn only_a_read_of_a_bad_medium_is_unreadable() {
+fn only_medium_errors_on_reads_count_as_unreadable() {
     let error = |op, no| IoError::new(op, "/a.log", std::io::Error::from_raw_os_error(no));
     for no in [errno::EIO, 61, 74, 84, 121] {
         assert!(error(IoOp::Read, no).is_unreadable(), "{no}");
@@ -63,7 +63,7 @@ fn only_a_read_of_a_bad_medium_is_unreadable() {
 }
 
 #[test]
-fn a_fault_for_ever_ends_when_it_is_lifted() {
+fn a_permanent_fault_applies_until_it_is_lifted() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -98,7 +98,7 @@ fn a_failed_write_leaves_each_sector_old_or_new() {
 }
 
 #[test]
-fn a_stalled_operation_goes_on_when_the_fault_is_lifted() {
+fn a_stalled_operation_resumes_when_the_fault_is_lifted() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -114,7 +114,7 @@ fn a_stalled_operation_goes_on_when_the_fault_is_lifted() {
 }
 
 #[test]
-fn lost_misdirected_and_flipped_answers_are_ok_and_wrong() {
+fn lost_writes_misdirected_writes_and_bit_flips_report_success() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -135,7 +135,7 @@ fn lost_misdirected_and_flipped_answers_are_ok_and_wrong() {
 }
 
 #[test]
-fn a_device_that_errs_in_the_place_knows_of_no_full_disk() {
+fn a_misdirected_write_succeeds_on_a_full_disk() {
     for dsync in [false, true] {
         let sim = Sim::new(1);
         sim.run(async {
@@ -155,7 +155,7 @@ fn a_device_that_errs_in_the_place_knows_of_no_full_disk() {
 }
 
 #[test]
-fn a_full_disk_takes_what_fits_and_recovers_when_space_returns() {
+fn a_full_disk_accepts_partial_writes_and_reuses_freed_space() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -189,7 +189,7 @@ fn a_full_disk_takes_what_fits_and_recovers_when_space_returns() {
 }
 
 #[test]
-fn buffers_and_open_files_have_limits() {
+fn buffer_and_open_file_limits_are_enforced() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -222,7 +222,7 @@ fn buffers_and_open_files_have_limits() {
 }
 
 #[test]
-fn an_open_nobody_waits_for_leaves_no_handle_and_no_lock() {
+fn a_cancelled_open_leaves_no_handle_or_lock() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -268,7 +268,7 @@ fn a_lock_outlives_its_handle_while_a_write_is_in_flight() {
 }
 
 #[test]
-fn damage_in_a_hole_takes_space() {
+fn damage_in_a_hole_allocates_a_block() {
     let sim = Sim::new(2);
     let disk = sim.disk();
     sim.run(async {
@@ -283,7 +283,7 @@ fn damage_in_a_hole_takes_space() {
 }
 
 #[test]
-fn damage_is_durable_and_planted_files_are_there() {
+fn direct_file_creation_damage_and_deletion_are_durable() {
     let sim = Sim::new(1);
     let disk = sim.disk();
     disk.put("/deep/down/a", &[1; 5000]).expect("plant");
@@ -310,7 +310,7 @@ fn damage_is_durable_and_planted_files_are_there() {
 }
 
 #[test]
-fn the_trace_tells_what_began_and_ended_when() {
+fn the_trace_records_submissions_and_completions_in_order() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -339,7 +339,7 @@ fn the_trace_tells_what_began_and_ended_when() {
 }
 
 /// Runs `body`, which must panic over a breach of the contract, and answers what it said.
-fn breach(body: impl AsyncFn(&Sim)) -> String {
+fn violation_message(body: impl AsyncFn(&Sim)) -> String {
     let sim = Sim::new(1);
     let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| sim.run(body(&sim))));
     assert!(caught.is_err(), "the breach went unnoticed");
@@ -349,18 +349,18 @@ fn breach(body: impl AsyncFn(&Sim)) -> String {
 }
 
 #[test]
-fn breaches_of_the_contract_panic_and_say_what() {
-    let said = breach(async |sim| {
+fn contract_violations_panic_with_a_description() {
+    let message = violation_message(async |sim| {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;
         let _ = file.read_at(100, BLOCK).await;
     });
-    assert!(said.contains("/a: read of 4096 bytes at 100: both must be multiples"), "{said}");
-    let said = breach(async |sim| {
+    assert!(message.contains("/a: read of 4096 bytes at 100: both must be multiples"), "{message}");
+    let message = violation_message(async |sim| {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;
         let _ = file.read_at(0, 0).await;
     });
-    assert!(said.contains("read of 0 bytes"), "{said}");
-    let said = breach(async |sim| {
+    assert!(message.contains("read of 0 bytes"), "{message}");
+    let message = violation_message(async |sim| {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;
         let other = open(sim.disk(), "/a", DSYNC).await;
         let mut first = pin!(file.write_at(filled(sim.disk(), 2, 2), 0));
@@ -370,14 +370,14 @@ fn breaches_of_the_contract_panic_and_say_what() {
         assert!(poll_once(beside.as_mut()).await.is_none());
         let _ = other.write_at(filled(sim.disk(), 1, 2), BLOCK as u64).await;
     });
-    assert!(said.contains("while one of 8192 bytes at 0 is in flight"), "{said}");
-    let said = breach(async |sim| {
+    assert!(message.contains("while one of 8192 bytes at 0 is in flight"), "{message}");
+    let message = violation_message(async |sim| {
         drop(durable_file(sim.disk(), "/a", 1, 1).await);
         let file = open(sim.disk(), "/a", Open::default()).await;
         let _ = file.write_at(filled(sim.disk(), 1, 2), 0).await;
     });
-    assert!(said.contains("opened for reading"), "{said}");
-    let said = breach(async |sim| {
+    assert!(message.contains("opened for reading"), "{message}");
+    let message = violation_message(async |sim| {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;
         {
             let mut write = pin!(file.write_at(filled(sim.disk(), 1, 2), 0));
@@ -385,16 +385,16 @@ fn breaches_of_the_contract_panic_and_say_what() {
         }
         let _ = file.close().await;
     });
-    assert!(said.contains("closed with 1 operations in flight"), "{said}");
-    let said = breach(async |sim| {
+    assert!(message.contains("closed with 1 operations in flight"), "{message}");
+    let message = violation_message(async |sim| {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;
         let mut write = pin!(file.write_at(filled(sim.disk(), 2, 2), 0));
         assert!(poll_once(write.as_mut()).await.is_none());
         let _ = file.set_len(0).await;
     });
-    assert!(said.contains("cut to 0 bytes while a write at 0"), "{said}");
-    let said = breach(async |sim| {
+    assert!(message.contains("cut to 0 bytes while a write at 0"), "{message}");
+    let message = violation_message(async |sim| {
         let _ = sim.disk().alloc(BLOCK + 1);
     });
-    assert!(said.contains("alloc(4097)"), "{said}");
+    assert!(message.contains("alloc(4097)"), "{message}");
 }

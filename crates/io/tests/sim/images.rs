@@ -9,7 +9,7 @@ use corelog_io::{BLOCK, Disk, File, IoOp};
 use super::{create, durable_file, filled, open, poll_once};
 
 #[test]
-fn images_are_what_a_cut_would_leave_and_the_run_goes_on() {
+fn images_sample_power_cuts_without_disturbing_the_run() {
     let sim = Sim::new(1);
     let seen = sim.run(async {
         let file = durable_file(sim.disk(), "/a", 1, 1).await;
@@ -35,7 +35,7 @@ fn images_are_what_a_cut_would_leave_and_the_run_goes_on() {
 }
 
 #[test]
-fn a_simulation_begins_where_an_image_ends_and_shares_nothing() {
+fn a_simulation_from_an_image_is_an_independent_copy() {
     let sim = Sim::new(1);
     sim.run(async { drop(durable_file(sim.disk(), "/a", 2, 1).await) });
     let image = sim.disk().image_of_power_cut(1);

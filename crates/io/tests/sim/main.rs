@@ -57,7 +57,7 @@ async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
 
 /// The contents of a file after `body` and a power cut, for each of 200 seeds; `None` where the
 /// file is gone.
-fn after_cuts(path: &str, body: impl AsyncFn(&Sim)) -> Vec<Option<Vec<u8>>> {
+fn contents_after_power_cuts(path: &str, body: impl AsyncFn(&Sim)) -> Vec<Option<Vec<u8>>> {
     (0..200)
         .map(|seed| {
             let sim = Sim::new(seed);
@@ -69,6 +69,6 @@ fn after_cuts(path: &str, body: impl AsyncFn(&Sim)) -> Vec<Option<Vec<u8>>> {
 }
 
 /// Each outcome once: the length, and the byte at 6,000 where there is one.
-fn shapes(left: &[Option<Vec<u8>>]) -> BTreeSet<(usize, Option<u8>)> {
+fn distinct_outcomes(left: &[Option<Vec<u8>>]) -> BTreeSet<(usize, Option<u8>)> {
     left.iter().flatten().map(|bytes| (bytes.len(), bytes.get(6000).copied())).collect()
 }

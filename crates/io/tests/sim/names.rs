@@ -8,10 +8,10 @@ use std::time::Duration;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{BLOCK, Disk, File, IoOp};
 
-use super::{after_cuts, create, durable_file, filled, poll_once};
+use super::{contents_after_power_cuts, create, durable_file, filled, poll_once};
 
 /// The paths that are left after `body` and a power cut, for 200 seeds: each outcome once.
-fn names_after_cuts(body: impl AsyncFn(&Sim)) -> BTreeSet<Vec<String>> {
+fn paths_after_power_cuts(body: impl AsyncFn(&Sim)) -> BTreeSet<Vec<String>> {
     (0..200)
         .map(|seed| {
             let sim = Sim::new(seed);
@@ -29,7 +29,7 @@ fn outcomes<const N: usize>(expected: [&[&str]; N]) -> BTreeSet<Vec<String>> {
 /// The canary: a protocol that forgets the directory does lose synced bytes.
 #[test]
 fn a_synced_file_in_a_directory_that_was_not_synced_can_vanish() {
-    let left = after_cuts("/a", async |sim| {
+    let left = contents_after_power_cuts("/a", async |sim| {
         let file = create(sim.disk(), "/a").await;
         file.write_at(filled(sim.disk(), 1, 1), 0).await.expect("write");
         file.sync().await.expect("sync");
@@ -39,8 +39,8 @@ fn a_synced_file_in_a_directory_that_was_not_synced_can_vanish() {
 }
 
 #[test]
-fn each_creation_is_kept_or_not() {
-    let seen = names_after_cuts(async |sim| {
+fn unsynced_creations_survive_a_power_cut_independently() {
+    let seen = paths_after_power_cuts(async |sim| {
         create(sim.disk(), "/a").await;
         create(sim.disk(), "/b").await;
     });
@@ -49,7 +49,7 @@ fn each_creation_is_kept_or_not() {
 
 #[test]
 fn a_new_directory_needs_its_parent_synced_too() {
-    let seen = names_after_cuts(async |sim| {
+    let seen = paths_after_power_cuts(async |sim| {
         sim.disk().create_dir(Path::new("/d")).await.expect("create directory");
         create(sim.disk(), "/d/a").await;
         sim.disk().sync_dir(Path::new("/d")).await.expect("sync directory");
@@ -59,12 +59,12 @@ fn a_new_directory_needs_its_parent_synced_too() {
 
 #[test]
 fn a_removal_that_was_not_synced_may_be_undone() {
-    let seen = names_after_cuts(async |sim| {
+    let seen = paths_after_power_cuts(async |sim| {
         durable_file(sim.disk(), "/a", 1, 1).await;
         sim.disk().remove(Path::new("/a")).await.expect("remove");
     });
     assert_eq!(seen, outcomes([&[], &["/a"]]));
-    let seen = names_after_cuts(async |sim| {
+    let seen = paths_after_power_cuts(async |sim| {
         durable_file(sim.disk(), "/a", 1, 1).await;
         sim.disk().remove(Path::new("/a")).await.expect("remove");
         sim.disk().sync_dir(Path::new("/")).await.expect("sync directory");
@@ -73,7 +73,7 @@ fn a_removal_that_was_not_synced_may_be_undone() {
 }
 
 #[test]
-fn a_rename_is_whole_or_nothing_and_wants_both_directories_synced() {
+fn a_rename_is_atomic_and_needs_both_directories_synced() {
     let moved = async |sim: &Sim, synced: &[&str]| {
         for dir in ["/from", "/to"] {
             sim.disk().create_dir(Path::new(dir)).await.expect("create directory");
@@ -86,16 +86,16 @@ fn a_rename_is_whole_or_nothing_and_wants_both_directories_synced() {
         }
     };
     let either = outcomes([&["/from/a"], &["/to/b"]]);
-    assert_eq!(names_after_cuts(async |sim| moved(sim, &[]).await), either);
-    assert_eq!(names_after_cuts(async |sim| moved(sim, &["/to"]).await), either);
-    assert_eq!(names_after_cuts(async |sim| moved(sim, &["/from"]).await), either);
-    let both = names_after_cuts(async |sim| moved(sim, &["/to", "/from"]).await);
+    assert_eq!(paths_after_power_cuts(async |sim| moved(sim, &[]).await), either);
+    assert_eq!(paths_after_power_cuts(async |sim| moved(sim, &["/to"]).await), either);
+    assert_eq!(paths_after_power_cuts(async |sim| moved(sim, &["/from"]).await), either);
+    let both = paths_after_power_cuts(async |sim| moved(sim, &["/to", "/from"]).await);
     assert_eq!(both, outcomes([&["/to/b"]]));
 }
 
 #[test]
 fn replacing_by_rename_leaves_the_old_or_the_new_file_never_neither() {
-    let left = after_cuts("/a", async |sim| {
+    let left = contents_after_power_cuts("/a", async |sim| {
         durable_file(sim.disk(), "/a", 1, 1).await;
         let new = create(sim.disk(), "/a.tmp").await;
         new.write_at(filled(sim.disk(), 2, 2), 0).await.expect("write");
@@ -108,7 +108,7 @@ fn replacing_by_rename_leaves_the_old_or_the_new_file_never_neither() {
 
 #[test]
 fn changes_of_one_name_keep_their_order() {
-    let seen = names_after_cuts(async |sim| {
+    let seen = paths_after_power_cuts(async |sim| {
         durable_file(sim.disk(), "/a", 1, 1).await;
         sim.disk().rename(Path::new("/a"), Path::new("/old")).await.expect("rename");
         create(sim.disk(), "/a").await;
@@ -138,8 +138,8 @@ fn changes_of_one_name_keep_their_order() {
 }
 
 #[test]
-fn after_a_failed_directory_sync_a_later_one_saves_nothing() {
-    let seen = names_after_cuts(async |sim| {
+fn a_later_directory_sync_does_not_make_up_for_a_failed_one() {
+    let seen = paths_after_power_cuts(async |sim| {
         create(sim.disk(), "/a").await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
         sim.disk().sync_dir(Path::new("/")).await.expect_err("the fault");
@@ -150,8 +150,8 @@ fn after_a_failed_directory_sync_a_later_one_saves_nothing() {
 }
 
 #[test]
-fn a_directory_sync_covers_what_returned_before_it_began_and_no_more() {
-    let seen = names_after_cuts(async |sim| {
+fn a_directory_sync_covers_only_changes_completed_before_it_began() {
+    let seen = paths_after_power_cuts(async |sim| {
         let disk = sim.disk();
         create(disk, "/a").await;
         disk.inject(Fault::delay(Duration::from_millis(50)).of(IoOp::SyncDir));
@@ -165,7 +165,7 @@ fn a_directory_sync_covers_what_returned_before_it_began_and_no_more() {
 }
 
 #[test]
-fn whole_directories_move_with_what_is_in_them() {
+fn renaming_a_directory_moves_its_contents() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();

@@ -14,13 +14,13 @@ use corelog_io::{BLOCK, Clock, Disk, File, IoOp, Platform, Spawn};
 use super::{create, durable_file, filled, poll_once};
 
 /// The text of the panic that `body` must end with.
-fn panic_of(body: impl FnOnce()) -> String {
+fn panic_message(body: impl FnOnce()) -> String {
     let payload = catch_unwind(AssertUnwindSafe(body)).expect_err("no panic");
     payload.downcast_ref::<String>().expect("a text").clone()
 }
 
 #[test]
-fn a_day_is_simulated_not_slept() {
+fn sleeping_advances_virtual_time() {
     sim::run(1, async |platform: sim::SimPlatform| {
         let before = platform.clock().now_us();
         for _ in 0..24 {
@@ -81,8 +81,8 @@ fn which_ready_task_goes_next_is_seeded() {
 }
 
 #[test]
-fn a_deadlock_is_found_and_lists_what_waits() {
-    let said = panic_of(|| {
+fn a_deadlock_is_reported_with_the_waiting_tasks_and_operations() {
+    let message = panic_message(|| {
         sim::run(9, async |platform: sim::SimPlatform| {
             platform.spawn().spawn(pending());
             let file = create(platform.disk(), "/stuck.log").await;
@@ -90,14 +90,14 @@ fn a_deadlock_is_found_and_lists_what_waits() {
             let _ = file.sync().await;
         });
     });
-    assert!(said.contains("seed 9: deadlock"), "{said}");
-    assert!(said.contains("running.rs"), "names the place of the spawn: {said}");
-    assert!(said.contains("Sync of /stuck.log, stalled by a fault"), "{said}");
+    assert!(message.contains("seed 9: deadlock"), "{message}");
+    assert!(message.contains("running.rs"), "names the place of the spawn: {message}");
+    assert!(message.contains("Sync of /stuck.log, stalled by a fault"), "{message}");
 }
 
 #[test]
 fn a_dropped_timer_does_not_move_time() {
-    let said = panic_of(|| {
+    let message = panic_message(|| {
         sim::run(1, async |platform: sim::SimPlatform| {
             {
                 let mut day = pin!(platform.clock().sleep(Duration::from_secs(86_400)));
@@ -106,11 +106,11 @@ fn a_dropped_timer_does_not_move_time() {
             pending::<()>().await;
         });
     });
-    assert!(said.contains("virtual time 1 us, 1 polls, 0 timers"), "{said}");
+    assert!(message.contains("virtual time 1 us, 1 polls, 0 timers"), "{message}");
 }
 
 #[test]
-fn an_endless_run_is_halted_and_says_so() {
+fn an_endless_run_halts_at_the_poll_limit() {
     let sim = Sim::new(1);
     let ended = sim.run_until_halt(1000, async {
         loop {
@@ -124,11 +124,11 @@ fn an_endless_run_is_halted_and_says_so() {
 }
 
 #[test]
-fn a_panic_of_a_task_is_reported_and_ends_nothing_else() {
+fn a_task_panic_is_reported_and_other_tasks_keep_running() {
     let sim = Sim::new(1);
     let other_ran = Rc::new(Cell::new(false));
     let ran = Rc::clone(&other_ran);
-    let said = panic_of(|| {
+    let message = panic_message(|| {
         sim.run(async {
             sim.platform().spawn().spawn(async { panic!("as the test wants") });
             sim.platform().clock().sleep(Duration::from_millis(1)).await;
@@ -137,7 +137,10 @@ fn a_panic_of_a_task_is_reported_and_ends_nothing_else() {
         });
     });
     assert!(other_ran.get());
-    assert!(said.contains("running.rs") && said.contains("panicked: as the test wants"), "{said}");
+    assert!(
+        message.contains("running.rs") && message.contains("panicked: as the test wants"),
+        "{message}"
+    );
     // Told once, or taken by who provoked it.
     sim.run(async {
         sim.platform().spawn().spawn(async { panic!("again") });
@@ -148,17 +151,17 @@ fn a_panic_of_a_task_is_reported_and_ends_nothing_else() {
 }
 
 #[test]
-fn a_caught_breach_of_contract_is_reported_all_the_same() {
-    let said = panic_of(|| {
+fn a_contract_violation_is_reported_even_if_its_panic_is_caught() {
+    let message = panic_message(|| {
         sim::run(1, async |platform: sim::SimPlatform| {
             let _ = catch_unwind(AssertUnwindSafe(|| platform.disk().alloc(1)));
         });
     });
-    assert!(said.contains("alloc(1)"), "{said}");
+    assert!(message.contains("alloc(1)"), "{message}");
 }
 
 #[test]
-fn tasks_end_with_their_life_and_the_harness_goes_on() {
+fn a_crash_drops_program_tasks_but_not_harness_tasks() {
     for power in [true, false] {
         let sim = Sim::new(2);
         let (program, harness) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
@@ -191,7 +194,7 @@ fn tasks_end_with_their_life_and_the_harness_goes_on() {
 }
 
 #[test]
-fn a_task_that_cuts_the_power_is_dropped_by_it() {
+fn a_task_that_cuts_the_power_is_dropped_at_its_next_yield() {
     let sim = Sim::new(2);
     let reached = Rc::new(Cell::new(0));
     sim.run(async {
@@ -209,7 +212,7 @@ fn a_task_that_cuts_the_power_is_dropped_by_it() {
 }
 
 #[test]
-fn a_halt_stops_at_the_operation_and_the_next_life_sees_its_traces() {
+fn a_halt_stops_at_the_selected_write_and_earlier_writes_survive() {
     let sim = Sim::new(4);
     for nth in 1..=3 {
         sim.disk().inject(Fault::halt().of(IoOp::Write).from_nth(nth));
@@ -229,7 +232,7 @@ fn a_halt_stops_at_the_operation_and_the_next_life_sees_its_traces() {
 }
 
 #[test]
-fn the_clock_steps_and_the_next_life_begins_at_the_ceiling() {
+fn the_clock_can_be_stepped_and_restarts_at_the_timestamp_bound() {
     let sim = Sim::new(1);
     let clock = sim.clock();
     let before = clock.now_us();
@@ -250,7 +253,7 @@ fn the_clock_steps_and_the_next_life_begins_at_the_ceiling() {
 }
 
 #[test]
-fn two_runs_of_one_seed_are_the_same_run() {
+fn runs_with_the_same_seed_are_identical() {
     let trace = |seed| {
         let sim = Sim::new(seed);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).from_nth(7));

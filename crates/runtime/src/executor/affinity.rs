@@ -8,16 +8,16 @@ use rustix::thread::CpuSet;
 
 /// Each sync in flight occupies a worker, and syncs that wait together share one flush of the device. The
 /// kernel's own limit is at most the size of the thread's first ring.
-const WORKERS: u32 = 64;
+const IOWQ_WORKERS_MAX: u32 = 64;
 
 /// The CPUs this thread is allowed, in order.
-pub(crate) fn allowed() -> io::Result<Vec<usize>> {
+pub(crate) fn allowed_cpus() -> io::Result<Vec<usize>> {
     let set = rustix::thread::sched_getaffinity(None)?;
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
 }
 
 /// The set of `cpus`, which come from [`allowed`].
-pub(crate) fn set_of(cpus: &[usize]) -> CpuSet {
+pub(crate) fn cpu_set_of(cpus: &[usize]) -> CpuSet {
     let mut set = CpuSet::new();
     cpus.iter().for_each(|cpu| set.set(*cpu));
     set
@@ -36,9 +36,9 @@ pub(crate) fn pin_to(cpu: usize) -> io::Result<()> {
 /// Sets the number of io-wq workers of the calling thread, and keeps them on `cpus` if any are named. The
 /// kernel keeps both by thread, not by ring: a small ring that is gone again sets them for the executor's.
 pub(crate) fn prepare_workers(cpus: &[usize]) -> io::Result<()> {
-    let ring = IoUring::new(WORKERS)?;
+    let ring = IoUring::new(IOWQ_WORKERS_MAX)?;
     // Before Linux 5.15 this is refused, and the limit is also at most four per CPU.
-    let _ = ring.submitter().register_iowq_max_workers(&mut [WORKERS, 0]);
+    let _ = ring.submitter().register_iowq_max_workers(&mut [IOWQ_WORKERS_MAX, 0]);
     if cpus.is_empty() {
         return Ok(());
     }
@@ -56,13 +56,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_ring_of_the_thread_has_all_workers() {
+    fn the_worker_limit_applies_to_later_rings_of_the_thread() {
         let limits = std::thread::spawn(|| {
-            prepare_workers(&allowed().unwrap()).unwrap();
+            prepare_workers(&allowed_cpus().unwrap()).unwrap();
             let mut limits = [0, 0];
             IoUring::new(256).unwrap().submitter().register_iowq_max_workers(&mut limits).unwrap();
             limits
         });
-        assert_eq!(limits.join().unwrap()[0], WORKERS);
+        assert_eq!(limits.join().unwrap()[0], IOWQ_WORKERS_MAX);
     }
 }

@@ -12,26 +12,26 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::choice::Runtime;
 
 /// Wall time that gains or loses more than this against the time since boot has jumped.
-const JUMP_US: u64 = 1_000_000;
+const JUMP_THRESHOLD_US: u64 = 1_000_000;
 /// Retention ignores a forward jump until it has lasted this long.
 const SETTLE_US: u64 = 30_000_000;
 /// Nothing expires this soon after a boot, when time synchronisation may not have set the clock yet.
-const BOOT_US: u64 = 60_000_000;
+const BOOT_GRACE_US: u64 = 60_000_000;
 /// A clock that starts further than this ahead of the previous run is treated as having jumped.
-const DOWNTIME_US: u64 = 600_000_000;
+const DOWNTIME_MAX_US: u64 = 600_000_000;
 
 /// The clock of a shard.
 #[derive(Clone)]
 pub struct RealClock {
     runtime: Runtime,
     floor_us: u64,
-    last: Rc<Cell<Reading>>,
+    last_reading: Rc<Cell<ClockReading>>,
     on_jump: Arc<dyn Fn(i64) + Send + Sync>,
 }
 
 /// One comparison of the wall clock with the time since boot, in microseconds.
 #[derive(Debug, Clone, Copy)]
-struct Reading {
+struct ClockReading {
     wall: u64,
     boot: u64,
     /// Wall time without recent forward jumps.
@@ -40,34 +40,34 @@ struct Reading {
     trusted_from: u64,
 }
 
-impl Reading {
-    fn first(wall: u64, boot: u64) -> Reading {
-        Reading { wall, boot, settled: wall, trusted_from: boot }
+impl ClockReading {
+    fn first(wall: u64, boot: u64) -> ClockReading {
+        ClockReading { wall, boot, settled: wall, trusted_from: boot }
     }
 
     /// This first reading, given a wall time from the previous run.
-    fn after_run(self, previous: Option<u64>) -> Reading {
-        match previous.filter(|previous| self.wall.saturating_sub(*previous) > DOWNTIME_US) {
-            Some(settled) => Reading { settled, trusted_from: self.boot + SETTLE_US, ..self },
+    fn with_previous_run(self, previous: Option<u64>) -> ClockReading {
+        match previous.filter(|previous| self.wall.saturating_sub(*previous) > DOWNTIME_MAX_US) {
+            Some(settled) => ClockReading { settled, trusted_from: self.boot + SETTLE_US, ..self },
             None => self,
         }
     }
 
-    fn for_retention(self) -> u64 {
-        if self.boot < BOOT_US { 0 } else { self.settled }
+    fn retention_time_us(self) -> u64 {
+        if self.boot < BOOT_GRACE_US { 0 } else { self.settled }
     }
 
     /// The next reading, and the size of the jump between the two.
-    fn next(self, wall: u64, boot: u64) -> (Reading, Option<i64>) {
+    fn next(self, wall: u64, boot: u64) -> (ClockReading, Option<i64>) {
         let elapsed = boot.saturating_sub(self.boot);
         let drift = wall.wrapping_sub(self.wall).wrapping_sub(elapsed).cast_signed();
-        let jump = (drift.unsigned_abs() > JUMP_US).then_some(drift);
+        let jump = (drift.unsigned_abs() > JUMP_THRESHOLD_US).then_some(drift);
         let trusted_from = jump.map_or(self.trusted_from, |_| boot + SETTLE_US);
         let settled = match boot >= trusted_from {
             true => wall,
             false => wall.min(self.settled.saturating_add(elapsed)),
         };
-        (Reading { wall, boot, settled, trusted_from }, jump)
+        (ClockReading { wall, boot, settled, trusted_from }, jump)
     }
 }
 
@@ -79,14 +79,15 @@ impl RealClock {
         previous_run_us: Option<u64>,
         on_jump: Arc<dyn Fn(i64) + Send + Sync>,
     ) -> Self {
-        let last =
-            Rc::new(Cell::new(Reading::first(wall_us(), boot_us()).after_run(previous_run_us)));
-        RealClock { runtime, floor_us, last, on_jump }
+        let last_reading = Rc::new(Cell::new(
+            ClockReading::first(wall_us(), boot_us()).with_previous_run(previous_run_us),
+        ));
+        RealClock { runtime, floor_us, last_reading, on_jump }
     }
 
-    fn compare(&self, wall: u64) -> Reading {
-        let (reading, jump) = self.last.get().next(wall, boot_us());
-        self.last.set(reading);
+    fn update_reading(&self, wall: u64) -> ClockReading {
+        let (reading, jump) = self.last_reading.get().next(wall, boot_us());
+        self.last_reading.set(reading);
         if let Some(by_us) = jump {
             (self.on_jump)(by_us / 1000);
         }
@@ -97,8 +98,8 @@ impl RealClock {
 impl Clock for RealClock {
     fn now_us(&self) -> u64 {
         let wall = wall_us();
-        if wall.abs_diff(self.last.get().wall) > JUMP_US {
-            self.compare(wall);
+        if wall.abs_diff(self.last_reading.get().wall) > JUMP_THRESHOLD_US {
+            self.update_reading(wall);
         }
         wall.max(self.floor_us)
     }
@@ -108,7 +109,7 @@ impl Clock for RealClock {
     }
 
     fn settled_us(&self) -> u64 {
-        self.compare(wall_us()).for_retention()
+        self.update_reading(wall_us()).retention_time_us()
     }
 
     /// No limit: a partition's own log keeps its timestamps from going back.
@@ -147,15 +148,15 @@ mod tests {
     #[test]
     fn nothing_expires_right_after_a_boot() {
         let (now, year) = (1 << 50, 1 << 45);
-        let wrong = Reading::first(now + year, 5_000_000);
-        assert_eq!(wrong.for_retention(), 0);
-        assert_eq!(wrong.next(now, BOOT_US).0.for_retention(), now);
+        let wrong = ClockReading::first(now + year, 5_000_000);
+        assert_eq!(wrong.retention_time_us(), 0);
+        assert_eq!(wrong.next(now, BOOT_GRACE_US).0.retention_time_us(), now);
     }
 
     #[test]
     fn a_forward_jump_counts_for_retention_only_once_it_has_lasted() {
         const S: u64 = 1_000_000;
-        let mut reading = Reading::first(1000 * S, 0);
+        let mut reading = ClockReading::first(1000 * S, 0);
         // Seconds since boot, wall time, settled time, jump.
         for (boot, wall, settled, jump) in [
             (5, 1005, 1005, None),

@@ -11,7 +11,7 @@
 
 pub(super) mod affinity;
 pub(super) mod clock;
-pub(super) mod life;
+pub(super) mod lifecycle;
 pub(super) mod placement;
 pub(super) mod ring_executor;
 pub(super) mod spawn;

@@ -18,75 +18,77 @@ pub enum Pinning {
 
 /// Where a shard's thread runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum CpuPlacement {
     /// On this CPU only.
     Pinned(usize),
     /// Wherever the system puts it.
-    Anywhere,
+    Unpinned,
 }
 
-impl Place {
+impl CpuPlacement {
     /// The CPU, where there is one.
     pub fn cpu(self) -> Option<usize> {
         match self {
-            Place::Pinned(cpu) => Some(cpu),
-            Place::Anywhere => None,
+            CpuPlacement::Pinned(cpu) => Some(cpu),
+            CpuPlacement::Unpinned => None,
         }
     }
 }
 
 /// Places `shards` shards. `allowed` is the affinity of the process, and `chosen` is the part of it
 /// that the user selected, if any. A process with a single CPU gains nothing from pinning.
-pub(crate) fn places(
+pub(crate) fn assign_cpus(
     shards: usize,
     pinning: Pinning,
     allowed: &[usize],
     chosen: Option<&[usize]>,
-) -> Vec<Place> {
+) -> Vec<CpuPlacement> {
     let pin = match pinning {
         Pinning::Auto => chosen.is_some() || shards == allowed.len(),
         Pinning::Always => true,
         Pinning::Never => false,
     };
     match chosen.unwrap_or(allowed).get(..shards) {
-        Some(cpus) if pin && allowed.len() > 1 => cpus.iter().copied().map(Place::Pinned).collect(),
-        _ => vec![Place::Anywhere; shards],
+        Some(cpus) if pin && allowed.len() > 1 => {
+            cpus.iter().copied().map(CpuPlacement::Pinned).collect()
+        }
+        _ => vec![CpuPlacement::Unpinned; shards],
     }
 }
 
 /// The CPUs for a shard's io-wq workers (they do fsync): all allowed ones but its own. Empty: leave
 /// it to the kernel. A worker that shares the shard's CPU waits until the shard parks.
-pub(crate) fn worker_cpus(place: Place, allowed: &[usize]) -> Vec<usize> {
-    match place {
-        Place::Anywhere => Vec::new(),
-        Place::Pinned(own) => allowed.iter().copied().filter(|cpu| *cpu != own).collect(),
+pub(crate) fn worker_cpus(placement: CpuPlacement, allowed: &[usize]) -> Vec<usize> {
+    match placement {
+        CpuPlacement::Unpinned => Vec::new(),
+        CpuPlacement::Pinned(own) => allowed.iter().copied().filter(|cpu| *cpu != own).collect(),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Place::{Anywhere, Pinned};
+    use super::CpuPlacement::{Pinned, Unpinned};
     use super::*;
 
     #[test]
-    fn table() {
+    fn shards_are_pinned_according_to_the_policy_and_available_cpus() {
         use Pinning::{Always, Auto, Never};
-        assert_eq!(places(1, Always, &[0], None), [Anywhere]);
-        assert_eq!(places(2, Always, &[3], None), [Anywhere; 2]);
-        assert_eq!(places(1, Always, &[2, 5], None), [Pinned(2)]);
-        assert_eq!(places(2, Always, &[2, 5], None), [Pinned(2), Pinned(5)]);
-        assert_eq!(places(3, Always, &[2, 5], None), [Anywhere; 3]);
-        assert_eq!(places(2, Never, &[2, 5], None), [Anywhere; 2]);
-        assert_eq!(places(1, Never, &[2, 5], Some(&[5])), [Anywhere]);
-        assert_eq!(places(1, Auto, &[2, 5], None), [Anywhere]);
-        assert_eq!(places(2, Auto, &[2, 5], None), [Pinned(2), Pinned(5)]);
-        assert_eq!(places(1, Auto, &[2, 5], Some(&[5])), [Pinned(5)]);
-        assert_eq!(places(2, Auto, &[2, 5], Some(&[5])), [Anywhere; 2]);
+        assert_eq!(assign_cpus(1, Always, &[0], None), [Unpinned]);
+        assert_eq!(assign_cpus(2, Always, &[3], None), [Unpinned; 2]);
+        assert_eq!(assign_cpus(1, Always, &[2, 5], None), [Pinned(2)]);
+        assert_eq!(assign_cpus(2, Always, &[2, 5], None), [Pinned(2), Pinned(5)]);
+        assert_eq!(assign_cpus(3, Always, &[2, 5], None), [Unpinned; 3]);
+        assert_eq!(assign_cpus(2, Never, &[2, 5], None), [Unpinned; 2]);
+        assert_eq!(assign_cpus(1, Never, &[2, 5], Some(&[5])), [Unpinned]);
+        assert_eq!(assign_cpus(1, Auto, &[2, 5], None), [Unpinned]);
+        assert_eq!(assign_cpus(2, Auto, &[2, 5], None), [Pinned(2), Pinned(5)]);
+        assert_eq!(assign_cpus(1, Auto, &[2, 5], Some(&[5])), [Pinned(5)]);
+        assert_eq!(assign_cpus(2, Auto, &[2, 5], Some(&[5])), [Unpinned; 2]);
     }
 
     #[test]
-    fn workers_stay_off_the_shard() {
+    fn io_workers_do_not_use_the_cpu_of_a_pinned_shard() {
         assert_eq!(worker_cpus(Pinned(5), &[2, 5, 7]), [2, 7]);
-        assert!(worker_cpus(Anywhere, &[2, 5]).is_empty());
+        assert!(worker_cpus(Unpinned, &[2, 5]).is_empty());
     }
 }

@@ -4,67 +4,70 @@ use std::future::Future;
 use std::mem;
 
 use super::affinity;
-use super::life::{Executor, Seat};
-use super::placement::Place;
+use super::lifecycle::{Executor, ShardSetup};
+use super::placement::CpuPlacement;
 use super::spawn::RealSpawn;
 use crate::choice::Runtime;
-use crate::fs::handle::Adopter;
+use crate::fs::handle::HandleFactory;
 use crate::memory::memlock;
 use crate::memory::pages::{PoolPages, SmallBecause};
 use crate::ring;
 use crate::start_error::StartError;
 
 /// A shard's executor of the ring or epoll runtime.
-pub(crate) struct Ring {
+pub(crate) struct RingExecutor {
     executor: ring::Executor,
 }
 
-impl Executor for Ring {
-    fn make(seat: &mut Seat) -> Result<Ring, StartError> {
-        if let Place::Pinned(cpu) = seat.place
+impl Executor for RingExecutor {
+    fn create(setup: &mut ShardSetup) -> Result<RingExecutor, StartError> {
+        if let CpuPlacement::Pinned(cpu) = setup.placement
             && affinity::pin_to(cpu).is_err()
         {
             // The CPU may have gone; the shard runs unpinned then.
-            seat.place = Place::Anywhere;
+            setup.placement = CpuPlacement::Unpinned;
         }
         let options = ring::Options {
-            pool: seat.options.io_memory,
-            lockable: memlock::share(seat.options.io_memory, seat.options.shards),
-            huge_pages: seat.options.huge_pages,
-            prefault: seat.options.prefault,
-            polling: seat.options.polling,
-            io_threads: (seat.options.runtime == Runtime::Epoll)
-                .then(|| affinity::set_of(&seat.allowed)),
+            pool_bytes: setup.options.io_memory,
+            lockable_bytes: memlock::lockable_per_shard(
+                setup.options.io_memory,
+                setup.options.shards,
+            ),
+            huge_pages: setup.options.huge_pages,
+            prefault: setup.options.prefault,
+            polling: setup.options.polling,
+            io_thread_cpus: (setup.options.runtime == Runtime::Epoll)
+                .then(|| affinity::cpu_set_of(&setup.allowed_cpus)),
             ..ring::Options::default()
         };
         let executor = ring::Executor::new(options).map_err(StartError::Executor)?;
-        Ok(Ring { executor })
+        Ok(RingExecutor { executor })
     }
 
     fn pages(&self) -> PoolPages {
-        match self.executor.unregistered() {
+        match self.executor.registration_error() {
             Some(_) => PoolPages::Small(SmallBecause::NotRegistered),
             None => self.executor.pages(),
         }
     }
 
-    fn adopter(&mut self) -> Adopter {
-        Adopter::Ring
+    fn take_handle_factory(&mut self) -> HandleFactory {
+        HandleFactory::Ring
     }
 
     fn run<T>(&self, main: impl Future<Output = T>) -> T {
         self.executor.run(main)
     }
 
-    fn leave(self, _adopter: Option<Adopter>, tasks: Option<&RealSpawn>) {
+    fn shut_down(self, _handle_factory: Option<HandleFactory>, tasks: Option<&RealSpawn>) {
         if let Some(tasks) = tasks {
-            tasks.end();
+            tasks.shut_down();
         }
         // Its tasks are dropped with it, whatever they wait for.
         drop(self.executor);
     }
 
-    fn lose(self) {
+    fn leak(self) {
         mem::forget(self.executor);
     }
 }

@@ -29,18 +29,18 @@ pub struct RealSpawn {
     shard: usize,
     hook: PanicHook,
     before_poll: fn(),
-    ended: Rc<Cell<bool>>,
+    is_shut_down: Rc<Cell<bool>>,
 }
 
 impl RealSpawn {
     /// Tasks of shard number `shard`, panics reported to `hook`.
     pub(crate) fn new(runtime: Runtime, shard: usize, hook: PanicHook, before_poll: fn()) -> Self {
-        RealSpawn { runtime, shard, hook, before_poll, ended: Rc::default() }
+        RealSpawn { runtime, shard, hook, before_poll, is_shut_down: Rc::default() }
     }
 
     /// From now on every task that is woken is dropped instead.
-    pub(crate) fn end(&self) {
-        self.ended.set(true);
+    pub(crate) fn shut_down(&self) {
+        self.is_shut_down.set(true);
     }
 }
 
@@ -53,8 +53,8 @@ impl RealSpawn {
 
 impl Spawn for RealSpawn {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        let task = contained(Glancing { task, before_poll: self.before_poll });
-        self.runtime.queue(Guarded { task, of: self.clone() });
+        let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_poll });
+        self.runtime.queue_task(SupervisedTask { task, of: self.clone() });
     }
 
     fn yield_now(&self) -> impl Future<Output = ()> + 'static {
@@ -72,20 +72,23 @@ impl Spawn for RealSpawn {
 
 pin_project! {
     /// Runs a task until it ends, or until it is woken where the shard has ended; its panic is told.
-    struct Guarded<F: Future> {
+    struct SupervisedTask<F: Future> {
         #[pin]
-        task: Contained<Glancing<F>>,
+        task: CatchPanic<PollMailboxFirst<F>>,
         of: RealSpawn,
     }
 }
 
-impl<F: Future<Output = ()>> Future for Guarded<F> {
+impl<F: Future<Output = ()>> Future for SupervisedTask<F> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.project();
-        let ended =
-            if this.of.ended.get() { this.task.give_up() } else { ready!(this.task.poll(cx)) };
+        let ended = if this.of.is_shut_down.get() {
+            this.task.give_up()
+        } else {
+            ready!(this.task.poll(cx))
+        };
         if let Err(message) = ended {
             // The hook is the engine's, but a panic in it would end the shard all the same.
             let _ = catch_unwind(AssertUnwindSafe(|| (this.of.hook)(this.of.shard, &message)));
@@ -97,27 +100,27 @@ impl<F: Future<Output = ()>> Future for Guarded<F> {
 pin_project! {
     /// Before each turn of a task the shard looks around: it sees what comes from other threads
     /// however busy it is.
-    struct Glancing<F> {
+    struct PollMailboxFirst<F> {
         #[pin]
         task: F,
         before_poll: fn(),
     }
 }
 
-impl<F: Future> Future for Glancing<F> {
+impl<F: Future> Future for PollMailboxFirst<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        crate::ring::for_others(self.before_poll);
+        crate::ring::with_remote_priority(self.before_poll);
         self.project().task.poll(cx)
     }
 }
 
 /// A task whose panic, of which this has the message, is an error.
-pub(crate) type Contained<F> = Caught<F, fn(Panic) -> String>;
+pub(crate) type CatchPanic<F> = Caught<F, fn(Panic) -> String>;
 
 /// Runs `task` to its end, or to its panic, of which it answers the message.
-pub(crate) fn contained<F: Future>(task: F) -> Contained<F> {
+pub(crate) fn catch_panic<F: Future>(task: F) -> CatchPanic<F> {
     task::caught(task, |panic| panic_text("task", &*panic))
 }
 
@@ -129,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_around_a_task_does_not_grow_with_it() {
+    fn task_wrappers_add_only_a_constant_size_overhead() {
         let big = async {
             let buf = [0_u8; 10_000];
             pending::<()>().await;
@@ -137,8 +140,8 @@ mod tests {
         };
         let alone = size_of_val(&big);
         let of = RealSpawn::new(Runtime::Ring, 0, Arc::new(|_, _| ()), || ());
-        let guarded = size_of_val(&Guarded {
-            task: contained(Glancing { task: big, before_poll: || () }),
+        let guarded = size_of_val(&SupervisedTask {
+            task: catch_panic(PollMailboxFirst { task: big, before_poll: || () }),
             of,
         });
         assert!(guarded <= alone + 128, "{guarded} of {alone}");

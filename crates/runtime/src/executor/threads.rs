@@ -12,18 +12,18 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::affinity;
-use super::life::{self, Readiness, Seat};
-use super::placement::{self, Pinning, Place};
+use super::lifecycle::{self, Readiness, ShardSetup};
+use super::placement::{self, CpuPlacement, Pinning};
 use super::spawn::PanicHook;
 use super::uring;
 use crate::choice::Runtime;
-use crate::fs::direct::{self, DirectIo, ProbeFallback, Probed};
+use crate::fs::direct::{self, DirectIo, DirectIoProbe, ProbeFallback};
 use crate::fs::disk::MemoryLimits;
+use crate::fs::fast_open::FastOpenDir;
 use crate::fs::file_threads::FileThreads;
 use crate::fs::fileops::panic_text;
-use crate::fs::near::Near;
 use crate::fs::sync_method::SyncMethod;
-use crate::glommio::watch::Watch;
+use crate::glommio::watchdog::Watchdog;
 use crate::memory::pages::PoolPages;
 use crate::observer::IoObserver;
 use crate::platform::RealPlatform;
@@ -32,8 +32,8 @@ use crate::start_error::StartError;
 
 /// How long a shard thread with a CPU of its own may take to become ready before it is replaced; each
 /// next one has twice as long, as it may be the machine that is slow (31 s together).
-const START_PATIENCE: Duration = Duration::from_secs(1);
-const START_PATIENCE_MAX: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(1);
+const START_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 const START_ATTEMPTS: u32 = 5;
 
 /// How the shards of an engine are to run.
@@ -68,9 +68,9 @@ pub struct RuntimeOptions {
     /// File-operations threads for all shards together, at least one.
     pub file_threads: usize,
     /// How long a shard that ends waits for leases before it leaks their memory.
-    pub lease_patience: Duration,
+    pub lease_timeout: Duration,
     /// What clocks show at least.
-    pub floor_us: u64,
+    pub clock_floor_us: u64,
     /// A wall time from the previous run, if there was one.
     pub previous_run_us: Option<u64>,
     /// Creates the observer of the shard with this number, on its thread.
@@ -82,7 +82,7 @@ pub struct RuntimeOptions {
     /// Told of every panic in a task.
     pub on_panic: PanicHook,
     /// Told the number of every shard that has ended, however it did, on its thread.
-    pub on_end: Arc<dyn Fn(usize) + Send + Sync>,
+    pub on_shard_exit: Arc<dyn Fn(usize) + Send + Sync>,
 }
 
 /// What runs on a shard: called there once, with the shard's number. The shard ends when the future
@@ -92,7 +92,7 @@ pub type ShardMain =
 
 /// How a shard came to its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ShardEnd {
+pub enum ShardExit {
     /// All I/O drained, all leases back, all memory freed.
     Clean,
     /// All I/O drained; the memory of so many leases was leaked, as somebody still reads it.
@@ -106,13 +106,13 @@ pub enum ShardEnd {
 
 /// Running shards.
 pub struct ShardThreads {
-    shards: Vec<JoinHandle<ShardEnd>>,
+    shards: Vec<JoinHandle<ShardExit>>,
     /// Over glommio's executors, until they have ended.
-    watch: Option<Watch>,
-    files: FileThreads,
+    watchdog: Option<Watchdog>,
+    file_threads: FileThreads,
     facts: RuntimeFacts,
     /// The data directory's descriptor, which closes with the shards.
-    _near: Option<Arc<Near>>,
+    _fast_open_dir: Option<Arc<FastOpenDir>>,
 }
 
 /// What the start found out; for statistics and the doctor.
@@ -128,7 +128,7 @@ pub struct RuntimeFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShardFacts {
     /// Where it runs.
-    pub place: Place,
+    pub placement: CpuPlacement,
     /// What its buffers lie on.
     pub pages: PoolPages,
 }
@@ -145,50 +145,53 @@ impl ShardThreads {
     pub(crate) fn start_with(
         options: RuntimeOptions,
         main: ShardMain,
-        probed: Probed,
+        probed: DirectIoProbe,
     ) -> Result<ShardThreads, StartError> {
         let allowed = usable_cpus(options.cpus.as_deref()).map_err(StartError::Cpus)?;
-        let (files, ops) =
+        let (file_threads, ops) =
             FileThreads::start(options.file_threads.max(1)).map_err(StartError::Thread)?;
-        let watch = match options.runtime {
-            Runtime::Glommio => Some(Watch::start().map_err(StartError::Thread)?),
+        let watchdog = match options.runtime {
+            Runtime::Glommio => Some(Watchdog::start().map_err(StartError::Thread)?),
             Runtime::Ring | Runtime::Epoll => None,
         };
-        let of_process = affinity::allowed().map_err(StartError::Cpus)?;
+        let process_cpus = affinity::allowed_cpus().map_err(StartError::Cpus)?;
         let chosen = options.cpus.is_some().then_some(&allowed[..]);
-        let places = placement::places(options.shards, options.pinning, &of_process, chosen);
+        let places = placement::assign_cpus(options.shards, options.pinning, &process_cpus, chosen);
         let template = PathBuf::from(format!("/proc/self/fd/{}", probed.file.as_raw_fd()));
-        let near = probed.direct.then(|| Near::of(&options.data_dir)).flatten().map(Arc::new);
+        let fast_open_dir =
+            probed.direct.then(|| FastOpenDir::try_new(&options.data_dir)).flatten().map(Arc::new);
 
-        let seat = |(number, place)| Seat {
-            number,
-            place,
-            allowed: allowed.clone(),
+        let setup = |(shard_index, placement)| ShardSetup {
+            shard_index,
+            placement,
+            allowed_cpus: allowed.clone(),
             options: options.clone(),
-            ops: ops.clone(),
-            heart: Arc::default(),
-            direct: probed.direct,
-            home: probed.home,
-            near: near.as_ref().map(Arc::downgrade).unwrap_or_default(),
-            template: template.clone(),
+            file_ops: ops.clone(),
+            heartbeat: Arc::default(),
+            is_direct: probed.direct,
+            data_file_system: probed.file_system,
+            fast_open_dir: fast_open_dir.as_ref().map(Arc::downgrade).unwrap_or_default(),
+            template_path: template.clone(),
         };
-        let seats: Vec<_> = places.into_iter().enumerate().map(seat).collect();
+        let setups: Vec<_> = places.into_iter().enumerate().map(setup).collect();
         // Each thread has a heart of its own, those included that are given up.
-        let heart = || watch.as_ref().map(Watch::heart).unwrap_or_default();
-        let launch = |seat: &Seat| Launched::new(Seat { heart: heart(), ..seat.clone() }, &main);
-        let launched = seats.iter().map(launch).collect::<Result<Vec<_>, _>>()?;
-        let patience = patience(seats.len(), allowed.len());
-        let mut ready = Vec::with_capacity(seats.len());
-        for (shard, seat) in launched.into_iter().zip(&seats) {
-            ready.push(shard.ready_or_replaced(patience, || launch(seat))?);
+        let heartbeat = || watchdog.as_ref().map(Watchdog::add_heartbeat).unwrap_or_default();
+        let launch = |setup: &ShardSetup| {
+            StartingShard::new(ShardSetup { heartbeat: heartbeat(), ..setup.clone() }, &main)
+        };
+        let launched = setups.iter().map(launch).collect::<Result<Vec<_>, _>>()?;
+        let patience = start_timeout(setups.len(), allowed.len());
+        let mut ready = Vec::with_capacity(setups.len());
+        for (shard, setup) in launched.into_iter().zip(&setups) {
+            ready.push(shard.wait_ready_or_replace(patience, || launch(setup))?);
         }
         let (mut shards, mut found) = (Vec::new(), Vec::new());
         for (shard, facts) in ready {
             found.push(facts);
-            shards.push(shard.told_to_go()?);
+            shards.push(shard.signal_start()?);
         }
         let facts = RuntimeFacts { direct: probed.bypasses_cache, shards: found };
-        Ok(ShardThreads { shards, watch, files, facts, _near: near })
+        Ok(ShardThreads { shards, watchdog, file_threads, facts, _fast_open_dir: fast_open_dir })
     }
 
     /// What the start found out.
@@ -198,81 +201,81 @@ impl ShardThreads {
 
     /// Waits until every shard's main future has ended and the shard has drained. Never call it on
     /// a shard.
-    pub fn join(self) -> Vec<ShardEnd> {
+    pub fn join(self) -> Vec<ShardExit> {
         let lost = |panic: Box<dyn std::any::Any + Send>| {
-            ShardEnd::ExecutorLost(panic_text("shard thread", &*panic))
+            ShardExit::ExecutorLost(panic_text("shard thread", &*panic))
         };
         let ends = self.shards.into_iter().map(|shard| shard.join().unwrap_or_else(lost)).collect();
-        drop(self.watch);
-        self.files.join();
+        drop(self.watchdog);
+        self.file_threads.join();
         ends
     }
 }
 
 /// The CPUs this process may use, and of these the wished ones.
-pub fn usable_cpus(wish: Option<&[usize]>) -> io::Result<Vec<usize>> {
-    let mut allowed = affinity::allowed()?;
-    allowed.retain(|cpu| wish.is_none_or(|wish| wish.contains(cpu)));
+pub fn usable_cpus(requested: Option<&[usize]>) -> io::Result<Vec<usize>> {
+    let mut allowed = affinity::allowed_cpus()?;
+    allowed.retain(|cpu| requested.is_none_or(|requested| requested.contains(cpu)));
     Ok(allowed)
 }
 
 /// How long the first thread of a shard may take where `shards` of them start on `cpus` CPUs: they
 /// share these, so that all of them are ready late rather than some of them soon.
-fn patience(shards: usize, cpus: usize) -> Duration {
-    let on_each = u32::try_from(shards.div_ceil(cpus.max(1))).unwrap_or(u32::MAX);
-    START_PATIENCE.saturating_mul(on_each).min(START_PATIENCE_MAX)
+fn start_timeout(shards: usize, cpus: usize) -> Duration {
+    let shards_per_cpu = u32::try_from(shards.div_ceil(cpus.max(1))).unwrap_or(u32::MAX);
+    START_TIMEOUT.saturating_mul(shards_per_cpu).min(START_TIMEOUT_MAX)
 }
 
 /// A shard thread on its way: it says when it is ready, and runs on only when told so.
-struct Launched {
+struct StartingShard {
     shard: usize,
     ready: mpsc::Receiver<Readiness>,
-    go: mpsc::Sender<()>,
-    thread: JoinHandle<ShardEnd>,
+    start_signal: mpsc::Sender<()>,
+    thread: JoinHandle<ShardExit>,
 }
 
-impl Launched {
-    fn new(seat: Seat, main: &ShardMain) -> Result<Launched, StartError> {
-        let ((say, ready), (go, start)) = (mpsc::channel(), mpsc::channel());
-        let shard = seat.number;
+impl StartingShard {
+    fn new(setup: ShardSetup, main: &ShardMain) -> Result<StartingShard, StartError> {
+        let ((ready_sender, ready), (start_signal, start)) = (mpsc::channel(), mpsc::channel());
+        let shard = setup.shard_index;
         let name = format!("corelog-{shard}");
         let main = Arc::clone(main);
-        let body = move || life::run_shard(seat, &say, &start, &main);
+        let body = move || lifecycle::run_shard(setup, &ready_sender, &start, &main);
         let thread = thread::Builder::new().name(name).spawn(body).map_err(StartError::Thread)?;
-        Ok(Launched { shard, ready, go, thread })
+        Ok(StartingShard { shard, ready, start_signal, thread })
     }
 
     /// Waits until the shard is ready. Before Linux 6.0, glommio may never run its first task
     /// (`glommio/interrupt.rs`), so a late thread is replaced. It ends by itself if it ever becomes ready.
-    fn ready_or_replaced(
+    fn wait_ready_or_replace(
         mut self,
-        mut patience: Duration,
-        again: impl Fn() -> Result<Launched, StartError>,
-    ) -> Result<(Launched, ShardFacts), StartError> {
+        mut timeout: Duration,
+        launch_replacement: impl Fn() -> Result<StartingShard, StartError>,
+    ) -> Result<(StartingShard, ShardFacts), StartError> {
         let began = Instant::now();
         for attempt in 1..=START_ATTEMPTS {
-            match self.ready.recv_timeout(patience) {
+            match self.ready.recv_timeout(timeout) {
                 Ok(readiness) => return readiness.map(|facts| (self, facts)),
-                Err(mpsc::RecvTimeoutError::Disconnected) => return Err(self.lost()),
+                Err(mpsc::RecvTimeoutError::Disconnected) => return Err(self.into_exit_error()),
                 Err(mpsc::RecvTimeoutError::Timeout) if attempt < START_ATTEMPTS => {
-                    self = again()?;
+                    self = launch_replacement()?;
                 }
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
             }
-            patience *= 2;
+            timeout *= 2;
         }
         Err(StartError::NotReady { shard: self.shard, waited: began.elapsed() })
     }
 
-    fn told_to_go(self) -> Result<JoinHandle<ShardEnd>, StartError> {
-        match self.go.send(()) {
+    fn signal_start(self) -> Result<JoinHandle<ShardExit>, StartError> {
+        match self.start_signal.send(()) {
             Ok(()) => Ok(self.thread),
-            Err(_) => Err(self.lost()),
+            Err(_) => Err(self.into_exit_error()),
         }
     }
 
     /// Why the thread has ended without a word.
-    fn lost(self) -> StartError {
+    fn into_exit_error(self) -> StartError {
         let why = match self.thread.join() {
             Ok(end) => format!("{end:?}"),
             Err(panic) => panic_text("it", &*panic),
@@ -285,54 +288,61 @@ impl Launched {
 mod tests {
     use super::*;
 
-    fn launched(
-        body: impl FnOnce(mpsc::Sender<Readiness>) -> ShardEnd + Send + 'static,
-    ) -> Launched {
-        let ((say, ready), (go, _)) = (mpsc::channel(), mpsc::channel());
-        Launched { shard: 7, ready, go, thread: thread::spawn(move || body(say)) }
+    fn starting_shard(
+        body: impl FnOnce(mpsc::Sender<Readiness>) -> ShardExit + Send + 'static,
+    ) -> StartingShard {
+        let ((ready_sender, ready), (start_signal, _)) = (mpsc::channel(), mpsc::channel());
+        StartingShard {
+            shard: 7,
+            ready,
+            start_signal,
+            thread: thread::spawn(move || body(ready_sender)),
+        }
     }
 
-    fn no_other() -> Result<Launched, StartError> {
+    fn no_replacement() -> Result<StartingShard, StartError> {
         panic!("it is not replaced")
     }
 
     #[test]
-    fn a_thread_that_ends_without_a_word_is_told_with_the_cause() {
-        let panics = launched(|_say| panic!("for want of luck"));
-        let error = panics.ready_or_replaced(Duration::MAX, no_other).map(drop).unwrap_err();
+    fn a_thread_that_exits_during_startup_is_reported_with_the_cause() {
+        let panics = starting_shard(|_ready_sender| panic!("for want of luck"));
+        let error =
+            panics.wait_ready_or_replace(Duration::MAX, no_replacement).map(drop).unwrap_err();
         let text = error.to_string();
         assert!(text.contains("shard 7") && text.contains("for want of luck"), "{text}");
-        let ends = launched(|_say| ShardEnd::ExecutorLost("no memory".to_owned()));
-        let text = ends.told_to_go().map(drop).unwrap_err().to_string();
+        let ends = starting_shard(|_ready_sender| ShardExit::ExecutorLost("no memory".to_owned()));
+        let text = ends.signal_start().map(drop).unwrap_err().to_string();
         assert!(text.contains("shard 7") && text.contains("no memory"), "{text}");
     }
 
     #[test]
-    fn one_that_is_never_ready_is_replaced_a_few_times_and_then_told_as_slow() {
+    fn a_thread_that_never_becomes_ready_is_replaced_then_reported() {
         let never = || {
-            launched(|say| {
+            starting_shard(|ready_sender| {
                 // The channel stays open, like that of a thread that hangs.
-                std::mem::forget(say);
-                ShardEnd::Clean
+                std::mem::forget(ready_sender);
+                ShardExit::Clean
             })
         };
         let replaced = std::cell::Cell::new(1);
-        let again = || {
+        let launch_replacement = || {
             replaced.set(replaced.get() + 1);
             Ok(never())
         };
-        let patience = Duration::from_millis(1);
-        let error = never().ready_or_replaced(patience, again).map(drop).unwrap_err();
+        let timeout = Duration::from_millis(1);
+        let error =
+            never().wait_ready_or_replace(timeout, launch_replacement).map(drop).unwrap_err();
         assert_eq!(replaced.get(), START_ATTEMPTS);
         let text = error.to_string();
         assert!(text.contains("shard 7") && text.contains("fewer shards"), "{text}");
     }
 
     #[test]
-    fn many_shards_on_few_cpus_have_more_time() {
-        assert_eq!(patience(2, 2), START_PATIENCE);
-        assert_eq!(patience(7, 2), 4 * START_PATIENCE);
-        assert_eq!(patience(1000, 2), START_PATIENCE_MAX);
-        assert_eq!(patience(1, 64), START_PATIENCE);
+    fn the_start_timeout_grows_with_the_shards_per_cpu() {
+        assert_eq!(start_timeout(2, 2), START_TIMEOUT);
+        assert_eq!(start_timeout(7, 2), 4 * START_TIMEOUT);
+        assert_eq!(start_timeout(1000, 2), START_TIMEOUT_MAX);
+        assert_eq!(start_timeout(1, 64), START_TIMEOUT);
     }
 }

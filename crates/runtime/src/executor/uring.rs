@@ -40,7 +40,7 @@ pub const URING_OPERATIONS: [(u8, &str); 23] = [
 ];
 
 /// The operations of the ring runtime.
-const OF_RING: [(u8, &str); 7] = [
+const RING_RUNTIME_OPERATIONS: [(u8, &str); 7] = [
     (opcode::Read::CODE, "READ"),
     (opcode::Write::CODE, "WRITE"),
     (opcode::ReadFixed::CODE, "READ_FIXED"),
@@ -50,14 +50,14 @@ const OF_RING: [(u8, &str); 7] = [
     (opcode::AsyncCancel::CODE, "ASYNC_CANCEL"),
 ];
 
-const WAY_OUT: &str = "or select the epoll runtime (--runtime epoll), which needs no io_uring";
+const EPOLL_HINT: &str = "or select the epoll runtime (--runtime epoll), which needs no io_uring";
 
 /// io_uring cannot be used here, and why.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UringError {
     /// The kernel refused to create a ring.
-    #[error("io_uring cannot be used ({source}): {}; {WAY_OUT}", remedy(.source, .facts))]
+    #[error("io_uring cannot be used ({source}): {}; {EPOLL_HINT}", remedy(.source, .facts))]
     Refused {
         /// The operating system's error.
         source: io::Error,
@@ -66,8 +66,8 @@ pub enum UringError {
     },
     /// The kernel lacks what the chosen runtime needs.
     #[error(
-        "the kernel's io_uring lacks {}: the runtime {runtime} needs Linux {} or newer; {WAY_OUT}",
-        .operations.join(", "), first_linux(*.runtime)
+        "the kernel's io_uring lacks {}: the runtime {runtime} needs Linux {} or newer; {EPOLL_HINT}",
+        .operations.join(", "), min_linux_version(*.runtime)
     )]
     Missing {
         /// The runtime.
@@ -88,16 +88,17 @@ pub enum UringError {
 
 impl UringError {
     /// The cause and its remedy, if io_uring is denied or missing and not just short of a resource.
-    pub(crate) fn unavailability(&self) -> Option<String> {
+    pub(crate) fn unavailability_reason(&self) -> Option<String> {
         match self {
             UringError::Refused { source, facts } => matches!(
                 source.raw_os_error(),
                 Some(libc::EPERM | libc::EACCES | libc::ENOSYS | libc::EINVAL | libc::EOPNOTSUPP)
             )
             .then(|| remedy(source, facts)),
-            UringError::Missing { runtime, .. } => {
-                Some(format!("the kernel is too old: use Linux {} or newer", first_linux(*runtime)))
-            }
+            UringError::Missing { runtime, .. } => Some(format!(
+                "the kernel is too old: use Linux {} or newer",
+                min_linux_version(*runtime)
+            )),
             UringError::Memlock { .. } => None,
         }
     }
@@ -131,7 +132,7 @@ impl Facts {
 pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
     let required: &[_] = match runtime {
         Runtime::Glommio => &URING_OPERATIONS,
-        Runtime::Ring => &OF_RING,
+        Runtime::Ring => &RING_RUNTIME_OPERATIONS,
         Runtime::Epoll => return Ok(()),
     };
     let facts = Facts::gather();
@@ -155,7 +156,7 @@ pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
 }
 
 /// The first Linux that has all of it.
-fn first_linux(runtime: Runtime) -> &'static str {
+fn min_linux_version(runtime: Runtime) -> &'static str {
     if runtime == Runtime::Glommio { "5.8" } else { "5.13" }
 }
 
@@ -178,19 +179,19 @@ fn remedy(source: &io::Error, facts: &Facts) -> String {
         (Some(libc::ENOMEM), _) => format!(
             "locked memory is exhausted; RLIMIT_MEMLOCK is {}: raise it (`ulimit -l`, systemd \
              LimitMEMLOCK=, docker --ulimit memlock=)",
-            limit(facts.memlock)
+            format_limit(facts.memlock)
         ),
         (Some(libc::EMFILE), _) => format!(
             "out of file descriptors; RLIMIT_NOFILE is {}: raise it (`ulimit -n`, systemd \
              LimitNOFILE=)",
-            limit(facts.files)
+            format_limit(facts.files)
         ),
         (Some(libc::EINVAL), _) => "the kernel is too old: use Linux 5.13 or newer".to_owned(),
         _ => "see io_uring_setup(2)".to_owned(),
     }
 }
 
-fn limit(value: Option<u64>) -> String {
+fn format_limit(value: Option<u64>) -> String {
     value.map_or_else(|| "unlimited".to_owned(), |value| value.to_string())
 }
 
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named_with_the_runtime_that_needs_it() {
+    fn a_missing_operation_error_names_the_operations_and_the_runtime() {
         let operations = vec!["READ_FIXED", "multishot POLL_ADD"];
         let text = UringError::Missing { runtime: Runtime::Ring, operations }.to_string();
         let want = "lacks READ_FIXED, multishot POLL_ADD: the runtime ring needs Linux 5.13";
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_named_once() {
+    fn the_required_operations_contain_no_duplicates() {
         let mut codes: Vec<u8> = URING_OPERATIONS.iter().map(|(code, _)| *code).collect();
         codes.sort_unstable();
         codes.dedup();
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn here_it_works() {
+    fn the_io_uring_probe_passes_on_the_test_machine() {
         for runtime in Runtime::ALL {
             check(runtime).expect("the tests need io_uring");
         }

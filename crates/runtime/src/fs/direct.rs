@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use corelog_io::BLOCK;
 use rustix::fs::{MemfdFlags, Mode, OFlags};
 
-use super::file_system::{FileSystem, Kind};
+use super::file_system::{FileSystem, FileSystemKind};
 use super::page_cache::buffers_writes;
 
 /// What to do on a file system that refuses O_DIRECT.
@@ -25,13 +25,13 @@ pub enum DirectIo {
 
 /// The outcome of a probe.
 #[derive(Debug)]
-pub(crate) struct Probed {
+pub(crate) struct DirectIoProbe {
     /// Files can be opened with O_DIRECT.
     pub(crate) direct: bool,
     /// Writes really bypass the page cache.
     pub(crate) bypasses_cache: bool,
     /// The file system of the data directory.
-    pub(crate) home: FileSystem,
+    pub(crate) file_system: FileSystem,
     /// A file of one block that glommio can open to learn about the device. It has no name any more.
     pub(crate) file: OwnedFd,
 }
@@ -75,37 +75,40 @@ pub type ProbeFallback = fn(&Path, &io::Error) -> Option<&'static str>;
 /// Writes and reads one block in `dir`. The file is removed before this returns.
 pub(crate) fn probe(
     dir: &Path,
-    wish: DirectIo,
+    policy: DirectIo,
     fallback: ProbeFallback,
-) -> Result<Probed, DirectIoError> {
-    match attempt(dir, true, fallback) {
-        Err((step, source)) if source.raw_os_error() == Some(libc::EINVAL) => match wish {
+) -> Result<DirectIoProbe, DirectIoError> {
+    match try_probe(dir, true, fallback) {
+        Err((step, source)) if source.raw_os_error() == Some(libc::EINVAL) => match policy {
             DirectIo::Required => {
-                let file_system = Kind::at(dir).name();
+                let file_system = FileSystemKind::at(dir).name();
                 Err(DirectIoError::Refused { dir: dir.to_owned(), file_system, step, source })
             }
-            DirectIo::Preferred => buffered(dir, fallback),
+            DirectIo::Preferred => probe_buffered(dir, fallback),
         },
-        probed => probed.map_err(|(step, source)| failed(dir, step, source)),
+        probed => probed.map_err(|(step, source)| probe_error(dir, step, source)),
     }
 }
 
 /// The probe of a directory that is to be used through the page cache.
-pub(crate) fn buffered(dir: &Path, fallback: ProbeFallback) -> Result<Probed, DirectIoError> {
-    attempt(dir, false, fallback).map_err(|(step, source)| failed(dir, step, source))
+pub(crate) fn probe_buffered(
+    dir: &Path,
+    fallback: ProbeFallback,
+) -> Result<DirectIoProbe, DirectIoError> {
+    try_probe(dir, false, fallback).map_err(|(step, source)| probe_error(dir, step, source))
 }
 
-fn failed(dir: &Path, step: &'static str, source: io::Error) -> DirectIoError {
+fn probe_error(dir: &Path, step: &'static str, source: io::Error) -> DirectIoError {
     DirectIoError::Failed { dir: dir.to_owned(), step, source }
 }
 
 /// The probe. A full disk must still open, so that data can be deleted: then the lock file shows
 /// whether the flag is accepted. There, and without O_DIRECT, glommio gets a file in memory.
-fn attempt(
+fn try_probe(
     dir: &Path,
     direct: bool,
     fallback: ProbeFallback,
-) -> Result<Probed, (&'static str, io::Error)> {
+) -> Result<DirectIoProbe, (&'static str, io::Error)> {
     let flag = if direct { OFlags::DIRECT } else { OFlags::empty() };
     let (file, is_direct_probe) = match round_trip(dir, flag) {
         Err((step, error)) => {
@@ -116,13 +119,13 @@ fn attempt(
         }
         Ok(file) => (file, direct),
     };
-    let home = FileSystem::of(&file);
+    let file_system = FileSystem::of(&file);
     // This overwrites the probe's own file. Without one, accepting the flag has to suffice.
     let is_buffered = || is_direct_probe && buffers_writes(&file).unwrap_or(false);
-    let bypasses_cache = direct && !(home.kind.may_buffer_direct_writes() && is_buffered());
+    let bypasses_cache = direct && !(file_system.kind.may_buffer_direct_writes() && is_buffered());
     let file =
         if is_direct_probe { file } else { memory_file().map_err(|error| ("open", error))? };
-    Ok(Probed { direct, bypasses_cache, home, file })
+    Ok(DirectIoProbe { direct, bypasses_cache, file_system, file })
 }
 
 /// One block through a file that is removed as soon as it is open.

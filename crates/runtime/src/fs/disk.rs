@@ -12,23 +12,23 @@ use std::time::Duration;
 
 use corelog_io::{Disk, IoError, IoOp, Lookup, Open};
 
+use super::fast_open::FastOpenDir;
 use super::file::RealFile;
 use super::file_system::FileSystem;
 use super::fileops;
-use super::handle::Adopter;
+use super::handle::HandleFactory;
 use super::identity;
-use super::inflight::{Flight, InFlight};
-use super::near::Near;
+use super::inflight::{InFlightCounter, InFlightGuard};
 use super::volume::Volumes;
 use crate::choice::Runtime;
 use crate::memory::budget::{Budget, Charge};
-use crate::memory::buffer::{Boxes, RealBuf, RealBytes};
+use crate::memory::buffer::{BufferCache, RealBuf, RealBytes};
 use crate::memory::lease::Leases;
 use crate::observer::{IoMonitor, IoObserver, Operation};
 
 /// How often a shard that waits for buffers looks whether leases came back: a lease comes back
 /// from any thread without waking anybody.
-const RECLAIM_EVERY: Duration = Duration::from_micros(500);
+const RECLAIM_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The disk as one shard sees it. Cheap to clone.
 #[derive(Clone)]
@@ -40,20 +40,20 @@ pub struct RealDisk {
 pub(crate) struct ShardIo {
     pub(crate) runtime: Runtime,
     volumes: Volumes,
-    pub(crate) flights: InFlight,
-    pub(crate) phase: Cell<Phase>,
+    pub(crate) in_flight: InFlightCounter,
+    pub(crate) phase: Cell<ShardPhase>,
     pub(crate) leases: Leases<RealBytes>,
     write_budget: Budget,
-    pub(crate) boxes: Boxes,
+    pub(crate) buffer_cache: BufferCache,
     read_budget: Budget,
     /// True while a task looks for leases that came back.
-    reclaiming: Cell<bool>,
+    is_reclaiming: Cell<bool>,
     /// O_DIRECT handles, or buffered ones.
     direct: bool,
     /// Taken at the end, as `adopter` is: it has a descriptor.
-    pub(crate) near: RefCell<Option<Arc<Near>>>,
+    pub(crate) fast_open_dir: RefCell<Option<Arc<FastOpenDir>>>,
     /// Taken at the end, to be closed: what a partition that failed has left may keep `self` alive.
-    pub(crate) adopter: RefCell<Option<Adopter>>,
+    pub(crate) handle_factory: RefCell<Option<HandleFactory>>,
     pub(crate) monitor: Rc<IoMonitor>,
     /// Reads that found no buffer free.
     read_waits: Cell<u64>,
@@ -61,14 +61,14 @@ pub(crate) struct ShardIo {
 
 /// Where the shard is in its life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum ShardPhase {
     /// All operations run.
-    Open,
+    Running,
     /// What is in flight ends, nothing new begins: a buffer that the kernel still fills when the
     /// executor is dropped would be freed under it. Files can be closed.
-    Ending,
+    Draining,
     /// The executor has left its loop, nothing can be spawned.
-    Left,
+    Stopped,
 }
 
 /// Limits of a shard's memory, fixed at open.
@@ -110,39 +110,41 @@ impl ShardIo {
     pub(crate) fn new(
         runtime: Runtime,
         volumes: Volumes,
-        adopter: Adopter,
-        (direct, near): (bool, Option<Arc<Near>>),
+        handle_factory: HandleFactory,
+        (direct, fast_open_dir): (bool, Option<Arc<FastOpenDir>>),
         limits: MemoryLimits,
         observer: Rc<dyn IoObserver>,
     ) -> ShardIo {
         ShardIo {
             runtime,
             volumes,
-            flights: InFlight::default(),
-            phase: Cell::new(Phase::Open),
+            in_flight: InFlightCounter::default(),
+            phase: Cell::new(ShardPhase::Running),
             leases: Leases::new(limits.lease_slots, limits.lease_bytes),
             write_budget: Budget::new(limits.write_bytes),
-            boxes: Boxes::new(runtime),
+            buffer_cache: BufferCache::new(runtime),
             read_budget: Budget::new(limits.read_bytes),
-            reclaiming: Cell::new(false),
+            is_reclaiming: Cell::new(false),
             direct,
-            near: RefCell::new(near),
-            adopter: RefCell::new(Some(adopter)),
+            fast_open_dir: RefCell::new(fast_open_dir),
+            handle_factory: RefCell::new(Some(handle_factory)),
             monitor: IoMonitor::new(observer),
             read_waits: Cell::new(0),
         }
     }
 
     /// Counts an operation in, or refuses it where the shard is ending.
-    pub(crate) fn begin(&self) -> io::Result<Flight> {
+    pub(crate) fn begin_operation(&self) -> io::Result<InFlightGuard> {
         match self.phase.get() {
-            Phase::Open => Ok(self.flights.begin()),
-            Phase::Ending | Phase::Left => Err(io::Error::other("the shard is shutting down")),
+            ShardPhase::Running => Ok(self.in_flight.begin()),
+            ShardPhase::Draining | ShardPhase::Stopped => {
+                Err(io::Error::other("the shard is shutting down"))
+            }
         }
     }
 
     /// Room for a read of `len` bytes, waited for first come first served.
-    pub(crate) async fn read_charge(self: &Rc<Self>, len: usize) -> io::Result<Charge> {
+    pub(crate) async fn reserve_read_budget(self: &Rc<Self>, len: usize) -> io::Result<Charge> {
         if let Some(charge) = self.read_budget.try_take(len) {
             return Ok(charge);
         }
@@ -163,26 +165,31 @@ impl ShardIo {
 
     /// An operation begins: it is timed until what this answers is dropped. While any is under way
     /// somebody looks for such that do not end.
-    pub(crate) fn timed(&self, op: IoOp, path: &Rc<Path>, position: Option<u64>) -> Operation {
+    pub(crate) fn start_timing(
+        &self,
+        op: IoOp,
+        path: &Rc<Path>,
+        position: Option<u64>,
+    ) -> Operation {
         self.monitor.begin(self.runtime, op, path, position)
     }
 
     fn reclaim_while_waiting(self: &Rc<Self>) {
-        if self.reclaiming.replace(true) {
+        if self.is_reclaiming.replace(true) {
             return;
         }
         let this = Rc::clone(self);
-        let flight = this.flights.begin();
-        self.runtime.queue(async move {
+        let guard = this.in_flight.begin();
+        self.runtime.queue_task(async move {
             loop {
-                this.runtime.sleep(RECLAIM_EVERY).await;
+                this.runtime.sleep(RECLAIM_INTERVAL).await;
                 this.leases.reclaim();
                 if !this.read_budget.has_waiters() {
                     break;
                 }
             }
-            this.reclaiming.set(false);
-            drop(flight);
+            this.is_reclaiming.set(false);
+            drop(guard);
         });
     }
 }
@@ -204,9 +211,9 @@ impl RealDisk {
         path: &Path,
         work: impl Future<Output = Result<T, IoError>>,
     ) -> Result<T, IoError> {
-        let operation = self.io.timed(op, &path.into(), None);
+        let operation = self.io.start_timing(op, &path.into(), None);
         let result = work.await;
-        operation.end(is_news(&result));
+        operation.end(is_io_failure(&result));
         result
     }
 
@@ -244,9 +251,9 @@ impl RealDisk {
             read_bytes: self.io.read_budget.used(),
             read_bytes_max: self.io.read_budget.limit(),
             read_waits: self.io.read_waits.get(),
-            leases: leases.out(),
-            lease_bytes: leases.bytes_out(),
-            copied: leases.copied(),
+            leases: leases.outstanding(),
+            lease_bytes: leases.outstanding_bytes(),
+            copied: leases.copy_count(),
         }
     }
 }
@@ -258,87 +265,98 @@ impl Disk for RealDisk {
 
     fn alloc(&self, len: usize) -> Option<RealBuf> {
         let io = &self.io;
-        RealBuf::alloc(&io.write_budget, &io.boxes, len).or_else(|| {
+        RealBuf::alloc(&io.write_budget, &io.buffer_cache, len).or_else(|| {
             io.leases.reclaim();
-            RealBuf::alloc(&io.write_budget, &io.boxes, len)
+            RealBuf::alloc(&io.write_budget, &io.buffer_cache, len)
         })
     }
 
-    async fn open(&self, path: &Path, how: Open) -> Result<RealFile, IoError> {
+    async fn open(&self, path: &Path, open_options: Open) -> Result<RealFile, IoError> {
         let (direct, volumes) = (self.io.direct, &self.io.volumes);
-        let flags = Open { dsync: volumes.options.opens_with_dsync(how), ..how };
+        let flags = Open { dsync: volumes.options.opens_with_dsync(open_options), ..open_options };
         let opening = async {
-            let near = self.io.near.borrow().clone();
-            if let Some(opened) = near.and_then(|near| near.open(path, flags)) {
-                return opened.map(|opened| (identity::of_file(&opened.0, how), opened, None));
+            let fast_open_dir = self.io.fast_open_dir.borrow().clone();
+            if let Some(opened) =
+                fast_open_dir.and_then(|fast_open_dir| fast_open_dir.open(path, flags))
+            {
+                return opened
+                    .map(|opened| (identity::file_id(&opened.0, open_options), opened, None));
             }
-            let (home, ops) = (volumes.home_device, volumes.home.ops.clone());
+            let (home, ops) = (volumes.primary_device, volumes.primary.file_ops.clone());
             let open = move |path: &Path| {
                 let opened = fileops::open(path, flags, direct)?;
                 let device = rustix::fs::fstat(&opened.0).map_or(home, |stat| stat.st_dev);
                 let other =
                     (device != home).then(|| (FileSystem::of(&opened.0), ops.for_device(device)));
-                Ok((identity::of_file(&opened.0, how), opened, other))
+                Ok((identity::file_id(&opened.0, open_options), opened, other))
             };
-            volumes.ops(path).run_or_refuse(IoOp::Open, path, open).await
+            volumes.file_ops_for(path).run_or_refuse(IoOp::Open, path, open).await
         };
         let (id, (fd, len), other) = self.timed(IoOp::Open, path, opening).await?;
-        let volume = volumes.opened(path, other);
+        let volume = volumes.record_open(path, other);
         let failed = |source| IoError::new(IoOp::Open, path, source);
-        let _opening = self.io.begin().map_err(failed)?;
-        let handle = match &*self.io.adopter.borrow() {
-            Some(adopter) => adopter.adopt(fd, volume.device),
+        let _opening = self.io.begin_operation().map_err(failed)?;
+        let handle = match &*self.io.handle_factory.borrow() {
+            Some(handle_factory) => handle_factory.adopt(fd, volume.device),
             None => Err(io::Error::other("the shard has ended")),
         };
         let handle = handle.map_err(failed)?;
-        Ok(RealFile::new(Rc::clone(&self.io), volume, path, handle, how, len).with_id(id))
+        Ok(RealFile::new(Rc::clone(&self.io), volume, path, handle, open_options, len).with_id(id))
     }
 
     async fn list(&self, dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
-        self.timed(IoOp::List, dir, self.io.volumes.ops(dir).run_io(IoOp::List, dir, fileops::list))
-            .await
+        self.timed(
+            IoOp::List,
+            dir,
+            self.io.volumes.file_ops_for(dir).run_io(IoOp::List, dir, fileops::list),
+        )
+        .await
     }
 
     /// Not timed, so that the I/O statistics of an idle engine stay unchanged.
     async fn look_up(&self, paths: Vec<PathBuf>) -> Vec<Lookup> {
         let Some(first) = paths.first() else { return Vec::new() };
-        let (ops, count) = (self.io.volumes.ops(first), paths.len());
+        let (ops, count) = (self.io.volumes.file_ops_for(first), paths.len());
         let found = ops.run(move || paths.iter().map(|path| identity::look_up(path)).collect());
         found.await.unwrap_or_else(|_| vec![Lookup::Unknown; count])
     }
 
     async fn create_dir(&self, dir: &Path) -> Result<(), IoError> {
         let op = IoOp::CreateDir;
-        self.timed(op, dir, self.io.volumes.ops(dir).run_io(op, dir, fileops::create_dir)).await
+        self.timed(op, dir, self.io.volumes.file_ops_for(dir).run_io(op, dir, fileops::create_dir))
+            .await
     }
 
     async fn sync_dir(&self, dir: &Path) -> Result<(), IoError> {
         let op = IoOp::SyncDir;
-        self.timed(op, dir, self.io.volumes.ops(dir).run_io(op, dir, fileops::sync_dir)).await
+        self.timed(op, dir, self.io.volumes.file_ops_for(dir).run_io(op, dir, fileops::sync_dir))
+            .await
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         let (op, to) = (IoOp::Rename, to.to_path_buf());
         let rename = move |from: &Path| fileops::rename(from, &to);
-        self.timed(op, from, self.io.volumes.ops(from).run_io(op, from, rename)).await
+        self.timed(op, from, self.io.volumes.file_ops_for(from).run_io(op, from, rename)).await
     }
 
     async fn remove(&self, path: &Path) -> Result<(), IoError> {
         let op = IoOp::Remove;
-        self.timed(op, path, self.io.volumes.ops(path).run_io(op, path, fileops::remove)).await
+        self.timed(op, path, self.io.volumes.file_ops_for(path).run_io(op, path, fileops::remove))
+            .await
     }
 
     async fn remove_dir(&self, dir: &Path) -> Result<(), IoError> {
         let op = IoOp::Remove;
-        self.timed(op, dir, self.io.volumes.ops(dir).run_io(op, dir, fileops::remove_dir)).await
+        self.timed(op, dir, self.io.volumes.file_ops_for(dir).run_io(op, dir, fileops::remove_dir))
+            .await
     }
 }
 
 /// An error, and none that is a plain answer: whoever opens a file that may not be there asks whether
 /// it is.
-pub(crate) fn is_news<T>(result: &Result<T, IoError>) -> bool {
-    let is_answer = |error: &IoError| {
+pub(crate) fn is_io_failure<T>(result: &Result<T, IoError>) -> bool {
+    let is_expected = |error: &IoError| {
         error.is_not_found() || error.source.kind() == io::ErrorKind::AlreadyExists
     };
-    result.as_ref().is_err_and(|error| !is_answer(error))
+    result.as_ref().is_err_and(|error| !is_expected(error))
 }

@@ -6,18 +6,18 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
-use super::file::Running;
+use super::file::FileOpGuard;
 use crate::memory::buffer::RealBytes;
 use crate::ring::{IoThreads, Request};
 
 /// Runs `job` with the descriptor of a file on a file-operations thread. Dropping the future does
 /// not stop the job, and the file stays open until the job has ended.
 pub(crate) async fn with_fd<T: Send + 'static>(
-    running: Running,
+    op_guard: FileOpGuard,
     job: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let number = running.handle().as_fd().as_raw_fd();
-    let (runtime, ops) = (running.shard().runtime, running.volume().ops.clone());
+    let number = op_guard.handle().as_fd().as_raw_fd();
+    let (runtime, ops) = (op_guard.shard().runtime, op_guard.volume().file_ops.clone());
     let task = async move {
         let job = move || {
             // SAFETY: `number` belongs to the file of `running`, which this task drops only after the
@@ -25,17 +25,17 @@ pub(crate) async fn with_fd<T: Send + 'static>(
             // by itself, and an executor that dies before its tasks have ended leaks them (`life.rs`).
             job(unsafe { BorrowedFd::borrow_raw(number) })
         };
-        let answer = ops.run(job).await;
-        drop(running);
-        answer
+        let result = ops.run(job).await;
+        drop(op_guard);
+        result
     };
-    runtime.apart(task).await?
+    runtime.run_detached_cross_thread(task).await?
 }
 
 /// As [`Handle::write`](super::handle::Handle::write), as a blocking call on `thread`, which is idle.
-pub(super) async fn write_on(
+pub(super) async fn write_on_thread(
     thread: IoThreads,
-    file: &Running,
+    file: &FileOpGuard,
     (bytes, done): (&RealBytes, usize),
     at: u64,
     is_synced: bool,

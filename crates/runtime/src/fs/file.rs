@@ -10,18 +10,18 @@ use corelog_io::task::then;
 use corelog_io::{BLOCK, File, FileId, IoError, IoOp, Open, Spawn};
 use rustix::fs::FlockOperation;
 
-use super::disk::{Phase, ShardIo};
+use super::disk::{ShardIo, ShardPhase};
 use super::fd;
-use super::fileops::{self, retry};
+use super::fileops::{self, retry_on_eintr};
 use super::handle::Handle;
-use super::inflight::{Flight, InFlight};
+use super::inflight::{InFlightCounter, InFlightGuard};
 use super::shared_sync::SharedSync;
 use super::sync_method::SyncMethod;
 use super::synced_blocks::SyncedBlocks;
-use super::transfer::{Whole, read_all};
+use super::transfer::{CompleteRead, read_all};
 use super::volume::Volume;
-use super::writer::Plan;
-use crate::executor::spawn::contained;
+use super::writer::WritePlan;
+use crate::executor::spawn::catch_panic;
 use crate::memory::budget::Charge;
 use crate::memory::buffer::RealBytes;
 use crate::observer::Operation;
@@ -44,24 +44,24 @@ struct OpenFile {
     /// Taken out only to be closed.
     handle: Option<Handle>,
     path: Rc<Path>,
-    how: Open,
+    open_options: Open,
     /// What it was at the opening, until anything was done.
-    len: Cell<Option<u64>>,
+    len_at_open: Cell<Option<u64>>,
     /// The same until anything but a read was done, of a file that no other handle appends to.
-    end: Cell<Option<u64>>,
+    known_len: Cell<Option<u64>>,
     shard: Rc<ShardIo>,
     volume: Rc<Volume>,
-    flights: InFlight,
+    in_flight: InFlightCounter,
     shared_sync: SharedSync,
     synced_blocks: SyncedBlocks,
 }
 
 /// What an operation holds while it runs. The order of the fields is the order of the drops: the
 /// file before the count that says it is free.
-pub(crate) struct Running {
+pub(crate) struct FileOpGuard {
     file: Rc<OpenFile>,
-    _of_file: Flight,
-    _of_shard: Flight,
+    _file_guard: InFlightGuard,
+    _shard_guard: InFlightGuard,
 }
 
 impl RealFile {
@@ -71,20 +71,20 @@ impl RealFile {
         volume: Rc<Volume>,
         path: &Path,
         handle: Handle,
-        how: Open,
-        len: u64,
+        open_options: Open,
+        len_at_open: u64,
     ) -> RealFile {
-        let end = Cell::new((how.lock || how.short).then_some(len));
-        let (flights, len) = (InFlight::default(), Cell::new(Some(len)));
+        let known_len = Cell::new((open_options.lock || open_options.short).then_some(len_at_open));
+        let (in_flight, len_at_open) = (InFlightCounter::default(), Cell::new(Some(len_at_open)));
         let file = OpenFile {
             handle: Some(handle),
             path: path.into(),
-            how,
-            len,
-            end,
+            open_options,
+            len_at_open,
+            known_len,
             shard,
             volume,
-            flights,
+            in_flight,
             shared_sync: SharedSync::default(),
             synced_blocks: SyncedBlocks::default(),
         };
@@ -95,16 +95,16 @@ impl RealFile {
         RealFile { id, ..self }
     }
 
-    fn running(&self) -> io::Result<Running> {
-        self.file.end.set(None);
-        self.reading()
+    fn begin_operation(&self) -> io::Result<FileOpGuard> {
+        self.file.known_len.set(None);
+        self.begin_read()
     }
 
-    fn reading(&self) -> io::Result<Running> {
-        self.file.len.set(None);
+    fn begin_read(&self) -> io::Result<FileOpGuard> {
+        self.file.len_at_open.set(None);
         let file = Rc::clone(&self.file);
-        let (of_file, of_shard) = (file.flights.begin(), file.shard.begin()?);
-        Ok(Running { file, _of_file: of_file, _of_shard: of_shard })
+        let (file_guard, shard_guard) = (file.in_flight.begin(), file.shard.begin_operation()?);
+        Ok(FileOpGuard { file, _file_guard: file_guard, _shard_guard: shard_guard })
     }
 
     fn error(&self, op: IoOp, source: io::Error) -> IoError {
@@ -117,9 +117,9 @@ impl RealFile {
         job: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
     ) -> Result<T, IoError> {
         let failed = |source| self.error(op, source);
-        let running = self.running().map_err(failed)?;
-        let operation = running.timed(op, None);
-        let done = fd::with_fd(running, job).await;
+        let op_guard = self.begin_operation().map_err(failed)?;
+        let operation = op_guard.start_timing(op, None);
+        let done = fd::with_fd(op_guard, job).await;
         operation.end(done.is_err());
         done.map_err(failed)
     }
@@ -134,19 +134,20 @@ impl OpenFile {
 impl Drop for OpenFile {
     fn drop(&mut self) {
         let Some(handle) = self.handle.take() else { return };
-        if self.shard.phase.get() == Phase::Left {
+        if self.shard.phase.get() == ShardPhase::Stopped {
             // The executor has left its loop: dropped, the handle closes itself; glommio does it when
             // it is run once more.
             return;
         }
         let (runtime, shard) = (self.shard.runtime, Rc::clone(&self.shard));
-        let (volume, how, flight) = (Rc::clone(&self.volume), self.how, shard.flights.begin());
+        let (volume, open_options, guard) =
+            (Rc::clone(&self.volume), self.open_options, shard.in_flight.begin());
         let closing = async move {
             // A dropped handle has nobody to tell.
-            let _ = retire(&shard, &volume, handle, how).await;
-            drop(flight);
+            let _ = close_idle_file(&shard, &volume, handle, open_options).await;
+            drop(guard);
         };
-        runtime.queue(then(contained(closing), drop));
+        runtime.queue_task(then(catch_panic(closing), drop));
     }
 }
 
@@ -157,28 +158,33 @@ impl Drop for OpenFile {
 /// takes milliseconds for a long one. The lock is released by hand before, as io_uring may keep a
 /// reference to the description for a moment after an operation was answered, and whoever opens the
 /// file next must find it free.
-async fn retire(shard: &ShardIo, volume: &Volume, handle: Handle, how: Open) -> io::Result<()> {
-    if how.short && !how.lock {
+async fn close_idle_file(
+    shard: &ShardIo,
+    volume: &Volume,
+    handle: Handle,
+    open_options: Open,
+) -> io::Result<()> {
+    if open_options.short && !open_options.lock {
         return handle.close().await;
     }
-    let near = shard.near.borrow().clone().filter(|_| volume.device == 0);
-    if near.is_some_and(|near| near.can_close(handle.as_fd())) {
-        if how.lock {
+    let fast_open_dir = shard.fast_open_dir.borrow().clone().filter(|_| volume.device == 0);
+    if fast_open_dir.is_some_and(|fast_open_dir| fast_open_dir.can_close(handle.as_fd())) {
+        if open_options.lock {
             unlock(handle.as_fd());
         }
         return handle.close().await;
     }
     // No descriptor left for the twin: close on this thread, the lock goes with the description.
-    let twin = handle.as_fd().try_clone_to_owned().ok();
+    let duplicate = handle.as_fd().try_clone_to_owned().ok();
     let closed = handle.close().await;
-    if let Some(twin) = twin {
+    if let Some(duplicate) = duplicate {
         volume
-            .ops
+            .file_ops
             .run(move || {
-                if how.lock {
-                    unlock(twin.as_fd());
+                if open_options.lock {
+                    unlock(duplicate.as_fd());
                 }
-                drop(twin);
+                drop(duplicate);
             })
             .await?;
     }
@@ -195,33 +201,33 @@ impl File for RealFile {
 
     async fn read_at(&self, at: u64, len: usize) -> Result<RealBytes, IoError> {
         let failed = |source| self.error(IoOp::Read, source).at(at);
-        check_blocks(at, len).map_err(failed)?;
-        let charge = self.file.shard.read_charge(len).await.map_err(failed)?;
-        let running = self.reading().map_err(failed)?;
-        let operation = running.timed(IoOp::Read, Some(at));
+        check_block_alignment(at, len).map_err(failed)?;
+        let charge = self.file.shard.reserve_read_budget(len).await.map_err(failed)?;
+        let op_guard = self.begin_read().map_err(failed)?;
+        let operation = op_guard.start_timing(IoOp::Read, Some(at));
         let read = async move {
-            let read = running.read(at, len, charge).await;
+            let read = op_guard.read(at, len, charge).await;
             operation.end(read.is_err());
             read
         };
-        self.file.shard.runtime.detached(read).await.map_err(failed)
+        self.file.shard.runtime.run_detached(read).await.map_err(failed)
     }
 
     async fn write_at(&self, bytes: RealBytes, at: u64) -> Result<(), IoError> {
         let failed = |source| self.error(IoOp::Write, source).at(at);
-        check_blocks(at, bytes.as_ref().len()).map_err(failed)?;
-        let running = self.running().map_err(failed)?;
-        let operation = running.timed(IoOp::Write, Some(at));
-        let plan = running.plan(&bytes, at);
+        check_block_alignment(at, bytes.as_ref().len()).map_err(failed)?;
+        let op_guard = self.begin_operation().map_err(failed)?;
+        let operation = op_guard.start_timing(IoOp::Write, Some(at));
+        let plan = op_guard.plan_write(&bytes, at);
         let method = plan.method;
         let write = async move {
-            let written = running.write(plan, bytes, at).await;
+            let written = op_guard.write(plan, bytes, at).await;
             operation.end(written.is_err());
             written
         };
         let written = match method {
-            SyncMethod::Thread => self.file.shard.runtime.apart(write).await,
-            _ => self.file.shard.runtime.detached(write).await,
+            SyncMethod::Thread => self.file.shard.runtime.run_detached_cross_thread(write).await,
+            _ => self.file.shard.runtime.run_detached(write).await,
         };
         written.map_err(failed)
     }
@@ -235,19 +241,20 @@ impl File for RealFile {
     ) {
         let (file, path) = (Rc::clone(self), Rc::clone(&self.file.path));
         let failed = move |source| IoError::new(IoOp::Write, &path, source).at(at);
-        let begun = check_blocks(at, bytes.as_ref().len()).and_then(|()| self.running());
+        let begun =
+            check_block_alignment(at, bytes.as_ref().len()).and_then(|()| self.begin_operation());
         // The task has no handle, so nobody can drop it before its end: the write may be polled in
         // it, without a task of its own around it. A panic of glommio's must still be an answer: a
         // write that is never answered is waited for for ever.
         spawn.spawn(async move {
             let outcome = match begun {
-                Ok(running) => {
-                    let operation = running.timed(IoOp::Write, Some(at));
-                    let plan = running.plan(&bytes, at);
-                    let write = contained(running.write(plan, bytes, at)).await;
+                Ok(op_guard) => {
+                    let operation = op_guard.start_timing(IoOp::Write, Some(at));
+                    let plan = op_guard.plan_write(&bytes, at);
+                    let write = catch_panic(op_guard.write(plan, bytes, at)).await;
                     let outcome = write.unwrap_or_else(|panic| Err(io::Error::other(panic)));
                     operation.end(outcome.is_err());
-                    drop((running, file));
+                    drop((op_guard, file));
                     outcome
                 }
                 Err(error) => Err(error),
@@ -258,21 +265,21 @@ impl File for RealFile {
 
     async fn sync(&self) -> Result<(), IoError> {
         let failed = |source| self.error(IoOp::Sync, source);
-        let running = self.running().map_err(failed)?;
+        let op_guard = self.begin_operation().map_err(failed)?;
         // Never repeated, not even for EINTR: the kernel reports a lost write once.
-        let operation = running.timed(IoOp::Sync, None);
+        let operation = op_guard.start_timing(IoOp::Sync, None);
         let sync = async move {
-            let _entered = running.volume().enter().await;
-            let sync = async || running.handle().fdatasync().await;
-            let synced = match running.file.how.dsync {
+            let _permit = op_guard.volume().acquire_permit().await;
+            let sync = async || op_guard.handle().fdatasync().await;
+            let synced = match op_guard.file.open_options.dsync {
                 // It must not consume the error of a write that waits for its own sync.
-                true => running.shared_sync().write_then_sync(async { Ok(()) }, sync).await,
+                true => op_guard.shared_sync().write_then_sync(async { Ok(()) }, sync).await,
                 false => sync().await,
             };
             operation.end(synced.is_err());
             synced
         };
-        self.file.shard.runtime.detached(sync).await.map_err(failed)
+        self.file.shard.runtime.run_detached(sync).await.map_err(failed)
     }
 
     async fn allocate(&self, len: u64) -> Result<(), IoError> {
@@ -285,7 +292,10 @@ impl File for RealFile {
 
     async fn set_len(&self, len: u64) -> Result<(), IoError> {
         self.file.synced_blocks.clear();
-        self.on_file_thread(IoOp::SetLen, move |fd| retry(|| rustix::fs::ftruncate(fd, len))).await
+        self.on_file_thread(IoOp::SetLen, move |fd| {
+            retry_on_eintr(|| rustix::fs::ftruncate(fd, len))
+        })
+        .await
     }
 
     fn device(&self) -> u64 {
@@ -299,7 +309,7 @@ impl File for RealFile {
     async fn is_linked(&self) -> Result<bool, IoError> {
         let is_linked = |fd: BorrowedFd<'_>| Ok(rustix::fs::fstat(fd)?.st_nlink > 1);
         // On a local file system this does not block, and every partition asks at startup.
-        if self.device() == 0 && self.file.shard.near.borrow().is_some() {
+        if self.device() == 0 && self.file.shard.fast_open_dir.borrow().is_some() {
             return is_linked(self.file.handle().as_fd()).map_err(|e| self.error(IoOp::Open, e));
         }
         self.on_file_thread(IoOp::Open, is_linked).await
@@ -307,7 +317,7 @@ impl File for RealFile {
 
     async fn len(&self) -> Result<u64, IoError> {
         // Asked right after the opening, as by everybody who opens many.
-        if let Some(len) = self.file.len.take() {
+        if let Some(len) = self.file.len_at_open.take() {
             return Ok(len);
         }
         // fstat of the descriptor: glommio asks the path, which may be another file by now.
@@ -319,7 +329,7 @@ impl File for RealFile {
     }
 
     async fn close(self) -> Result<(), IoError> {
-        self.file.flights.idle().await;
+        self.file.in_flight.wait_idle().await;
         let path = Rc::clone(&self.file.path);
         let failed = |source| IoError::new(IoOp::Close, &path, source);
         let mut file = Rc::try_unwrap(self.file).map_err(|_| {
@@ -327,18 +337,19 @@ impl File for RealFile {
         })?;
         let handle = file.handle.take().expect("only the last owner takes it");
         let (shard, volume) = (Rc::clone(&file.shard), Rc::clone(&file.volume));
-        let (runtime, how, flight) = (shard.runtime, file.how, shard.flights.begin());
+        let (runtime, open_options, guard) =
+            (shard.runtime, file.open_options, shard.in_flight.begin());
         let closing = async move {
-            let closed = retire(&shard, &volume, handle, how).await;
-            drop(flight);
+            let closed = close_idle_file(&shard, &volume, handle, open_options).await;
+            drop(guard);
             closed
         };
-        runtime.apart(closing).await.map_err(failed)
+        runtime.run_detached_cross_thread(closing).await.map_err(failed)
     }
 }
 
 /// O_DIRECT takes whole blocks; and a kernel that gets anything else says only "invalid argument".
-fn check_blocks(at: u64, len: usize) -> io::Result<()> {
+fn check_block_alignment(at: u64, len: usize) -> io::Result<()> {
     if len == 0 || !len.is_multiple_of(BLOCK) || !at.is_multiple_of(BLOCK as u64) {
         let text = format!("{len} bytes at {at} are not whole blocks of {BLOCK}");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
@@ -352,10 +363,10 @@ fn check_blocks(at: u64, len: usize) -> io::Result<()> {
     Ok(())
 }
 
-impl Running {
+impl FileOpGuard {
     /// The operation, timed until what this answers is dropped.
-    fn timed(&self, op: IoOp, position: Option<u64>) -> Operation {
-        self.file.shard.timed(op, &self.file.path, position)
+    fn start_timing(&self, op: IoOp, position: Option<u64>) -> Operation {
+        self.file.shard.start_timing(op, &self.file.path, position)
     }
 
     /// The file; open as long as `self`.
@@ -369,9 +380,9 @@ impl Running {
 
     async fn read(&self, at: u64, len: usize, charge: Charge) -> io::Result<RealBytes> {
         let once = async |at, len| self.handle().read(at, len).await;
-        Ok(match read_all(at, len, self.file.end.get(), once).await? {
-            Whole::One(piece) => self.shard().boxes.of_read(piece, charge),
-            Whole::Joined(bytes) => self.shard().boxes.copy_of(&bytes, charge),
+        Ok(match read_all(at, len, self.file.known_len.get(), once).await? {
+            CompleteRead::Single(piece) => self.shard().buffer_cache.wrap_read(piece, charge),
+            CompleteRead::Joined(bytes) => self.shard().buffer_cache.copy_of(&bytes, charge),
         })
     }
 
@@ -392,14 +403,14 @@ impl Running {
         Rc::clone(&self.file)
     }
 
-    fn plan(&self, bytes: &RealBytes, at: u64) -> Plan {
+    fn plan_write(&self, bytes: &RealBytes, at: u64) -> WritePlan {
         let len = bytes.as_ref().len();
         let is_overwrite = self.synced_blocks().covers(&(at..at + len as u64));
-        self.volume().writer.plan(self.file.how, len, is_overwrite)
+        self.volume().writer.plan(self.file.open_options, len, is_overwrite)
     }
 
-    async fn write(&self, plan: Plan, bytes: RealBytes, at: u64) -> io::Result<()> {
-        let _entered = self.volume().enter().await;
+    async fn write(&self, plan: WritePlan, bytes: RealBytes, at: u64) -> io::Result<()> {
+        let _permit = self.volume().acquire_permit().await;
         self.volume().writer.write(plan, self, &bytes, at).await
     }
 }

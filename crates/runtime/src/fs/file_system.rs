@@ -3,56 +3,56 @@
 use std::os::fd::AsFd;
 use std::path::Path;
 
-const EXT: u32 = 0x0000_EF53;
-const XFS: u32 = 0x5846_5342;
-const BTRFS: u32 = 0x9123_683E;
-const FUSE: u32 = 0x6573_5546;
+const EXT_MAGIC: u32 = 0x0000_EF53;
+const XFS_MAGIC: u32 = 0x5846_5342;
+const BTRFS_MAGIC: u32 = 0x9123_683E;
+const FUSE_MAGIC: u32 = 0x6573_5546;
 
 /// The kind of a file system, by its magic number. It is unknown if `statfs` fails.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Kind(Option<u32>);
+pub(crate) struct FileSystemKind(Option<u32>);
 
-impl Kind {
+impl FileSystemKind {
     /// This may block.
-    pub(super) fn at(path: &Path) -> Kind {
-        Kind(rustix::fs::statfs(path).ok().map(|stat| stat.f_type as u32))
+    pub(super) fn at(path: &Path) -> FileSystemKind {
+        FileSystemKind(rustix::fs::statfs(path).ok().map(|stat| stat.f_type as u32))
     }
 
     /// This may block.
-    pub(super) fn of(file: impl AsFd) -> Kind {
-        Kind(rustix::fs::fstatfs(file).ok().map(|stat| stat.f_type as u32))
+    pub(super) fn of(file: impl AsFd) -> FileSystemKind {
+        FileSystemKind(rustix::fs::fstatfs(file).ok().map(|stat| stat.f_type as u32))
     }
 
     /// Whether it is ext2, ext3 or ext4.
     pub(super) fn is_ext(self) -> bool {
-        self.0 == Some(EXT)
+        self.0 == Some(EXT_MAGIC)
     }
 
     /// Whether `O_DSYNC` and `RWF_DSYNC` are trusted to make an overwrite of synced blocks durable. btrfs allocates
     /// new blocks for every write, FUSE sends no sync for an asynchronous one, and an overlay may be on top of anything.
     pub(super) fn honours_dsync(self) -> bool {
-        matches!(self.0, Some(EXT | XFS))
+        matches!(self.0, Some(EXT_MAGIC | XFS_MAGIC))
     }
 
     /// Whether a write may block a thread of its own. On FUSE such a write holds the file's lock until it completes,
     /// and io_uring waits for that lock on the shard's thread, so one hung write would stop the shard.
     pub(super) fn allows_blocking_writes(self) -> bool {
-        self.0.is_some_and(|magic| magic != FUSE)
+        self.0.is_some_and(|magic| magic != FUSE_MAGIC)
     }
 
     /// Whether it may accept `O_DIRECT` and still write through the page cache. btrfs does that to checksummed files
     /// on some kernels, and ext4 with `data=journal`.
     pub(super) fn may_buffer_direct_writes(self) -> bool {
-        matches!(self.0, Some(EXT | BTRFS))
+        matches!(self.0, Some(EXT_MAGIC | BTRFS_MAGIC))
     }
 
     pub(super) fn name(self) -> String {
         let name = match self.0 {
             None => "unknown",
-            Some(EXT) => "ext4",
-            Some(XFS) => "xfs",
-            Some(BTRFS) => "btrfs",
-            Some(FUSE) => "fuse",
+            Some(EXT_MAGIC) => "ext4",
+            Some(XFS_MAGIC) => "xfs",
+            Some(BTRFS_MAGIC) => "btrfs",
+            Some(FUSE_MAGIC) => "fuse",
             Some(0x0102_1994) => "tmpfs",
             Some(0x794C_7630) => "overlay",
             Some(0x0000_6969) => "nfs",
@@ -68,7 +68,7 @@ impl Kind {
 
 /// The name of the file system at `path`, such as `xfs`. This may block. For Corelog's own crates; not a stable API.
 pub fn file_system_name(path: &Path) -> String {
-    Kind::at(path).name()
+    FileSystemKind::at(path).name()
 }
 
 /// One mounted file system.
@@ -76,13 +76,13 @@ pub fn file_system_name(path: &Path) -> String {
 pub(crate) struct FileSystem {
     /// The `st_dev` of its files.
     pub(crate) device: u64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: FileSystemKind,
 }
 
 impl FileSystem {
     /// The file system of `file`. This may block.
     pub(super) fn of(file: impl AsFd) -> FileSystem {
         let device = rustix::fs::fstat(&file).map_or(0, |stat| stat.st_dev);
-        FileSystem { device, kind: Kind::of(file) }
+        FileSystem { device, kind: FileSystemKind::of(file) }
     }
 }

@@ -20,7 +20,7 @@ use super::fileops::panic_text;
 
 /// So long no job was taken from a queue that has some: what is being done hangs. Slow disks take
 /// tens of milliseconds for a `fallocate` or a directory's sync.
-const PATIENCE: Duration = Duration::from_millis(250);
+const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Threads at most, the lookout among them.
 pub const THREADS_MAX: usize = 64;
 /// Further file systems that get threads of their own, and the most that each keeps while none hangs.
@@ -32,114 +32,114 @@ type Job = Box<dyn FnOnce() + Send>;
 /// A handle to the threads; cheap to clone, usable from any thread.
 #[derive(Clone)]
 pub(crate) struct FileOps {
-    pool: Arc<Pool>,
+    pool: Arc<ThreadPool>,
 }
 
 /// The threads themselves. Dropped, they end when the jobs that were asked for are done.
 pub(crate) struct FileThreads {
-    pool: Arc<Pool>,
+    pool: Arc<ThreadPool>,
 }
 
-struct Pool {
+struct ThreadPool {
     /// Threads that are always there, besides the lookout.
-    count: usize,
-    queue: Mutex<Queue>,
+    worker_count: usize,
+    queue: Mutex<JobQueue>,
     /// A worker is wanted.
-    work: Condvar,
+    wake_worker: Condvar,
     /// The lookout is wanted.
-    alarm: Condvar,
+    wake_monitor: Condvar,
     /// A thread has ended.
-    ended: Condvar,
+    thread_exited: Condvar,
     /// The pools of further file systems, by `st_dev`.
-    others: Mutex<HashMap<u64, FileThreads>>,
+    device_pools: Mutex<HashMap<u64, FileThreads>>,
 }
 
-struct Queue {
+struct JobQueue {
     jobs: VecDeque<Job>,
     /// When a job was last taken, or came into an empty queue.
-    moved: Instant,
+    last_progress: Instant,
     /// Workers that wait for jobs.
-    idle: usize,
+    idle_workers: usize,
     /// All that run.
     threads: usize,
     /// Somebody is the lookout.
-    lookout: bool,
+    has_monitor: bool,
     /// The lookout's clock runs already.
-    armed: bool,
-    ending: bool,
+    is_monitor_armed: bool,
+    is_shutting_down: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+enum ThreadRole {
     Worker,
-    Lookout,
+    Monitor,
 }
 
 impl FileThreads {
     /// Starts `count` threads and the lookout.
-    pub(crate) fn start(count: usize) -> io::Result<(FileThreads, FileOps)> {
-        let queue = Queue {
+    pub(crate) fn start(worker_count: usize) -> io::Result<(FileThreads, FileOps)> {
+        let queue = JobQueue {
             jobs: VecDeque::new(),
-            moved: Instant::now(),
-            idle: 0,
+            last_progress: Instant::now(),
+            idle_workers: 0,
             threads: 0,
-            lookout: true,
-            armed: false,
-            ending: false,
+            has_monitor: true,
+            is_monitor_armed: false,
+            is_shutting_down: false,
         };
-        let [work, alarm, ended] = [(); 3].map(|()| Condvar::new());
-        let pool = Arc::new(Pool {
-            count,
+        let [wake_worker, wake_monitor, thread_exited] = [(); 3].map(|()| Condvar::new());
+        let pool = Arc::new(ThreadPool {
+            worker_count,
             queue: Mutex::new(queue),
-            work,
-            alarm,
-            ended,
-            others: Mutex::default(),
+            wake_worker,
+            wake_monitor,
+            thread_exited,
+            device_pools: Mutex::default(),
         });
         let threads = FileThreads { pool: Arc::clone(&pool) };
-        for _ in 0..count {
-            pool.begin(Role::Worker)?;
+        for _ in 0..worker_count {
+            pool.spawn_thread(ThreadRole::Worker)?;
         }
-        pool.begin(Role::Lookout)?;
+        pool.spawn_thread(ThreadRole::Monitor)?;
         Ok((threads, FileOps { pool }))
     }
 
     /// Ends the threads after the jobs that were asked for so far. Later ones fail.
     pub(crate) fn join(self) {
-        self.pool.end();
+        self.pool.shut_down();
         let mut queue = self.pool.queue();
         while queue.threads > 0 {
-            queue = self.pool.ended.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            queue = self.pool.thread_exited.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         drop(queue);
-        self.pool.others().drain().for_each(|(_, threads)| threads.join());
+        self.pool.device_pools().drain().for_each(|(_, threads)| threads.join());
     }
 }
 
 impl Drop for FileThreads {
     fn drop(&mut self) {
-        self.pool.end();
+        self.pool.shut_down();
     }
 }
 
-impl Pool {
+impl ThreadPool {
     /// Nothing panics while it is held.
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+    fn queue(&self) -> MutexGuard<'_, JobQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn others(&self) -> MutexGuard<'_, HashMap<u64, FileThreads>> {
-        self.others.lock().unwrap_or_else(PoisonError::into_inner)
+    fn device_pools(&self) -> MutexGuard<'_, HashMap<u64, FileThreads>> {
+        self.device_pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn end(&self) {
-        self.queue().ending = true;
-        self.work.notify_all();
-        self.alarm.notify_all();
+    fn shut_down(&self) {
+        self.queue().is_shutting_down = true;
+        self.wake_worker.notify_all();
+        self.wake_monitor.notify_all();
     }
 
     /// Starts one more thread.
-    fn begin(self: &Arc<Self>, role: Role) -> io::Result<()> {
+    fn spawn_thread(self: &Arc<Self>, role: ThreadRole) -> io::Result<()> {
         let number = {
             let mut queue = self.queue();
             queue.threads += 1;
@@ -147,106 +147,106 @@ impl Pool {
         };
         let pool = Arc::clone(self);
         let thread = thread::Builder::new().name(format!("corelog-file-{number}"));
-        let begun = thread.spawn(move || pool.serve(role)).map(drop);
+        let begun = thread.spawn(move || pool.run_thread(role)).map(drop);
         if begun.is_err() {
             let mut queue = self.queue();
             queue.threads -= 1;
-            queue.lookout &= role != Role::Lookout;
+            queue.has_monitor &= role != ThreadRole::Monitor;
         }
         begun
     }
 
-    fn serve(self: &Arc<Self>, mut role: Role) {
+    fn run_thread(self: &Arc<Self>, mut role: ThreadRole) {
         loop {
             let job = match role {
-                Role::Worker => self.next(),
-                Role::Lookout => self.watch(),
+                ThreadRole::Worker => self.next_job(),
+                ThreadRole::Monitor => self.wait_for_stall(),
             };
             let Some(job) = job else { break };
             job();
-            role = self.role();
+            role = self.role_after_job();
         }
         self.queue().threads -= 1;
-        self.ended.notify_all();
+        self.thread_exited.notify_all();
     }
 
     /// What a thread that has done a job is now: who was the lookout may have a successor.
-    fn role(&self) -> Role {
+    fn role_after_job(&self) -> ThreadRole {
         let mut queue = self.queue();
         // Whatever waits comes first; with nothing waiting somebody has to look out again.
-        if queue.lookout || !queue.jobs.is_empty() {
-            return Role::Worker;
+        if queue.has_monitor || !queue.jobs.is_empty() {
+            return ThreadRole::Worker;
         }
-        (queue.lookout, queue.armed) = (true, false);
-        Role::Lookout
+        (queue.has_monitor, queue.is_monitor_armed) = (true, false);
+        ThreadRole::Monitor
     }
 
     /// The next job, or `None` where this thread is not needed any more.
-    fn next(&self) -> Option<Job> {
+    fn next_job(&self) -> Option<Job> {
         let mut queue = self.queue();
         loop {
             if let Some(job) = queue.take() {
-                self.arm(&queue);
+                self.arm_monitor(&queue);
                 return Some(job);
             }
-            if queue.ending || queue.threads > self.count + 1 {
+            if queue.is_shutting_down || queue.threads > self.worker_count + 1 {
                 return None;
             }
-            queue.idle += 1;
-            queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
-            queue.idle -= 1;
+            queue.idle_workers += 1;
+            queue = self.wake_worker.wait(queue).unwrap_or_else(PoisonError::into_inner);
+            queue.idle_workers -= 1;
         }
     }
 
     /// Waits until jobs wait that nobody takes; the first of them, with the next lookout on its
     /// way, or `None` at the end.
-    fn watch(self: &Arc<Self>) -> Option<Job> {
+    fn wait_for_stall(self: &Arc<Self>) -> Option<Job> {
         let mut queue = self.queue();
         loop {
-            queue.armed = !queue.jobs.is_empty();
-            if !queue.armed {
-                if queue.ending {
+            queue.is_monitor_armed = !queue.jobs.is_empty();
+            if !queue.is_monitor_armed {
+                if queue.is_shutting_down {
                     return None;
                 }
-                queue = self.alarm.wait(queue).unwrap_or_else(PoisonError::into_inner);
+                queue = self.wake_monitor.wait(queue).unwrap_or_else(PoisonError::into_inner);
                 continue;
             }
-            let left = PATIENCE.saturating_sub(queue.moved.elapsed());
+            let left = STALL_TIMEOUT.saturating_sub(queue.last_progress.elapsed());
             if left.is_zero() {
                 break;
             }
-            let waited = self.alarm.wait_timeout(queue, left);
+            let waited = self.wake_monitor.wait_timeout(queue, left);
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         let job = queue.take();
-        queue.armed = false;
-        queue.lookout = queue.threads < THREADS_MAX;
-        if queue.lookout {
+        queue.is_monitor_armed = false;
+        queue.has_monitor = queue.threads < THREADS_MAX;
+        if queue.has_monitor {
             drop(queue);
             // Without one, those that are there go on.
-            let _ = self.begin(Role::Lookout);
+            let _ = self.spawn_thread(ThreadRole::Monitor);
         }
         job
     }
 
     /// Has the lookout look, where jobs wait and nobody is free.
-    fn arm(&self, queue: &Queue) {
-        if !queue.jobs.is_empty() && !queue.armed {
-            self.alarm.notify_one();
+    fn arm_monitor(&self, queue: &JobQueue) {
+        if !queue.jobs.is_empty() && !queue.is_monitor_armed {
+            self.wake_monitor.notify_one();
         }
     }
 }
 
-impl Queue {
+impl JobQueue {
     fn take(&mut self) -> Option<Job> {
         let job = self.jobs.pop_front()?;
-        self.moved = Instant::now();
+        self.last_progress = Instant::now();
         Some(job)
     }
 
     /// As many jobs hang as can, and others wait for them.
     fn is_stuck(&self) -> bool {
-        !self.lookout && !self.jobs.is_empty() && self.moved.elapsed() >= PATIENCE
+        !self.has_monitor && !self.jobs.is_empty() && self.last_progress.elapsed() >= STALL_TIMEOUT
     }
 }
 
@@ -254,10 +254,10 @@ impl FileOps {
     /// The threads for another file system, or these if no more can be started. Call it on a file thread:
     /// new threads inherit the caller's CPUs.
     pub(super) fn for_device(&self, device: u64) -> FileOps {
-        let mut others = self.pool.others();
+        let mut others = self.pool.device_pools();
         if !others.contains_key(&device)
             && others.len() < DEVICES_MAX
-            && let Ok((threads, _)) = FileThreads::start(self.pool.count.min(DEVICE_THREADS))
+            && let Ok((threads, _)) = FileThreads::start(self.pool.worker_count.min(DEVICE_THREADS))
         {
             others.insert(device, threads);
         }
@@ -272,13 +272,13 @@ impl FileOps {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let job = move || {
             // Nobody waits any more where sending fails: the future was dropped.
             let _ = reply.send(catch_unwind(AssertUnwindSafe(job)));
         };
         self.push(Box::new(job))?;
-        match answer.await {
+        match receiver.await {
             Ok(Ok(done)) => Ok(done),
             Ok(Err(panic)) => Err(io::Error::other(panic_text("file operation", &*panic))),
             Err(oneshot::RecvError) => {
@@ -290,17 +290,17 @@ impl FileOps {
     fn push(&self, job: Job) -> io::Result<()> {
         let pool = &self.pool;
         let mut queue = pool.queue();
-        if queue.ending {
+        if queue.is_shutting_down {
             return Err(io::Error::other("the file-operations threads have ended"));
         }
         if queue.jobs.is_empty() {
-            queue.moved = Instant::now();
+            queue.last_progress = Instant::now();
         }
         queue.jobs.push_back(job);
-        if queue.idle > 0 {
-            pool.work.notify_one();
+        if queue.idle_workers > 0 {
+            pool.wake_worker.notify_one();
         } else {
-            pool.arm(&queue);
+            pool.arm_monitor(&queue);
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ pub(crate) fn panic_text(what: &str, panic: &(dyn Any + Send)) -> String {
 }
 
 /// Repeats a system call that a signal interrupted.
-pub(crate) fn retry<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> io::Result<T> {
+pub(crate) fn retry_on_eintr<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(rustix::io::Errno::INTR) => {}
@@ -35,30 +35,35 @@ pub(crate) fn retry<T>(mut call: impl FnMut() -> rustix::io::Result<T>) -> io::R
 /// The flock is taken on THIS open file description, and it is the one that all I/O goes through
 /// (`glommio/fd.rs`): a write that a killed process left in flight keeps the description, and with it
 /// the lock, until it has landed.
-pub(crate) fn open(path: &Path, how: Open, direct: bool) -> Result<(OwnedFd, u64), IoError> {
+pub(crate) fn open(
+    path: &Path,
+    open_options: Open,
+    direct: bool,
+) -> Result<(OwnedFd, u64), IoError> {
     let mode = Mode::from_raw_mode(0o644);
-    let fd = retry(|| rustix::fs::open(path, open_flags(how, direct), mode))
+    let fd = retry_on_eintr(|| rustix::fs::open(path, open_flags(open_options, direct), mode))
         .map_err(|source| IoError::new(IoOp::Open, path, source))?;
-    opened(fd, path, how, direct)
+    finish_open(fd, path, open_options, direct)
 }
 
 /// What `path` is opened with. NONBLOCK is for the open only: a FIFO under a segment's name must not
 /// stop this thread. [`opened`] takes it off again, as io_uring answers EAGAIN on such descriptors.
-pub(crate) fn open_flags(how: Open, direct: bool) -> OFlags {
+pub(crate) fn open_flags(open_options: Open, direct: bool) -> OFlags {
     let mut flags = OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-    flags |= if how.write || how.create_new { OFlags::RDWR } else { OFlags::RDONLY };
-    flags.set(OFlags::CREATE | OFlags::EXCL, how.create_new);
+    flags |=
+        if open_options.write || open_options.create_new { OFlags::RDWR } else { OFlags::RDONLY };
+    flags.set(OFlags::CREATE | OFlags::EXCL, open_options.create_new);
     // rustix's `OFlags::DSYNC` is `O_SYNC`, which also flushes timestamps and rules out FUA.
-    flags.set(OFlags::from_bits_retain(libc::O_DSYNC.cast_unsigned()), how.dsync);
+    flags.set(OFlags::from_bits_retain(libc::O_DSYNC.cast_unsigned()), open_options.dsync);
     flags.set(OFlags::DIRECT, direct);
     flags
 }
 
 /// The rest of [`open`]: what was opened is a file, and locked where that was asked for.
-pub(crate) fn opened(
+pub(crate) fn finish_open(
     fd: OwnedFd,
     path: &Path,
-    how: Open,
+    open_options: Open,
     direct: bool,
 ) -> Result<(OwnedFd, u64), IoError> {
     let failed = |source: io::Error| IoError::new(IoOp::Open, path, source);
@@ -68,8 +73,8 @@ pub(crate) fn opened(
     }
     let kept = if direct { OFlags::DIRECT } else { OFlags::empty() };
     rustix::fs::fcntl_setfl(&fd, kept).map_err(|e| failed(e.into()))?;
-    if how.lock {
-        retry(|| rustix::fs::flock(&fd, FlockOperation::NonBlockingLockExclusive))
+    if open_options.lock {
+        retry_on_eintr(|| rustix::fs::flock(&fd, FlockOperation::NonBlockingLockExclusive))
             .map_err(|source| IoError::new(IoOp::Lock, path, source))?;
     }
     Ok((fd, stat.st_size.cast_unsigned()))
@@ -84,7 +89,7 @@ pub(crate) fn allocate(fd: BorrowedFd<'_>, from: u64, len: u64) -> io::Result<()
     let Some(last) = len.checked_sub(1) else { return Ok(()) };
     // An empty range would not raise the length.
     let from = from.min(last);
-    match retry(|| rustix::fs::fallocate(fd, FallocateFlags::empty(), from, len - from)) {
+    match retry_on_eintr(|| rustix::fs::fallocate(fd, FallocateFlags::empty(), from, len - from)) {
         Err(e) if e.raw_os_error() == Some(libc::EOPNOTSUPP) => write_zeros(fd, len),
         other => other,
     }
@@ -100,7 +105,7 @@ fn write_zeros(fd: BorrowedFd<'_>, len: u64) -> io::Result<()> {
     let mut at = align_up(size);
     while at < align_down(len) {
         let part = usize::try_from(align_down(len) - at).unwrap_or(CHUNK).min(CHUNK);
-        let count = retry(|| rustix::io::pwrite(fd, &zeros[..part], at))?;
+        let count = retry_on_eintr(|| rustix::io::pwrite(fd, &zeros[..part], at))?;
         // Less than a block would leave O_DIRECT's alignment, and no further call gets back to it.
         match align_down(count as u64) {
             0 => return Err(io::ErrorKind::WriteZero.into()),
@@ -108,7 +113,7 @@ fn write_zeros(fd: BorrowedFd<'_>, len: u64) -> io::Result<()> {
         }
     }
     // The last, partial block is not reserved: it is shorter than what any write there brings.
-    if len > size { retry(|| rustix::fs::ftruncate(fd, len)) } else { Ok(()) }
+    if len > size { retry_on_eintr(|| rustix::fs::ftruncate(fd, len)) } else { Ok(()) }
 }
 
 /// Names in `dir`, true for a directory.
@@ -134,7 +139,7 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), IoError> {
 /// Makes the entries of `dir` durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), IoError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let opened = retry(|| rustix::fs::open(dir, flags, Mode::empty()));
+    let opened = retry_on_eintr(|| rustix::fs::open(dir, flags, Mode::empty()));
     let fd = opened.map_err(|source| IoError::new(IoOp::Open, dir, source))?;
     // Not retried: an fsync that failed once may report success the next time.
     rustix::fs::fsync(&fd).map_err(|e| IoError::new(IoOp::SyncDir, dir, e.into()))
@@ -160,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_synced_handle_has_o_dsync_and_not_o_sync() {
+    fn a_dsync_file_is_opened_with_o_dsync_not_o_sync() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let (fd, _) =
             open(file.path(), Open { write: true, dsync: true, ..Open::default() }, false).unwrap();

@@ -8,8 +8,8 @@ use glommio::io::{DmaBuffer, DmaFile};
 
 use crate::glommio::error::os_error;
 use crate::glommio::fd;
-use crate::memory::boxes::Memory;
-use crate::memory::buffer::{Frozen, Piece, RealBytes};
+use crate::memory::boxes::NativeBuffer;
+use crate::memory::buffer::{ReadData, RealBytes, RuntimeBuffer};
 use crate::ring;
 
 /// An open file.
@@ -19,33 +19,33 @@ pub(crate) enum Handle {
 }
 
 /// What makes open files out of descriptors.
-pub(crate) enum Adopter {
+pub(crate) enum HandleFactory {
     /// A file of glommio's that each one begins as: see [`fd::adopt`].
     Glommio(DmaFile),
     Ring,
 }
 
-impl Adopter {
+impl HandleFactory {
     /// A file whose I/O goes through the open file description of `fd`.
     pub(crate) fn adopt(&self, fd: OwnedFd, device: u64) -> io::Result<Handle> {
         match self {
-            Adopter::Glommio(template) => fd::adopt(template, fd).map(Handle::Glommio),
-            Adopter::Ring => ring::File::on_device(fd, device).map(Handle::Ring),
+            HandleFactory::Glommio(template) => fd::adopt(template, fd).map(Handle::Glommio),
+            HandleFactory::Ring => ring::File::on_device(fd, device).map(Handle::Ring),
         }
     }
 }
 
 impl Handle {
     /// One read of up to `len` bytes at `at`, both of whole blocks.
-    pub(crate) async fn read(&self, at: u64, len: usize) -> io::Result<Piece> {
+    pub(crate) async fn read(&self, at: u64, len: usize) -> io::Result<ReadData> {
         match self {
             Handle::Glommio(file) => {
                 // Only the aligned call: `read_at` answers bytes beyond the end of the file.
-                file.read_at_aligned(at, len).await.map(Piece::Glommio).map_err(os_error)
+                file.read_at_aligned(at, len).await.map(ReadData::Glommio).map_err(os_error)
             }
             Handle::Ring(file) => {
                 let (read, buffer) = file.read_at(ring::Buffer::alloc(len), at, len).await;
-                read.map(|len| Piece::Ring(buffer, len))
+                read.map(|len| ReadData::Ring(buffer, len))
             }
         }
     }
@@ -60,20 +60,23 @@ impl Handle {
         is_synced: bool,
     ) -> io::Result<usize> {
         let to = at + done as u64;
-        match (self, bytes.writable()) {
-            (Handle::Ring(file), Some(Frozen::Ring(shared))) => {
+        match (self, bytes.as_write_source()) {
+            (Handle::Ring(file), Some(RuntimeBuffer::Ring(shared))) => {
                 file.write(shared.data(), done, to, is_synced).await
             }
-            (Handle::Ring(file), _) => file.write(&copied(bytes, done), 0, to, is_synced).await,
+            (Handle::Ring(file), _) => {
+                file.write(&copy_remainder(bytes, done), 0, to, is_synced).await
+            }
             (Handle::Glommio(_), _) if is_synced => unreachable!("glommio syncs by descriptor"),
-            (Handle::Glommio(file), Some(Frozen::Glommio(shared))) if done == 0 => {
+            (Handle::Glommio(file), Some(RuntimeBuffer::Glommio(shared))) if done == 0 => {
                 file.write_rc_at(Rc::clone(shared.data()), to).await.map_err(os_error)
             }
             // glommio writes whole buffers, so a rest needs one of its own, and so does what a read
             // brought.
-            (Handle::Glommio(file), _) => {
-                file.write_rc_at(copied::<DmaBuffer>(bytes, done), to).await.map_err(os_error)
-            }
+            (Handle::Glommio(file), _) => file
+                .write_rc_at(copy_remainder::<DmaBuffer>(bytes, done), to)
+                .await
+                .map_err(os_error),
         }
     }
 
@@ -96,7 +99,7 @@ impl Handle {
 impl AsFd for Handle {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
-            Handle::Glommio(file) => fd::borrowed(file),
+            Handle::Glommio(file) => fd::borrow_fd(file),
             Handle::Ring(file) => file.as_fd(),
         }
     }
@@ -104,7 +107,7 @@ impl AsFd for Handle {
 
 /// A buffer with a copy of what follows the first `done` of `bytes`. It is not counted against the
 /// budget: waiting for room here could wait for this very write.
-fn copied<M: Memory>(bytes: &RealBytes, done: usize) -> Rc<M> {
+fn copy_remainder<M: NativeBuffer>(bytes: &RealBytes, done: usize) -> Rc<M> {
     let rest = &bytes.as_ref()[done..];
     let mut data = M::alloc(rest.len());
     data.bytes_mut().copy_from_slice(rest);

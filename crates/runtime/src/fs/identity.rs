@@ -7,11 +7,11 @@ use std::path::Path;
 use corelog_io::{FileId, Lookup, Open};
 use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
 
-use super::fileops::retry;
+use super::fileops::retry_on_eintr;
 
 /// See [`corelog_io::File::id`].
-pub(super) fn of_file(fd: impl AsFd, how: Open) -> Option<FileId> {
-    how.lock.then(|| identify(fd, Path::new("")).ok()?)?
+pub(super) fn file_id(fd: impl AsFd, open_options: Open) -> Option<FileId> {
+    open_options.lock.then(|| identify(fd, Path::new("")).ok()?)?
 }
 
 /// See [`corelog_io::Disk::look_up`].
@@ -27,7 +27,7 @@ pub(super) fn look_up(path: &Path) -> Lookup {
 /// FUSE may change it while the file is closed.
 fn identify(at: impl AsFd, path: &Path) -> io::Result<Option<FileId>> {
     let fields = StatxFlags::INO | StatxFlags::BTIME;
-    let stat = retry(|| statx(&at, path, AtFlags::EMPTY_PATH, fields))?;
+    let stat = retry_on_eintr(|| statx(&at, path, AtFlags::EMPTY_PATH, fields))?;
     let (seconds, nanoseconds) = (stat.stx_btime.tv_sec, stat.stx_btime.tv_nsec);
     Ok(StatxFlags::from_bits_retain(stat.stx_mask).contains(fields).then(|| FileId {
         device: makedev(stat.stx_dev_major, stat.stx_dev_minor),

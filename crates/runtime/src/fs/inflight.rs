@@ -9,26 +9,26 @@ use std::task::{Poll, Waker};
 /// only after its I/O has drained (a buffer that the kernel still writes to must not be freed), and
 /// one a file, so that closing waits for its I/O.
 #[derive(Clone, Default)]
-pub(crate) struct InFlight {
-    state: Rc<State>,
+pub(crate) struct InFlightCounter {
+    state: Rc<CounterState>,
 }
 
 #[derive(Default)]
-struct State {
+struct CounterState {
     count: Cell<usize>,
-    waiting: RefCell<Vec<Waker>>,
+    wakers: RefCell<Vec<Waker>>,
 }
 
 /// One operation; dropping it ends the operation.
-pub(crate) struct Flight {
-    state: Rc<State>,
+pub(crate) struct InFlightGuard {
+    state: Rc<CounterState>,
 }
 
-impl InFlight {
+impl InFlightCounter {
     /// Counts one more operation until the answer is dropped.
-    pub(crate) fn begin(&self) -> Flight {
+    pub(crate) fn begin(&self) -> InFlightGuard {
         self.state.count.set(self.state.count.get() + 1);
-        Flight { state: Rc::clone(&self.state) }
+        InFlightGuard { state: Rc::clone(&self.state) }
     }
 
     /// Operations on their way now.
@@ -37,17 +37,17 @@ impl InFlight {
     }
 
     /// Ends when nothing is in flight. Cancel-safe.
-    pub(crate) async fn idle(&self) {
-        self.until(|| self.count() == 0).await;
+    pub(crate) async fn wait_idle(&self) {
+        self.wait_until(|| self.count() == 0).await;
     }
 
     /// Ends when `is_done` holds, which is checked each time the count falls to zero. Cancel-safe.
-    pub(crate) async fn until(&self, is_done: impl Fn() -> bool) {
+    pub(crate) async fn wait_until(&self, is_done: impl Fn() -> bool) {
         poll_fn(|cx| {
             if is_done() {
                 return Poll::Ready(());
             }
-            let mut waiting = self.state.waiting.borrow_mut();
+            let mut waiting = self.state.wakers.borrow_mut();
             if !waiting.iter().any(|known| known.will_wake(cx.waker())) {
                 waiting.push(cx.waker().clone());
             }
@@ -57,12 +57,12 @@ impl InFlight {
     }
 }
 
-impl Drop for Flight {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         let left = self.state.count.get() - 1;
         self.state.count.set(left);
         if left == 0 {
-            for waker in self.state.waiting.take() {
+            for waker in self.state.wakers.take() {
                 waker.wake();
             }
         }
@@ -78,15 +78,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn idle_waits_for_the_last_one() {
-        let flights = InFlight::default();
-        let (one, two) = (flights.begin(), flights.begin());
-        let mut idle = pin!(flights.idle());
+    fn wait_idle_completes_when_the_last_operation_ends() {
+        let counter = InFlightCounter::default();
+        let (one, two) = (counter.begin(), counter.begin());
+        let mut idle = pin!(counter.wait_idle());
         let mut cx = Context::from_waker(Waker::noop());
         assert!(idle.as_mut().poll(&mut cx).is_pending());
         drop(one);
         assert!(idle.as_mut().poll(&mut cx).is_pending());
-        assert_eq!(flights.count(), 1);
+        assert_eq!(counter.count(), 1);
         drop(two);
         assert!(idle.as_mut().poll(&mut cx).is_ready());
     }

@@ -17,6 +17,7 @@
 
 pub(super) mod direct;
 pub(super) mod disk;
+pub(super) mod fast_open;
 pub(super) mod fd;
 pub(super) mod file;
 pub(super) mod file_system;
@@ -25,7 +26,6 @@ pub(super) mod fileops;
 pub(super) mod handle;
 mod identity;
 pub(super) mod inflight;
-pub(super) mod near;
 mod page_cache;
 mod shared_sync;
 pub(super) mod sync_method;

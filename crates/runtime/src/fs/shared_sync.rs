@@ -6,16 +6,16 @@
 use std::cell::Cell;
 use std::io;
 
-use super::inflight::InFlight;
+use super::inflight::InFlightCounter;
 
 #[derive(Default)]
 pub(super) struct SharedSync {
-    in_flight: InFlight,
+    in_flight: InFlightCounter,
     /// Syncs are numbered from 1, in the order in which they begin.
     begun: Cell<u64>,
     completed: Cell<u64>,
     /// The number of the last sync that failed, and its `errno`.
-    failed: Cell<(u64, i32)>,
+    last_failure: Cell<(u64, i32)>,
 }
 
 impl SharedSync {
@@ -29,16 +29,16 @@ impl SharedSync {
         write.await?;
         let begun_before = self.begun.get();
         let is_synced = || self.completed.get() > begun_before;
-        self.in_flight.until(|| is_synced() || self.in_flight.count() == 0).await;
+        self.in_flight.wait_until(|| is_synced() || self.in_flight.count() == 0).await;
         if !is_synced() {
-            let (_flight, number) = (self.in_flight.begin(), self.begun.get() + 1);
+            let (_guard, number) = (self.in_flight.begin(), self.begun.get() + 1);
             self.begun.set(number);
             if let Err(error) = sync().await {
-                self.failed.set((number, error.raw_os_error().unwrap_or(libc::EIO)));
+                self.last_failure.set((number, error.raw_os_error().unwrap_or(libc::EIO)));
             }
             self.completed.set(number);
         }
-        match self.failed.get() {
+        match self.last_failure.get() {
             (number, errno) if number > completed_before => {
                 Err(io::Error::from_raw_os_error(errno))
             }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_serves_the_writes_before_it_and_its_failure_fails_all_in_flight() {
+    fn writes_share_a_sync_whose_failure_fails_all_writes_in_flight() {
         for errno in [None, Some(libc::ENOSPC)] {
             let (shared, syncs, outcome) = (SharedSync::default(), Cell::new(0), Cell::new(None));
             let sync = async || {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::file_system::Kind;
+use super::file_system::FileSystemKind;
 
 /// How a write that must be durable reaches the device. Which method is fastest depends on the drive and on how busy
 /// the CPUs are. By default each shard measures those that are [safe](Self::safe_at) as it writes; see
@@ -30,7 +30,11 @@ impl SyncMethod {
     /// The methods that are known to make an overwrite of synced blocks durable on the file system of `path`, which
     /// must exist. These are all methods on ext4 and XFS, and only [`WriteThenSync`](Self::WriteThenSync) elsewhere.
     pub fn safe_at(path: &Path) -> &'static [SyncMethod] {
-        if Kind::at(path).honours_dsync() { Self::ALL } else { &[SyncMethod::WriteThenSync] }
+        if FileSystemKind::at(path).honours_dsync() {
+            Self::ALL
+        } else {
+            &[SyncMethod::WriteThenSync]
+        }
     }
 
     /// Its name in reports.
@@ -44,52 +48,52 @@ impl SyncMethod {
 }
 
 /// Writes per measurement.
-const WINDOW: u64 = 6;
+const WINDOW_WRITES: u64 = 6;
 /// Windows between trials. The interval grows fourfold while trials confirm the choice.
-const INTERVAL: [u32; 2] = [32, 1024];
+const TRIAL_INTERVAL: [u32; 2] = [32, 1024];
 /// A trial begins early if writes have become this many times slower.
-const SLOWDOWN: u64 = 3;
+const SLOWDOWN_FACTOR: u64 = 3;
 
 #[derive(Clone, Copy, Default)]
-struct Window {
+struct LatencyWindow {
     writes: u64,
     sum_us: u64,
     slowest_us: u64,
 }
 
-impl Window {
+impl LatencyWindow {
     /// The mean latency without the slowest write, once the window is full.
     fn latency_us(self) -> Option<u64> {
-        (self.writes >= WINDOW).then(|| (self.sum_us - self.slowest_us) / (self.writes - 1))
+        (self.writes >= WINDOW_WRITES).then(|| (self.sum_us - self.slowest_us) / (self.writes - 1))
     }
 }
 
 /// Chooses the method for one kind of write. From time to time, a trial gives each method a window of writes.
-pub(super) struct Chooser {
+pub(super) struct SyncMethodChooser {
     /// The first needs the least CPU, so another must be a fifth faster.
     methods: &'static [SyncMethod],
     /// There are no trials while the first method is faster than this.
-    content_us: u64,
+    fast_enough_us: u64,
     chosen: SyncMethod,
     /// Its latency in the last trial.
     chosen_us: u64,
-    windows: [Window; SyncMethod::ALL.len()],
+    windows: [LatencyWindow; SyncMethod::ALL.len()],
     is_in_trial: bool,
-    since_trial: u32,
+    windows_since_trial: u32,
     interval: u32,
 }
 
-impl Chooser {
-    pub(super) fn new(methods: &'static [SyncMethod], content_us: u64) -> Self {
-        Chooser {
+impl SyncMethodChooser {
+    pub(super) fn new(methods: &'static [SyncMethod], fast_enough_us: u64) -> Self {
+        SyncMethodChooser {
             methods,
-            content_us,
+            fast_enough_us,
             chosen: methods[0],
             chosen_us: 0,
             windows: Default::default(),
             is_in_trial: false,
-            since_trial: 0,
-            interval: INTERVAL[0],
+            windows_since_trial: 0,
+            interval: TRIAL_INTERVAL[0],
         }
     }
 
@@ -97,7 +101,7 @@ impl Chooser {
         self.windows[method as usize].latency_us()
     }
 
-    fn untried(&self) -> Option<SyncMethod> {
+    fn next_untried_method(&self) -> Option<SyncMethod> {
         self.methods
             .iter()
             .copied()
@@ -105,7 +109,7 @@ impl Chooser {
     }
 
     pub(super) fn next(&self) -> SyncMethod {
-        self.untried().unwrap_or(self.chosen)
+        self.next_untried_method().unwrap_or(self.chosen)
     }
 
     pub(super) fn record(&mut self, method: SyncMethod, took_us: u64) {
@@ -113,7 +117,8 @@ impl Chooser {
         window.writes += 1;
         window.sum_us += took_us;
         window.slowest_us = window.slowest_us.max(took_us);
-        let (None, Some(latency_us)) = (self.untried(), self.latency_us(self.chosen)) else {
+        let (None, Some(latency_us)) = (self.next_untried_method(), self.latency_us(self.chosen))
+        else {
             return;
         };
         match self.is_in_trial {
@@ -124,16 +129,16 @@ impl Chooser {
     }
 
     fn consider_trial(&mut self, latency_us: u64) {
-        if self.chosen == self.methods[0] && latency_us < self.content_us {
+        if self.chosen == self.methods[0] && latency_us < self.fast_enough_us {
             // Any later slowdown is worth a trial.
             self.chosen_us = self.chosen_us.min(latency_us);
             return;
         }
-        self.since_trial += 1;
-        if self.since_trial > 1 && latency_us > SLOWDOWN * self.chosen_us {
-            (self.is_in_trial, self.interval) = (true, INTERVAL[0]);
-        } else if self.since_trial >= self.interval {
-            (self.is_in_trial, self.interval) = (true, INTERVAL[1].min(4 * self.interval));
+        self.windows_since_trial += 1;
+        if self.windows_since_trial > 1 && latency_us > SLOWDOWN_FACTOR * self.chosen_us {
+            (self.is_in_trial, self.interval) = (true, TRIAL_INTERVAL[0]);
+        } else if self.windows_since_trial >= self.interval {
+            (self.is_in_trial, self.interval) = (true, TRIAL_INTERVAL[1].min(4 * self.interval));
         }
     }
 
@@ -144,10 +149,10 @@ impl Chooser {
             measured.min_by_key(|(method, us)| us * if *method == self.methods[0] { 4 } else { 5 });
         let (method, latency_us) = best.expect("a trial ends when every method is measured");
         if method != self.chosen {
-            self.interval = INTERVAL[0];
+            self.interval = TRIAL_INTERVAL[0];
         }
         (self.chosen, self.chosen_us) = (method, latency_us);
-        (self.is_in_trial, self.since_trial) = (false, 0);
+        (self.is_in_trial, self.windows_since_trial) = (false, 0);
     }
 }
 
@@ -156,7 +161,7 @@ mod tests {
     use super::*;
 
     /// How many of `writes` use each method, if they take `latencies_us`.
-    fn uses(chooser: &mut Chooser, latencies_us: [u64; 3], writes: u32) -> [u32; 3] {
+    fn uses(chooser: &mut SyncMethodChooser, latencies_us: [u64; 3], writes: u32) -> [u32; 3] {
         let mut uses = [0; 3];
         for _ in 0..writes {
             let method = chooser.next();
@@ -167,8 +172,8 @@ mod tests {
     }
 
     #[test]
-    fn the_choice_follows_the_machine_and_trials_are_rare() {
-        let mut chooser = Chooser::new(SyncMethod::ALL, 0);
+    fn the_chooser_adapts_to_changing_latencies_with_few_trials() {
+        let mut chooser = SyncMethodChooser::new(SyncMethod::ALL, 0);
         // Quiet, a busy CPU, quiet again, and a drive with slow FUA writes.
         for (latencies_us, settles_in, best) in [
             ([200, 260, 190], 40, 0),
@@ -185,7 +190,7 @@ mod tests {
 
     #[test]
     fn writes_that_are_fast_enough_cause_no_trials() {
-        let mut chooser = Chooser::new(&[SyncMethod::Dsync, SyncMethod::Thread], 1_000);
+        let mut chooser = SyncMethodChooser::new(&[SyncMethod::Dsync, SyncMethod::Thread], 1_000);
         assert_eq!(uses(&mut chooser, [100, 0, 50], 10_000), [10_000, 0, 0]);
         assert!(uses(&mut chooser, [4_000, 0, 150], 100)[2] >= 75);
     }

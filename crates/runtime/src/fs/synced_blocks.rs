@@ -12,7 +12,7 @@ const RANGES_MAX: usize = 16;
 pub(super) struct SyncedBlocks {
     /// Byte ranges that neither overlap nor touch, least recently extended first.
     ranges: RefCell<Vec<Range<u64>>>,
-    clears: Cell<u64>,
+    clear_count: Cell<u64>,
 }
 
 impl SyncedBlocks {
@@ -23,14 +23,14 @@ impl SyncedBlocks {
     /// Forgets all blocks, including those of the writes in flight.
     pub(super) fn clear(&self) {
         self.ranges.borrow_mut().clear();
-        self.clears.update(|count| count + 1);
+        self.clear_count.update(|count| count + 1);
     }
 
     /// Call it before a write of `bytes`, and call the result once the `fdatasync` after it has succeeded.
     pub(super) fn begin_write(&self, mut bytes: Range<u64>) -> impl FnOnce() {
-        let clears = self.clears.get();
+        let clears = self.clear_count.get();
         move || {
-            if clears != self.clears.get() {
+            if clears != self.clear_count.get() {
                 return;
             }
             let mut ranges = self.ranges.borrow_mut();

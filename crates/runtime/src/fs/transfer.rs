@@ -10,9 +10,9 @@ const CALLS_MAX: usize = 1024;
 
 /// The bytes of a read: as one call brought them, or put together from several.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Whole<R> {
+pub(crate) enum CompleteRead<R> {
     /// The usual case.
-    One(R),
+    Single(R),
     /// The rare one.
     Joined(Vec<u8>),
 }
@@ -29,8 +29,8 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
     len: usize,
     file_len: Option<u64>,
     once: impl AsyncFn(u64, usize) -> io::Result<R>,
-) -> io::Result<Whole<R>> {
-    let first = uninterrupted(&once, at, len).await?;
+) -> io::Result<CompleteRead<R>> {
+    let first = read_with_retries(&once, at, len).await?;
     let mut joined = Vec::new();
     for _ in 0..CALLS_MAX {
         let done = joined.len().max(first.as_ref().len());
@@ -38,7 +38,7 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
             break;
         }
         let from = done / BLOCK * BLOCK;
-        let more = uninterrupted(&once, at + from as u64, len - from).await?;
+        let more = read_with_retries(&once, at + from as u64, len - from).await?;
         let Some(new) = more.as_ref().get(done - from..).filter(|new| !new.is_empty()) else {
             break;
         };
@@ -48,10 +48,10 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
         }
         joined.extend_from_slice(new);
     }
-    Ok(if joined.is_empty() { Whole::One(first) } else { Whole::Joined(joined) })
+    Ok(if joined.is_empty() { CompleteRead::Single(first) } else { CompleteRead::Joined(joined) })
 }
 
-async fn uninterrupted<R>(
+async fn read_with_retries<R>(
     once: &impl AsyncFn(u64, usize) -> io::Result<R>,
     at: u64,
     len: usize,
@@ -109,7 +109,7 @@ mod tests {
 
     const B: usize = BLOCK;
 
-    fn now<T>(future: impl Future<Output = T>) -> T {
+    fn poll_to_ready<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(done) => done,
             Poll::Pending => panic!("nothing here waits"),
@@ -120,7 +120,7 @@ mod tests {
         io::Error::from_raw_os_error(number)
     }
 
-    fn file(len: usize) -> Vec<u8> {
+    fn file_contents(len: usize) -> Vec<u8> {
         (0..len).map(|at| (at / B) as u8).collect()
     }
 
@@ -129,73 +129,85 @@ mod tests {
     fn read(
         size: usize,
         len: usize,
-        cuts: &[usize],
+        limits: &[usize],
         known: Option<u64>,
-    ) -> (usize, Whole<Vec<u8>>) {
-        let (file, calls) = (file(size), RefCell::new(0));
+    ) -> (usize, CompleteRead<Vec<u8>>) {
+        let (file, calls) = (file_contents(size), RefCell::new(0));
         let once = async |at: u64, len: usize| {
-            let cut = cuts.get(*calls.borrow()).copied();
+            let limit = limits.get(*calls.borrow()).copied();
             *calls.borrow_mut() += 1;
-            if cut == Some(0) {
+            if limit == Some(0) {
                 return Err(errno(libc::EINTR));
             }
             let from = (at as usize).min(size);
-            let to = (from + len.min(cut.unwrap_or(len))).min(size);
+            let to = (from + len.min(limit.unwrap_or(len))).min(size);
             Ok(file[from..to].to_vec())
         };
-        let whole = now(read_all(0, len, known, once)).expect("it reads");
+        let whole = poll_to_ready(read_all(0, len, known, once)).expect("it reads");
         (calls.take(), whole)
     }
 
     #[test]
-    fn reads() {
-        let f = file(9 * B);
-        type Case = (usize, usize, &'static [usize], usize, Whole<Vec<u8>>);
+    fn read_all_completes_short_and_interrupted_reads() {
+        let f = file_contents(9 * B);
+        type Case = (usize, usize, &'static [usize], usize, CompleteRead<Vec<u8>>);
         let cases: [Case; 10] = [
             // Complete at once.
-            (9 * B, 4 * B, &[], 1, Whole::One(f[..4 * B].to_vec())),
+            (9 * B, 4 * B, &[], 1, CompleteRead::Single(f[..4 * B].to_vec())),
             // The end, wherever it is, is asked about.
-            (2 * B + 7, 4 * B, &[], 2, Whole::One(f[..2 * B + 7].to_vec())),
-            (2 * B, 4 * B, &[], 2, Whole::One(f[..2 * B].to_vec())),
-            (0, 4 * B, &[], 2, Whole::One(vec![])),
+            (2 * B + 7, 4 * B, &[], 2, CompleteRead::Single(f[..2 * B + 7].to_vec())),
+            (2 * B, 4 * B, &[], 2, CompleteRead::Single(f[..2 * B].to_vec())),
+            (0, 4 * B, &[], 2, CompleteRead::Single(vec![])),
             // Cut short in the middle, once, twice, and at the last piece of the file.
-            (9 * B, 4 * B, &[B], 2, Whole::Joined(f[..4 * B].to_vec())),
-            (9 * B, 8 * B, &[B, 3 * B], 3, Whole::Joined(f[..8 * B].to_vec())),
+            (9 * B, 4 * B, &[B], 2, CompleteRead::Joined(f[..4 * B].to_vec())),
+            (9 * B, 8 * B, &[B, 3 * B], 3, CompleteRead::Joined(f[..8 * B].to_vec())),
             // Inside of blocks, which looks like the end of the file.
-            (9 * B, 4 * B, &[B + 512], 2, Whole::Joined(f[..4 * B].to_vec())),
-            (4 * B + 9, 8 * B, &[7, B + 7, B - 1], 5, Whole::Joined(f[..4 * B + 9].to_vec())),
-            (4 * B + 9, 8 * B, &[B], 3, Whole::Joined(f[..4 * B + 9].to_vec())),
+            (9 * B, 4 * B, &[B + 512], 2, CompleteRead::Joined(f[..4 * B].to_vec())),
+            (
+                4 * B + 9,
+                8 * B,
+                &[7, B + 7, B - 1],
+                5,
+                CompleteRead::Joined(f[..4 * B + 9].to_vec()),
+            ),
+            (4 * B + 9, 8 * B, &[B], 3, CompleteRead::Joined(f[..4 * B + 9].to_vec())),
             // Interrupted before anything and in between.
-            (9 * B, 4 * B, &[0, B, 0], 4, Whole::Joined(f[..4 * B].to_vec())),
+            (9 * B, 4 * B, &[0, B, 0], 4, CompleteRead::Joined(f[..4 * B].to_vec())),
         ];
-        for (size, len, cuts, calls, want) in cases {
-            assert_eq!(read(size, len, cuts, None), (calls, want), "{size} {len} {cuts:?}");
+        for (size, len, limits, calls, want) in cases {
+            assert_eq!(read(size, len, limits, None), (calls, want), "{size} {len} {limits:?}");
         }
     }
 
     #[test]
-    fn a_known_end_is_not_asked_about_and_any_other_is() {
+    fn a_known_file_length_saves_the_read_that_confirms_eof() {
         let (size, known) = (2 * B + 7, Some(2 * B as u64 + 7));
-        assert_eq!(read(size, 4 * B, &[], known), (1, Whole::One(file(size))));
-        assert_eq!(read(size, 4 * B, &[B + 7], known), (2, Whole::Joined(file(size))));
-        assert_eq!(read(3 * B, 4 * B, &[size + 1], known), (3, Whole::Joined(file(3 * B))));
+        assert_eq!(read(size, 4 * B, &[], known), (1, CompleteRead::Single(file_contents(size))));
+        assert_eq!(
+            read(size, 4 * B, &[B + 7], known),
+            (2, CompleteRead::Joined(file_contents(size)))
+        );
+        assert_eq!(
+            read(3 * B, 4 * B, &[size + 1], known),
+            (3, CompleteRead::Joined(file_contents(3 * B)))
+        );
     }
 
     /// Writes `len` bytes; each call answers the next of `answers`, then all that is left. Answers
     /// from where each call wrote.
-    fn write(len: usize, answers: &[Result<usize, i32>]) -> (Vec<usize>, io::Result<()>) {
+    fn write(len: usize, responses: &[Result<usize, i32>]) -> (Vec<usize>, io::Result<()>) {
         let calls = RefCell::new(Vec::new());
         let once = async |done: usize| {
-            let answer = answers.get(calls.borrow().len()).copied();
+            let response = responses.get(calls.borrow().len()).copied();
             calls.borrow_mut().push(done);
-            answer.unwrap_or(Ok(len - done)).map_err(errno)
+            response.unwrap_or(Ok(len - done)).map_err(errno)
         };
-        let result = now(write_all(len, once));
+        let result = poll_to_ready(write_all(len, once));
         (calls.take(), result)
     }
 
     #[test]
-    fn writes() {
+    fn write_all_completes_short_and_interrupted_writes() {
         type Case = (&'static [Result<usize, i32>], &'static [usize]);
         let cases: [Case; 4] = [
             (&[], &[0]),
@@ -204,15 +216,15 @@ mod tests {
             (&[Ok(2 * B + 512), Ok(B)], &[0, 2 * B, 3 * B]),
             (&[Err(libc::EINTR), Ok(B), Err(libc::EAGAIN)], &[0, 0, B, B]),
         ];
-        for (answers, calls) in cases {
-            let (from, result) = write(4 * B, answers);
-            assert_eq!(from, calls, "{answers:?}");
+        for (responses, calls) in cases {
+            let (from, result) = write(4 * B, responses);
+            assert_eq!(from, calls, "{responses:?}");
             result.expect("it writes");
         }
     }
 
     #[test]
-    fn what_cannot_go_on_is_an_error() {
+    fn a_transfer_fails_on_errors_or_lack_of_progress() {
         // The rest of a write that was cut short says why.
         let (from, result) = write(4 * B, &[Ok(2 * B), Err(libc::ENOSPC)]);
         assert_eq!(from, [0, 2 * B]);
@@ -227,10 +239,10 @@ mod tests {
         assert_eq!(from.len(), CALLS_MAX);
         assert_eq!(result.expect_err("too slow").kind(), io::ErrorKind::WriteZero);
         let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EIO));
-        let error = now(read_all(0, B, None, once)).expect_err("an error ends it");
+        let error = poll_to_ready(read_all(0, B, None, once)).expect_err("an error ends it");
         assert_eq!(error.raw_os_error(), Some(libc::EIO));
         let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EINTR));
-        let error = now(read_all(0, B, None, once)).expect_err("interrupted");
+        let error = poll_to_ready(read_all(0, B, None, once)).expect_err("interrupted");
         assert_eq!(error.raw_os_error(), Some(libc::EINTR));
     }
 }

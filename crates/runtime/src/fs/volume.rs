@@ -18,59 +18,69 @@ const OPERATIONS_MAX: usize = 24;
 pub(super) struct Volume {
     /// As [`corelog_io::File::device`].
     pub(super) device: u64,
-    pub(super) ops: FileOps,
+    pub(super) file_ops: FileOps,
     pub(super) writer: Writer,
     /// One block per operation.
-    operations: Option<Budget>,
+    permits: Option<Budget>,
 }
 
 impl Volume {
-    fn new(device: u64, ops: FileOps, options: WriteOptions) -> Rc<Volume> {
-        let operations = (device != 0).then(|| Budget::new(OPERATIONS_MAX * BLOCK));
-        Rc::new(Volume { device, ops, writer: Writer::new(options), operations })
+    fn new(device: u64, file_ops: FileOps, options: WriteOptions) -> Rc<Volume> {
+        let permits = (device != 0).then(|| Budget::new(OPERATIONS_MAX * BLOCK));
+        Rc::new(Volume { device, file_ops, writer: Writer::new(options), permits })
     }
 
     /// Waits until a write or sync may start. It counts until the result is dropped.
-    pub(super) async fn enter(&self) -> Option<Charge> {
-        self.operations.as_ref()?.take(BLOCK).await.ok()
+    pub(super) async fn acquire_permit(&self) -> Option<Charge> {
+        self.permits.as_ref()?.take(BLOCK).await.ok()
     }
 }
 
 pub(crate) struct Volumes {
     pub(super) options: WriteOptions,
     /// The file system of the data directory, and its `st_dev`.
-    pub(super) home: Rc<Volume>,
-    pub(super) home_device: u64,
+    pub(super) primary: Rc<Volume>,
+    pub(super) primary_device: u64,
     others: RefCell<HashMap<u64, Rc<Volume>>>,
     /// The directories in which a file on another file system was opened.
     directories: RefCell<HashMap<PathBuf, Rc<Volume>>>,
 }
 
 impl Volumes {
-    pub(crate) fn new(home_device: u64, ops: FileOps, options: WriteOptions) -> Volumes {
+    pub(crate) fn new(primary_device: u64, ops: FileOps, options: WriteOptions) -> Volumes {
         let (others, directories) = Default::default();
-        Volumes { options, home: Volume::new(0, ops, options), home_device, others, directories }
+        Volumes {
+            options,
+            primary: Volume::new(0, ops, options),
+            primary_device,
+            others,
+            directories,
+        }
     }
 
     /// The threads for an operation on `path`.
-    pub(super) fn ops(&self, path: &Path) -> FileOps {
+    pub(super) fn file_ops_for(&self, path: &Path) -> FileOps {
         let directories = self.directories.borrow();
         let known = path.ancestors().take(2).find_map(|dir| directories.get(dir));
-        known.unwrap_or(&self.home).ops.clone()
+        known.unwrap_or(&self.primary).file_ops.clone()
     }
 
     /// The volume of the file that was opened at `path`. `other` is its file system and its threads, unless it is
     /// on the data directory's file system.
-    pub(super) fn opened(&self, path: &Path, other: Option<(FileSystem, FileOps)>) -> Rc<Volume> {
+    pub(super) fn record_open(
+        &self,
+        path: &Path,
+        other: Option<(FileSystem, FileOps)>,
+    ) -> Rc<Volume> {
         let (dir, mut directories) = (path.parent().unwrap_or(path), self.directories.borrow_mut());
         let Some((FileSystem { device, kind }, ops)) = other else {
             if !directories.is_empty() {
                 directories.remove(dir);
             }
-            return Rc::clone(&self.home);
+            return Rc::clone(&self.primary);
         };
         let mut others = self.others.borrow_mut();
-        let options = self.options.also_on(kind);
+        let options = self.options.for_other_file_system(kind);
         let volume = others.entry(device).or_insert_with(|| Volume::new(device, ops, options));
         directories.insert(dir.to_owned(), Rc::clone(volume));
         Rc::clone(volume)

@@ -14,11 +14,11 @@ use corelog_io::Open;
 use rustix::thread::CpuSet;
 
 use super::fd;
-use super::file::Running;
-use super::file_system::Kind;
-use super::inflight::{Flight, InFlight};
+use super::file::FileOpGuard;
+use super::file_system::FileSystemKind;
+use super::inflight::{InFlightCounter, InFlightGuard};
 use super::sync_method::SyncMethod::{Dsync, Thread, WriteThenSync};
-use super::sync_method::{Chooser, SyncMethod};
+use super::sync_method::{SyncMethod, SyncMethodChooser};
 use super::transfer::write_all;
 use crate::choice::Runtime;
 use crate::memory::buffer::RealBytes;
@@ -26,15 +26,15 @@ use crate::ring::IoThreads;
 use crate::ticks;
 
 /// Longer writes are measured separately.
-const SMALL_BYTES: usize = 64 << 10;
+const SMALL_WRITE_BYTES: usize = 64 << 10;
 /// From this many writes in flight on, a small and a large one take the method that needs the least CPU.
-const DEPTH: [usize; 2] = [16, 4];
+const BUSY_QUEUE_DEPTH: [usize; 2] = [16, 4];
 /// A small and a large write without a sync cannot gain from a thread while they are faster than this.
-const CONTENT_US: [u64; 2] = [1_000, 2_500];
+const FAST_ENOUGH_US: [u64; 2] = [1_000, 2_500];
 
 /// What makes a write durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Syncs {
+enum SyncMode {
     Never,
     /// An `fdatasync` follows it, whatever the method.
     Fdatasync,
@@ -63,7 +63,7 @@ impl WriteOptions {
         runtime: Runtime,
         method: Option<SyncMethod>,
         is_direct: bool,
-        kind: Kind,
+        kind: FileSystemKind,
         cpus: CpuSet,
     ) -> WriteOptions {
         let trusts_dsync = is_direct && kind.honours_dsync();
@@ -73,39 +73,39 @@ impl WriteOptions {
 
     /// The options for a further file system. A file is opened with `self` before its file system is known, so these
     /// never rely on a flag that `self` does not set.
-    pub(super) fn also_on(self, kind: Kind) -> WriteOptions {
+    pub(super) fn for_other_file_system(self, kind: FileSystemKind) -> WriteOptions {
         let trusts_dsync = self.trusts_dsync && kind.honours_dsync();
         WriteOptions { trusts_dsync, may_use_thread: kind.allows_blocking_writes(), ..self }
     }
 
-    fn syncs(&self, how: Open, overwrites_synced_blocks: bool) -> Syncs {
+    fn sync_mode(&self, open_options: Open, overwrites_synced_blocks: bool) -> SyncMode {
         match (self.method, self.runtime) {
-            _ if !how.dsync => Syncs::Never,
-            _ if !(self.trusts_dsync && overwrites_synced_blocks) => Syncs::Fdatasync,
+            _ if !open_options.dsync => SyncMode::Never,
+            _ if !(self.trusts_dsync && overwrites_synced_blocks) => SyncMode::Fdatasync,
             // A short file is opened for a single write, so it would gain nothing from the flags.
-            _ if how.short => Syncs::Fdatasync,
-            (Some(WriteThenSync), _) => Syncs::Fdatasync,
+            _ if open_options.short => SyncMode::Fdatasync,
+            (Some(WriteThenSync), _) => SyncMode::Fdatasync,
             // glommio cannot set a write's flags.
-            (_, Runtime::Glommio) => Syncs::ByDescriptor,
-            _ => Syncs::PerWrite,
+            (_, Runtime::Glommio) => SyncMode::ByDescriptor,
+            _ => SyncMode::PerWrite,
         }
     }
 
     /// Whether some writes to the file need `O_DSYNC` on its descriptor.
-    pub(super) fn opens_with_dsync(&self, how: Open) -> bool {
-        self.syncs(how, true) == Syncs::ByDescriptor
+    pub(super) fn opens_with_dsync(&self, open_options: Open) -> bool {
+        self.sync_mode(open_options, true) == SyncMode::ByDescriptor
     }
 
-    fn methods(&self, syncs: Syncs) -> &'static [SyncMethod] {
+    fn candidate_methods(&self, sync_mode: SyncMode) -> &'static [SyncMethod] {
         // On epoll every write is on a thread already.
         let tries_thread = self.may_use_thread && self.runtime != Runtime::Epoll;
-        match (self.method, tries_thread, syncs) {
-            (Some(Thread), ..) if self.may_use_thread || syncs == Syncs::Never => &[Thread],
-            (None, true, Syncs::Fdatasync) => &[WriteThenSync, Thread],
-            (.., Syncs::Fdatasync) => &[WriteThenSync],
-            (None, false, Syncs::PerWrite) => &[Dsync, WriteThenSync],
+        match (self.method, tries_thread, sync_mode) {
+            (Some(Thread), ..) if self.may_use_thread || sync_mode == SyncMode::Never => &[Thread],
+            (None, true, SyncMode::Fdatasync) => &[WriteThenSync, Thread],
+            (.., SyncMode::Fdatasync) => &[WriteThenSync],
+            (None, false, SyncMode::PerWrite) => &[Dsync, WriteThenSync],
             (Some(_), ..) | (None, false, _) => &[Dsync],
-            (None, _, Syncs::PerWrite) => SyncMethod::ALL,
+            (None, _, SyncMode::PerWrite) => SyncMethod::ALL,
             (None, ..) => &[Dsync, Thread],
         }
     }
@@ -114,62 +114,82 @@ impl WriteOptions {
 pub(super) struct Writer {
     options: WriteOptions,
     /// By [`Syncs`], for small and for large writes.
-    choosers: [[RefCell<Chooser>; 2]; 4],
-    writes: InFlight,
+    choosers: [[RefCell<SyncMethodChooser>; 2]; 4],
+    writes_in_flight: InFlightCounter,
     /// Each serves one write at a time. The one that was used last comes first, so that the others end.
     idle_threads: RefCell<Vec<IoThreads>>,
 }
 
 /// How one write is performed.
-pub(super) struct Plan {
+pub(super) struct WritePlan {
     pub(super) method: SyncMethod,
-    syncs: Syncs,
+    sync_mode: SyncMode,
     /// Its size class, if it is measured.
-    measured: Option<usize>,
-    _counted: Flight,
+    measured_size_class: Option<usize>,
+    _in_flight: InFlightGuard,
 }
 
 impl Writer {
     pub(super) fn new(options: WriteOptions) -> Writer {
-        let all = [Syncs::Never, Syncs::Fdatasync, Syncs::ByDescriptor, Syncs::PerWrite];
-        let choosers = all.map(|syncs| {
-            let content_us = if syncs == Syncs::Never { CONTENT_US } else { [0; 2] };
-            content_us.map(|us| RefCell::new(Chooser::new(options.methods(syncs), us)))
+        let all =
+            [SyncMode::Never, SyncMode::Fdatasync, SyncMode::ByDescriptor, SyncMode::PerWrite];
+        let choosers = all.map(|sync_mode| {
+            let fast_enough_us = if sync_mode == SyncMode::Never { FAST_ENOUGH_US } else { [0; 2] };
+            fast_enough_us.map(|us| {
+                RefCell::new(SyncMethodChooser::new(options.candidate_methods(sync_mode), us))
+            })
         });
-        Writer { options, choosers, writes: InFlight::default(), idle_threads: RefCell::default() }
+        Writer {
+            options,
+            choosers,
+            writes_in_flight: InFlightCounter::default(),
+            idle_threads: RefCell::default(),
+        }
     }
 
-    pub(super) fn plan(&self, how: Open, len: usize, overwrites_synced_blocks: bool) -> Plan {
-        let syncs = self.options.syncs(how, overwrites_synced_blocks);
-        let size = usize::from(len > SMALL_BYTES);
-        let measured = (self.writes.count() < DEPTH[size]).then_some(size);
-        let method = match (measured, self.options.methods(syncs)[0]) {
-            (Some(size), _) => self.choosers[syncs as usize][size].borrow().next(),
+    pub(super) fn plan(
+        &self,
+        open_options: Open,
+        len: usize,
+        overwrites_synced_blocks: bool,
+    ) -> WritePlan {
+        let sync_mode = self.options.sync_mode(open_options, overwrites_synced_blocks);
+        let size = usize::from(len > SMALL_WRITE_BYTES);
+        let measured_size_class =
+            (self.writes_in_flight.count() < BUSY_QUEUE_DEPTH[size]).then_some(size);
+        let method = match (measured_size_class, self.options.candidate_methods(sync_mode)[0]) {
+            (Some(size), _) => self.choosers[sync_mode as usize][size].borrow().next(),
             (None, Thread) => Dsync,
             (None, first) => first,
         };
-        Plan { method, syncs, measured, _counted: self.writes.begin() }
+        WritePlan {
+            method,
+            sync_mode,
+            measured_size_class,
+            _in_flight: self.writes_in_flight.begin(),
+        }
     }
 
     /// Writes all of `bytes` at `at`. With [`Thread`], another thread wakes the calling task.
     pub(super) async fn write(
         &self,
-        plan: Plan,
-        file: &Running,
+        plan: WritePlan,
+        file: &FileOpGuard,
         bytes: &RealBytes,
         at: u64,
     ) -> io::Result<()> {
         let began_ns = ticks();
-        let needs_fdatasync = plan.syncs == Syncs::Fdatasync || plan.method == WriteThenSync;
-        let is_synced = plan.syncs == Syncs::PerWrite && !needs_fdatasync;
+        let needs_fdatasync = plan.sync_mode == SyncMode::Fdatasync || plan.method == WriteThenSync;
+        let is_synced = plan.sync_mode == SyncMode::PerWrite && !needs_fdatasync;
         let once = async |done| {
             // What a read has returned may not be aligned, and only the handle copies it.
-            if plan.method != Thread || bytes.writable().is_none() {
+            if plan.method != Thread || bytes.as_write_source().is_none() {
                 return file.handle().write(bytes, done, at, is_synced).await;
             }
             let idle = self.idle_threads.borrow_mut().pop();
             let thread = idle.unwrap_or_else(|| IoThreads::new("corelog-sync", self.options.cpus));
-            let (thread, written) = fd::write_on(thread, file, (bytes, done), at, is_synced).await;
+            let (thread, written) =
+                fd::write_on_thread(thread, file, (bytes, done), at, is_synced).await;
             self.idle_threads.borrow_mut().push(thread);
             written
         };
@@ -182,9 +202,9 @@ impl Writer {
         } else {
             write.await?;
         }
-        if let Some(size) = plan.measured {
+        if let Some(size) = plan.measured_size_class {
             let took_us = ticks().saturating_sub(began_ns) / 1_000;
-            self.choosers[plan.syncs as usize][size].borrow_mut().record(plan.method, took_us);
+            self.choosers[plan.sync_mode as usize][size].borrow_mut().record(plan.method, took_us);
         }
         Ok(())
     }
@@ -197,18 +217,24 @@ mod tests {
     #[test]
     fn a_write_relies_on_dsync_only_where_that_is_known_to_be_safe() {
         let methods = || SyncMethod::ALL.iter().copied().map(Some).chain([None]);
-        let unknown = Kind::at("/proc".as_ref());
+        let unknown = FileSystemKind::at("/proc".as_ref());
         for runtime in [Runtime::Glommio, Runtime::Ring, Runtime::Epoll] {
             for (method, is_direct) in methods().flat_map(|it| [(it, true), (it, false)]) {
                 let home = WriteOptions::new(runtime, method, is_direct, unknown, CpuSet::new());
                 let trusting = WriteOptions { trusts_dsync: true, ..home };
                 for short in [false, true] {
-                    let how = Open { dsync: true, short, ..Open::default() };
-                    assert_eq!(trusting.syncs(how, false), Syncs::Fdatasync);
-                    assert_eq!(home.syncs(how, true), Syncs::Fdatasync);
-                    assert_eq!(trusting.also_on(unknown).syncs(how, true), Syncs::Fdatasync);
+                    let open_options = Open { dsync: true, short, ..Open::default() };
+                    assert_eq!(trusting.sync_mode(open_options, false), SyncMode::Fdatasync);
+                    assert_eq!(home.sync_mode(open_options, true), SyncMode::Fdatasync);
+                    assert_eq!(
+                        trusting.for_other_file_system(unknown).sync_mode(open_options, true),
+                        SyncMode::Fdatasync
+                    );
                     let is_fast = !short && method != Some(WriteThenSync);
-                    assert_eq!(trusting.syncs(how, true) != Syncs::Fdatasync, is_fast);
+                    assert_eq!(
+                        trusting.sync_mode(open_options, true) != SyncMode::Fdatasync,
+                        is_fast
+                    );
                 }
             }
         }

@@ -16,13 +16,13 @@ thread_local! {
 }
 
 /// Keeps the pool known to [`allocate`]. Drop it before the executor.
-pub(super) struct Installed {
+pub(super) struct PoolGuard {
     /// The end of the pool, whose length is unknown. glommio would prefer it for small buffers.
-    _unused: Vec<DmaBuffer>,
+    _reserved_tail: Vec<DmaBuffer>,
 }
 
 /// Locates the executor's unused pool of `len` bytes, so that each of its blocks is zeroed only once.
-pub(super) fn install(len: usize, huge: bool, prefault: bool) -> (Installed, PoolPages) {
+pub(super) fn locate_pool(len: usize, huge: bool, prefault: bool) -> (PoolGuard, PoolPages) {
     // The buddy allocator's own tables take less than the part that these halves leave.
     let sizes = (1..8).map(|shift| len >> shift).filter(|size| *size >= BLOCK);
     let mut parts: Vec<_> = sizes.clone().map(glommio::allocate_dma_buffer).collect();
@@ -31,18 +31,18 @@ pub(super) fn install(len: usize, huge: bool, prefault: bool) -> (Installed, Poo
     assert!(parts.windows(2).all(is_adjacent), "glommio's pool has an unknown layout");
     let (start, usable) = (parts[0].as_mut_ptr(), sizes.clone().sum::<usize>());
     // SAFETY: `parts` own the range.
-    let pages = unsafe { pages::request(start, usable, huge) };
+    let pages = unsafe { pages::request_huge_pages(start, usable, huge) };
     let smaller = (8..).map(|shift| len >> shift).take_while(|size| *size >= BLOCK);
-    let _unused = smaller.map(glommio::allocate_dma_buffer).collect();
+    let _reserved_tail = smaller.map(glommio::allocate_dma_buffer).collect();
     drop(parts);
     POOL.set((start.addr(), vec![false; usable / BLOCK]));
     if prefault {
         drop(sizes.map(allocate).collect::<Vec<_>>());
     }
-    (Installed { _unused }, pages)
+    (PoolGuard { _reserved_tail }, pages)
 }
 
-impl Drop for Installed {
+impl Drop for PoolGuard {
     fn drop(&mut self) {
         POOL.take();
     }
@@ -76,7 +76,7 @@ mod tests {
         executor.run(async {
             let forty = || -> Vec<_> { (0..40).map(|_| allocate(16 << 10)).collect() };
             forty().iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(0xEE));
-            let _pool = install(POOL, false, false);
+            let _pool = locate_pool(POOL, false, false);
             for buffer in forty() {
                 assert!(!buffer.as_bytes().windows(8).any(|bytes| bytes == [0xEE; 8]));
             }
@@ -84,11 +84,11 @@ mod tests {
     }
 
     #[test]
-    fn pools_of_all_sizes_are_found_and_zeroed_once() {
+    fn pools_of_all_sizes_are_located_and_zeroed_only_once() {
         for len in (16..=26).map(|shift| 1 << shift) {
             let executor = glommio::LocalExecutorBuilder::default().io_memory(len).make().unwrap();
             executor.run(async {
-                let _pool = install(len, true, false);
+                let _pool = locate_pool(len, true, false);
                 allocate(len / 2).as_bytes_mut()[BLOCK] = 7;
                 assert_eq!(allocate(len / 2).as_bytes()[BLOCK], 7, "{len}");
             });

@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_number_survives() {
+    fn converting_a_glommio_error_preserves_the_errno() {
         let error: GlommioError<()> = GlommioError::EnhancedIoError {
             source: io::Error::from_raw_os_error(libc::ENOSPC),
             op: "Writing",

@@ -11,65 +11,67 @@ use corelog_io::Spawn;
 use glommio::io::{DmaFile, OpenOptions};
 use glommio::{CpuSet, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 
-use super::buffers::{self, Installed};
+use super::buffers::{self, PoolGuard};
 use super::error::os_error;
 use super::interrupt;
 use super::timers::Timers;
-use super::watch::Heart;
-use crate::executor::life::{Executor, Seat};
-use crate::executor::placement::Place;
+use super::watchdog::Heartbeat;
+use crate::executor::lifecycle::{Executor, ShardSetup};
+use crate::executor::placement::CpuPlacement;
 use crate::executor::spawn::RealSpawn;
-use crate::fs::handle::Adopter;
+use crate::fs::handle::HandleFactory;
 use crate::memory::pages::PoolPages;
 use crate::start_error::StartError;
 
 /// A task queue runs this long before the executor turns to I/O (stock: 100 ms, and a read waits
 /// for two of them behind a busy task).
-const PREEMPT_EVERY: Duration = Duration::from_micros(200);
+const PREEMPT_INTERVAL: Duration = Duration::from_micros(200);
 
 /// A shard's glommio executor. The fields must be dropped in this order.
-pub(crate) struct Glommio {
+pub(crate) struct GlommioExecutor {
     /// None once the shard's files are made from it.
     template: Option<DmaFile>,
-    pool: Installed,
+    pool: PoolGuard,
     executor: LocalExecutor,
     timers: Rc<Timers>,
     pages: PoolPages,
-    heart: Arc<Heart>,
+    heartbeat: Arc<Heartbeat>,
 }
 
-impl Executor for Glommio {
+impl Executor for GlommioExecutor {
     /// Builds the executor, locates its pool before any I/O, and opens the template file, which
     /// primes glommio's probe of the device.
-    fn make(seat: &mut Seat) -> Result<Glommio, StartError> {
-        let executor = placement(seat).and_then(|placement| build(seat, placement)).or_else(|_| {
-            // Topology files may be missing in a container; the shard runs unpinned then.
-            seat.place = Place::Anywhere;
-            build(seat, Placement::Unbound)
-        });
+    fn create(setup: &mut ShardSetup) -> Result<GlommioExecutor, StartError> {
+        let executor =
+            placement(setup).and_then(|placement| build_executor(setup, placement)).or_else(|_| {
+                // Topology files may be missing in a container; the shard runs unpinned then.
+                setup.placement = CpuPlacement::Unpinned;
+                build_executor(setup, Placement::Unbound)
+            });
         let executor = executor.map_err(StartError::Executor)?;
-        let (options, heart) = (&seat.options, Arc::clone(&seat.heart));
-        heart.enter(&interrupt::this_thread());
+        let (options, heartbeat) = (&setup.options, Arc::clone(&setup.heartbeat));
+        heartbeat.set_waker(&interrupt::waker_for_this_thread());
         let opened = executor.run(async {
             let (pool, pages) =
-                buffers::install(options.io_memory, options.huge_pages, options.prefault);
-            let timers = Timers::start(Arc::clone(&heart))?;
-            let template = OpenOptions::new().read(true).write(true).dma_open(&seat.template).await;
+                buffers::locate_pool(options.io_memory, options.huge_pages, options.prefault);
+            let timers = Timers::start(Arc::clone(&heartbeat))?;
+            let template =
+                OpenOptions::new().read(true).write(true).dma_open(&setup.template_path).await;
             Ok((template.map_err(os_error::<()>)?, pool, timers, pages))
         });
         let (template, pool, timers, pages) = opened.map_err(|error| {
-            heart.leave();
+            heartbeat.clear_waker();
             StartError::Executor(error)
         })?;
-        Ok(Glommio { template: Some(template), pool, executor, timers, pages, heart })
+        Ok(GlommioExecutor { template: Some(template), pool, executor, timers, pages, heartbeat })
     }
 
     fn pages(&self) -> PoolPages {
         self.pages
     }
 
-    fn adopter(&mut self) -> Adopter {
-        Adopter::Glommio(self.template.take().expect("asked for once"))
+    fn take_handle_factory(&mut self) -> HandleFactory {
+        HandleFactory::Glommio(self.template.take().expect("asked for once"))
     }
 
     fn run<T>(&self, main: impl Future<Output = T>) -> T {
@@ -80,46 +82,46 @@ impl Executor for Glommio {
     ///
     /// glommio leaks a task that still waits when its executor is dropped, with all that it holds: a
     /// buffer, and so the whole pool, or a partition, and so the shard.
-    fn leave(self, adopter: Option<Adopter>, tasks: Option<&RealSpawn>) {
-        let Glommio { pool, executor, timers, heart, .. } = self;
+    fn shut_down(self, handle_factory: Option<HandleFactory>, tasks: Option<&RealSpawn>) {
+        let GlommioExecutor { pool, executor, timers, heartbeat, .. } = self;
         executor.run(async {
             if let Some(tasks) = tasks {
-                tasks.end();
+                tasks.shut_down();
                 timers.wake_all();
                 tasks.yield_now().await;
             }
-            close(adopter).await;
+            close_template(handle_factory).await;
             timers.stop().await;
         });
-        heart.leave();
+        heartbeat.clear_waker();
         drop(pool);
         drop(executor);
     }
 
-    fn lose(self) {
-        self.heart.forget();
+    fn leak(self) {
+        self.heartbeat.leak_waker();
         mem::forget(self);
     }
 }
 
-fn placement(seat: &Seat) -> io::Result<Placement> {
-    Ok(match seat.place {
-        Place::Pinned(cpu) => Placement::Fixed(cpu),
+fn placement(setup: &ShardSetup) -> io::Result<Placement> {
+    Ok(match setup.placement {
+        CpuPlacement::Pinned(cpu) => Placement::Fixed(cpu),
         // An unbound executor never spins.
-        Place::Anywhere if !seat.options.polling.spin.is_zero() => {
+        CpuPlacement::Unpinned if !setup.options.polling.spin.is_zero() => {
             let online = CpuSet::online().map_err(os_error)?;
-            Placement::Fenced(online.filter(|location| seat.allowed.contains(&location.cpu)))
+            Placement::Fenced(online.filter(|location| setup.allowed_cpus.contains(&location.cpu)))
         }
-        Place::Anywhere => Placement::Unbound,
+        CpuPlacement::Unpinned => Placement::Unbound,
     })
 }
 
-fn build(seat: &Seat, placement: Placement) -> io::Result<LocalExecutor> {
+fn build_executor(setup: &ShardSetup, placement: Placement) -> io::Result<LocalExecutor> {
     LocalExecutorBuilder::new(placement)
         .name("corelog")
-        .io_memory(seat.options.io_memory)
-        .preempt_timer(PREEMPT_EVERY)
-        .spin_before_park(seat.options.polling.spin)
+        .io_memory(setup.options.io_memory)
+        .preempt_timer(PREEMPT_INTERVAL)
+        .spin_before_park(setup.options.polling.spin)
         .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
         .make()
         .map_err(os_error)
@@ -127,8 +129,8 @@ fn build(seat: &Seat, placement: Placement) -> io::Result<LocalExecutor> {
 
 /// Closes the template file. Dropping it leaves that to the executor, which may end first: then the
 /// file stays open as long as the process, and its file system cannot be unmounted.
-async fn close(adopter: Option<Adopter>) {
-    if let Some(Adopter::Glommio(template)) = adopter {
+async fn close_template(handle_factory: Option<HandleFactory>) {
+    if let Some(HandleFactory::Glommio(template)) = handle_factory {
         // It has no name and nothing in it; nobody can use the error.
         let _ = template.close().await;
     }

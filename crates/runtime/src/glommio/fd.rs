@@ -28,14 +28,14 @@ pub(crate) fn adopt(template: &DmaFile, fd: OwnedFd) -> io::Result<DmaFile> {
 }
 
 /// The descriptor of `file`.
-pub(crate) fn borrowed(file: &DmaFile) -> BorrowedFd<'_> {
+pub(crate) fn borrow_fd(file: &DmaFile) -> BorrowedFd<'_> {
     // SAFETY: `file` keeps its number open at least as long as the reference to it lives.
     unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) }
 }
 
 /// A file to read the ticks of a timerfd from, which is never closed through it: its owner closes
 /// `fd` after the executor has gone.
-pub(crate) fn ticking(fd: BorrowedFd<'_>) -> ManuallyDrop<BufferedFile> {
+pub(crate) fn timerfd_reader(fd: BorrowedFd<'_>) -> ManuallyDrop<BufferedFile> {
     // SAFETY: the number is open. Nothing is written through it, and the owner outlives the executor.
     ManuallyDrop::new(unsafe { BufferedFile::from_raw_fd(fd.as_raw_fd()) })
 }

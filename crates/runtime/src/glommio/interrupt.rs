@@ -13,19 +13,19 @@ use std::sync::Arc;
 use std::task::{Wake, Waker};
 
 /// A thread's `syscall` file. Unlike a thread id, it can never refer to a later thread.
-struct Interrupt(File);
+struct RingInterrupter(File);
 
 /// A waker that ends the calling thread's wait on a ring. Drop it before that ring is closed.
-pub(super) fn this_thread() -> Waker {
+pub(super) fn waker_for_this_thread() -> Waker {
     match File::open("/proc/thread-self/syscall") {
-        Ok(file) => Arc::new(Interrupt(file)).into(),
+        Ok(file) => Arc::new(RingInterrupter(file)).into(),
         Err(_) => Waker::noop().clone(),
     }
 }
 
-impl Interrupt {
+impl RingInterrupter {
     /// The ring on which the thread is blocked, if any.
-    fn ring(&self) -> Option<RawFd> {
+    fn blocking_ring(&self) -> Option<RawFd> {
         let mut line = [0; 256];
         let len = self.0.read_at(&mut line, 0).ok()?;
         let mut words = str::from_utf8(&line[..len]).ok()?.split(' ');
@@ -34,9 +34,9 @@ impl Interrupt {
     }
 }
 
-impl Wake for Interrupt {
+impl Wake for RingInterrupter {
     fn wake(self: Arc<Self>) {
-        if let Some(ring) = self.ring() {
+        if let Some(ring) = self.blocking_ring() {
             all_rings().into_iter().flatten().find(|polled| cancel(ring, *polled));
         }
     }
@@ -58,14 +58,14 @@ fn cancel(ring: RawFd, fd: RawFd) -> bool {
     /// The kernel's `io_uring_sync_cancel_reg`.
     #[repr(C)]
     #[derive(Default)]
-    struct Cancel {
+    struct SyncCancelArgs {
         user_data: u64,
         fd: RawFd,
         flags: u32,
         timeout: [i64; 2],
         reserved: [u64; 4],
     }
-    let cancel = Cancel { fd, flags: BY_DESCRIPTOR, ..Cancel::default() };
+    let cancel = SyncCancelArgs { fd, flags: BY_DESCRIPTOR, ..SyncCancelArgs::default() };
     // SAFETY: the kernel copies the struct, which names no memory.
     unsafe {
         libc::syscall(libc::SYS_io_uring_register, ring, REGISTER_SYNC_CANCEL, &raw const cancel, 1)
@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn a_parked_executor_is_woken_without_a_signal_handler() {
         let executor = glommio::LocalExecutorBuilder::default().io_memory(0).make().unwrap();
-        let (waker, (stop, stopped)) = (this_thread(), channel::<()>());
+        let (waker, (stop, stopped)) = (waker_for_this_thread(), channel::<()>());
         let watch = thread::spawn(move || {
             while stopped.try_recv() == Err(TryRecvError::Empty) {
                 waker.wake_by_ref();

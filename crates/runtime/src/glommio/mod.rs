@@ -22,4 +22,4 @@ mod interrupt;
 pub(super) mod readable;
 pub(super) mod tasks;
 pub(super) mod timers;
-pub(super) mod watch;
+pub(super) mod watchdog;

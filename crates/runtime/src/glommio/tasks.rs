@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use glommio::TaskQueueHandle;
 use glommio::timer::Timer;
 
-use crate::executor::spawn::contained;
+use crate::executor::spawn::catch_panic;
 
 /// Queues `task`, and leaves no handle to it.
-pub(crate) fn queue(task: impl Future<Output = ()> + 'static) {
+pub(crate) fn queue_task(task: impl Future<Output = ()> + 'static) {
     // Not `spawn_local`: that one runs the task up to its first wait before it returns, inside
     // of whatever its spawner holds borrowed. This only queues it.
     let queued = glommio::spawn_local_into(task, TaskQueueHandle::default());
@@ -55,13 +55,13 @@ pub(crate) async fn turn_to_io() {
 
 /// Runs `task` detached, to its end, whether or not the answer is waited for. It begins at once.
 /// Only for tasks that no other thread wakes: see `Runtime::apart`.
-pub(crate) fn detached<T: 'static>(
+pub(crate) fn run_detached<T: 'static>(
     task: impl Future<Output = io::Result<T>> + 'static,
 ) -> impl Future<Output = io::Result<T>> {
-    let running = glommio::spawn_local(contained(task)).detach();
+    let running = glommio::spawn_local(catch_panic(task)).detach();
     async {
         match running.await {
-            Some(Ok(answer)) => answer,
+            Some(Ok(result)) => result,
             Some(Err(panic)) => Err(io::Error::other(panic)),
             None => Err(io::Error::other("the shard has ended")),
         }

@@ -36,20 +36,20 @@ use rustix::time::{
 
 use super::counts::counts;
 use super::fd;
-use super::watch::Heart;
+use super::watchdog::Heartbeat;
 
 /// Reads that wait for the next tick.
-const BEATS: usize = 8;
+const HEARTBEAT_READS: usize = 8;
 
 /// The period while the shard works: the bound of a stall.
-const FAST: Duration = Duration::from_millis(1);
+const BUSY_PERIOD: Duration = Duration::from_millis(1);
 
 /// The period of a shard that has nothing to do, and so the bound of a stall of its first request.
 /// 250 wakes a second; with 32 ms instead, one durable append in a thousand took as long.
-const SLOW: Duration = Duration::from_millis(4);
+const IDLE_PERIOD: Duration = Duration::from_millis(4);
 
 /// How long the end of a shard waits for the reads behind its timers.
-const STOP_PATIENCE: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 thread_local! {
     static CURRENT: RefCell<Weak<Timers>> = const { RefCell::new(Weak::new()) };
@@ -59,56 +59,58 @@ thread_local! {
 /// the descriptors.
 pub(crate) struct Timers {
     alarm: OwnedFd,
-    pulse: OwnedFd,
+    heartbeat_fd: OwnedFd,
     /// Who sleeps, by the time it is due and a number that tells equal times apart.
-    due: RefCell<BTreeMap<(Instant, u64), Waker>>,
-    numbers: Cell<u64>,
+    sleepers: RefCell<BTreeMap<(Instant, u64), Waker>>,
+    next_sequence: Cell<u64>,
     /// What `alarm` is set to.
-    armed: Cell<Option<Instant>>,
+    alarm_deadline: Cell<Option<Instant>>,
     period: Cell<Duration>,
     /// Tasks the executor had run at the last tick.
-    tasks: Cell<u64>,
+    last_task_polls: Cell<u64>,
     /// Tasks that read ticks; they end with the next one where `stopping` is set.
-    waiting: Cell<usize>,
-    stopping: Cell<bool>,
-    heart: Arc<Heart>,
+    reader_count: Cell<usize>,
+    is_stopping: Cell<bool>,
+    heartbeat: Arc<Heartbeat>,
 }
 
 impl Timers {
     /// Starts the timers of the executor this is called on. They run over all its `run` calls, up
     /// to [`Timers::stop`].
-    pub(crate) fn start(heart: Arc<Heart>) -> io::Result<Rc<Timers>> {
+    pub(crate) fn start(heartbeat: Arc<Heartbeat>) -> io::Result<Rc<Timers>> {
         let timers = Rc::new(Timers {
             alarm: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
-            pulse: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
-            due: RefCell::default(),
-            numbers: Cell::new(0),
-            armed: Cell::new(None),
-            period: Cell::new(FAST),
-            tasks: Cell::new(0),
-            waiting: Cell::new(0),
-            stopping: Cell::new(false),
-            heart: Arc::clone(&heart),
+            heartbeat_fd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
+            sleepers: RefCell::default(),
+            next_sequence: Cell::new(0),
+            alarm_deadline: Cell::new(None),
+            period: Cell::new(BUSY_PERIOD),
+            last_task_polls: Cell::new(0),
+            reader_count: Cell::new(0),
+            is_stopping: Cell::new(false),
+            heartbeat: Arc::clone(&heartbeat),
         });
         // Without a handle: another thread wakes it.
         let asleep = poll_fn(move |cx| -> Poll<()> {
-            heart.enter(cx.waker());
+            heartbeat.set_waker(cx.waker());
             Poll::Pending
         });
         let queued = glommio::spawn_local_into(asleep, TaskQueueHandle::default());
         queued.expect("the default queue is always there").detach();
-        set(&timers.pulse, FAST, FAST)?;
+        set_timerfd(&timers.heartbeat_fd, BUSY_PERIOD, BUSY_PERIOD)?;
         CURRENT.replace(Rc::downgrade(&timers));
-        for _ in 0..BEATS {
-            on_each(&timers, &timers.pulse, |timers| timers.beat(counts().tasks));
+        for _ in 0..HEARTBEAT_READS {
+            spawn_tick_reader(&timers, &timers.heartbeat_fd, |timers| {
+                timers.on_heartbeat(counts().task_polls)
+            });
         }
-        on_each(&timers, &timers.alarm, |timers| timers.ring(Instant::now()));
+        spawn_tick_reader(&timers, &timers.alarm, |timers| timers.on_alarm(Instant::now()));
         Ok(timers)
     }
 
     /// Wakes everyone who sleeps, before their time.
     pub(crate) fn wake_all(&self) {
-        self.due.take().into_values().for_each(Waker::wake);
+        self.sleepers.take().into_values().for_each(Waker::wake);
     }
 
     /// Ends the reads behind the timers, in the executor's last `run`. One that is on its way when its
@@ -117,14 +119,15 @@ impl Timers {
     /// The pulse goes on until the executor is gone, by glommio's own timers: their tasks are leaked
     /// as well, and hold nothing.
     pub(crate) async fn stop(&self) {
-        for beat in 1..=BEATS as u32 {
-            glommio::spawn_local(beats(FAST * beat)).detach();
+        for beat in 1..=HEARTBEAT_READS as u32 {
+            glommio::spawn_local(fallback_heartbeat(BUSY_PERIOD * beat)).detach();
         }
-        self.stopping.set(true);
-        let (soon, until) = (Duration::from_micros(20), Instant::now() + STOP_PATIENCE);
+        self.is_stopping.set(true);
+        let (soon, until) = (Duration::from_micros(20), Instant::now() + STOP_TIMEOUT);
         // Each read needs a tick of its own.
-        let ticking = set(&self.pulse, soon, soon).and_then(|()| set(&self.alarm, soon, soon));
-        while ticking.is_ok() && self.waiting.get() > 0 && Instant::now() < until {
+        let ticking = set_timerfd(&self.heartbeat_fd, soon, soon)
+            .and_then(|()| set_timerfd(&self.alarm, soon, soon));
+        while ticking.is_ok() && self.reader_count.get() > 0 && Instant::now() < until {
             // Not `sleep`, which needs the alarm.
             glommio::timer::sleep(Duration::from_micros(100)).await;
         }
@@ -132,23 +135,23 @@ impl Timers {
 
     /// Fast where the shard has run anything but beats since the last one; slower step by step
     /// where it has not.
-    fn beat(&self, tasks: u64) {
-        self.heart.beat();
+    fn on_heartbeat(&self, tasks: u64) {
+        self.heartbeat.beat();
         // The count is taken while this beat's run is not yet in it: between two beats of an idle
         // shard it grows by one.
-        let worked = tasks.saturating_sub(self.tasks.replace(tasks)) > 1;
-        let period = if worked { FAST } else { (self.period.get() * 2).min(SLOW) };
+        let worked = tasks.saturating_sub(self.last_task_polls.replace(tasks)) > 1;
+        let period = if worked { BUSY_PERIOD } else { (self.period.get() * 2).min(IDLE_PERIOD) };
         if self.period.replace(period) != period {
             // It cannot fail with a descriptor and a time that are valid; the old period would stay.
-            let _ = set(&self.pulse, period, period);
+            let _ = set_timerfd(&self.heartbeat_fd, period, period);
         }
     }
 
     /// Wakes who is due, and sets the alarm to who is next.
-    fn ring(&self, now: Instant) {
-        self.armed.set(None);
+    fn on_alarm(&self, now: Instant) {
+        self.alarm_deadline.set(None);
         loop {
-            let mut due = self.due.borrow_mut();
+            let mut due = self.sleepers.borrow_mut();
             let Some(first) = due.first_entry() else { return };
             let at = first.key().0;
             if at > now {
@@ -163,12 +166,12 @@ impl Timers {
 
     /// Sets the alarm to `at` where it would ring later.
     fn arm(&self, at: Instant, now: Instant) {
-        if self.armed.get().is_some_and(|armed| armed <= at) {
+        if self.alarm_deadline.get().is_some_and(|armed| armed <= at) {
             return;
         }
         // As above; a sleep would last until a later one is due.
-        let _ = set(&self.alarm, at.saturating_duration_since(now), Duration::ZERO);
-        self.armed.set(Some(at));
+        let _ = set_timerfd(&self.alarm, at.saturating_duration_since(now), Duration::ZERO);
+        self.alarm_deadline.set(Some(at));
     }
 }
 
@@ -176,41 +179,41 @@ impl Drop for Timers {
     fn drop(&mut self) {
         // Those who sleep still are tasks of an executor that is gone, and so is what their wakers
         // would call.
-        std::mem::forget(self.due.take());
+        std::mem::forget(self.sleepers.take());
     }
 }
 
 /// Calls `then` each time that `fd` has ticked, in a task of its own.
-fn on_each(timers: &Rc<Timers>, fd: &OwnedFd, then: fn(&Timers)) {
-    let file = fd::ticking(fd.as_fd());
-    timers.waiting.set(timers.waiting.get() + 1);
+fn spawn_tick_reader(timers: &Rc<Timers>, fd: &OwnedFd, then: fn(&Timers)) {
+    let file = fd::timerfd_reader(fd.as_fd());
+    timers.reader_count.set(timers.reader_count.get() + 1);
     let timers = Rc::downgrade(timers);
     glommio::spawn_local(async move {
         loop {
             let ticked = file.read_at(0, size_of::<u64>()).await;
             let Some(timers) = timers.upgrade() else { return };
-            if timers.stopping.get() {
-                timers.waiting.set(timers.waiting.get() - 1);
+            if timers.is_stopping.get() {
+                timers.reader_count.set(timers.reader_count.get() - 1);
                 return;
             }
             then(&timers);
             if ticked.is_err() {
                 // The kernel refuses the read for now: not as fast as it can be asked again.
-                glommio::timer::sleep(FAST).await;
+                glommio::timer::sleep(BUSY_PERIOD).await;
             }
         }
     })
     .detach();
 }
 
-async fn beats(period: Duration) {
+async fn fallback_heartbeat(period: Duration) {
     loop {
         glommio::timer::sleep(period).await;
     }
 }
 
 /// Sets a timerfd to tick in `first` and then every `period`, where it is not zero.
-fn set(fd: &OwnedFd, first: Duration, period: Duration) -> io::Result<()> {
+fn set_timerfd(fd: &OwnedFd, first: Duration, period: Duration) -> io::Result<()> {
     // Zero would switch it off.
     let first = first.max(Duration::from_nanos(1));
     let value = Itimerspec { it_interval: timespec(period), it_value: timespec(first) };
@@ -251,19 +254,19 @@ impl Future for Sleep {
         let timers = self.timers.upgrade().expect("a shard's thread has timers");
         let key = match self.key {
             Some(key) if key.0 <= now => {
-                timers.due.borrow_mut().remove(&key);
+                timers.sleepers.borrow_mut().remove(&key);
                 return Poll::Ready(());
             }
             Some(key) => key,
             None => {
-                let number = timers.numbers.replace(timers.numbers.get() + 1);
+                let number = timers.next_sequence.replace(timers.next_sequence.get() + 1);
                 let key = (now + self.duration, number);
                 timers.arm(key.0, now);
                 self.key = Some(key);
                 key
             }
         };
-        timers.due.borrow_mut().insert(key, cx.waker().clone());
+        timers.sleepers.borrow_mut().insert(key, cx.waker().clone());
         Poll::Pending
     }
 }
@@ -271,7 +274,7 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let (Some(key), Some(timers)) = (self.key, self.timers.upgrade()) {
-            timers.due.borrow_mut().remove(&key);
+            timers.sleepers.borrow_mut().remove(&key);
         }
     }
 }
@@ -284,45 +287,45 @@ mod tests {
         let fd = || timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC).expect("fd");
         Timers {
             alarm: fd(),
-            pulse: fd(),
-            due: RefCell::default(),
-            numbers: Cell::new(0),
-            armed: Cell::new(None),
-            period: Cell::new(FAST),
-            tasks: Cell::new(0),
-            waiting: Cell::new(0),
-            stopping: Cell::new(false),
-            heart: Arc::default(),
+            heartbeat_fd: fd(),
+            sleepers: RefCell::default(),
+            next_sequence: Cell::new(0),
+            alarm_deadline: Cell::new(None),
+            period: Cell::new(BUSY_PERIOD),
+            last_task_polls: Cell::new(0),
+            reader_count: Cell::new(0),
+            is_stopping: Cell::new(false),
+            heartbeat: Arc::default(),
         }
     }
 
     #[test]
-    fn an_idle_shard_beats_slower_and_a_working_one_fast() {
+    fn the_heartbeat_slows_when_idle_and_speeds_up_when_busy() {
         let timers = timers();
         for tasks in 1..20 {
-            timers.beat(tasks);
+            timers.on_heartbeat(tasks);
         }
-        assert_eq!(timers.period.get(), SLOW);
-        timers.beat(40);
-        assert_eq!(timers.period.get(), FAST);
-        timers.beat(41);
-        assert_eq!(timers.period.get(), 2 * FAST);
+        assert_eq!(timers.period.get(), IDLE_PERIOD);
+        timers.on_heartbeat(40);
+        assert_eq!(timers.period.get(), BUSY_PERIOD);
+        timers.on_heartbeat(41);
+        assert_eq!(timers.period.get(), 2 * BUSY_PERIOD);
     }
 
     #[test]
-    fn the_alarm_is_set_to_the_first_that_is_due() {
+    fn the_alarm_is_set_to_the_earliest_deadline() {
         let timers = timers();
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         for (number, ms) in [(0, 30), (1, 10), (2, 20)] {
-            timers.due.borrow_mut().insert((at(ms), number), Waker::noop().clone());
+            timers.sleepers.borrow_mut().insert((at(ms), number), Waker::noop().clone());
             timers.arm(at(ms), start);
         }
-        assert_eq!(timers.armed.get(), Some(at(10)));
-        timers.ring(at(20));
-        assert_eq!(timers.armed.get(), Some(at(30)));
-        assert_eq!(timers.due.borrow().len(), 1);
-        timers.ring(at(30));
-        assert_eq!((timers.armed.get(), timers.due.borrow().len()), (None, 0));
+        assert_eq!(timers.alarm_deadline.get(), Some(at(10)));
+        timers.on_alarm(at(20));
+        assert_eq!(timers.alarm_deadline.get(), Some(at(30)));
+        assert_eq!(timers.sleepers.borrow().len(), 1);
+        timers.on_alarm(at(30));
+        assert_eq!((timers.alarm_deadline.get(), timers.sleepers.borrow().len()), (None, 0));
     }
 }

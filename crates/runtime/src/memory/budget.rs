@@ -12,13 +12,13 @@ use corelog_io::BLOCK;
 /// starve the other: a consumer that sits on its replies never stops a producer.
 #[derive(Clone)]
 pub(crate) struct Budget {
-    state: Rc<State>,
+    state: Rc<BudgetState>,
 }
 
-struct State {
+struct BudgetState {
     limit: usize,
     used: Cell<usize>,
-    waiting: RefCell<VecDeque<Rc<Waiter>>>,
+    waiters: RefCell<VecDeque<Rc<Waiter>>>,
 }
 
 /// Someone in the queue. The grant is made by whoever gives bytes back, so a waiter that is first
@@ -31,7 +31,7 @@ struct Waiter {
 
 /// Bytes taken from a [`Budget`]; dropping gives them back.
 pub(crate) struct Charge {
-    state: Rc<State>,
+    state: Rc<BudgetState>,
     bytes: usize,
 }
 
@@ -54,8 +54,8 @@ pub(crate) fn footprint(len: usize) -> usize {
 impl Budget {
     /// A budget of `limit` bytes.
     pub(crate) fn new(limit: usize) -> Self {
-        let waiting = RefCell::new(VecDeque::new());
-        Budget { state: Rc::new(State { limit, used: Cell::new(0), waiting }) }
+        let waiters = RefCell::new(VecDeque::new());
+        Budget { state: Rc::new(BudgetState { limit, used: Cell::new(0), waiters }) }
     }
 
     /// Takes room for a buffer of `len` bytes, or `None` where there is none now. Those who wait
@@ -79,10 +79,10 @@ impl Budget {
         }
         let waiter =
             Rc::new(Waiter { bytes, granted: Cell::new(false), waker: RefCell::new(None) });
-        self.state.waiting.borrow_mut().push_back(Rc::clone(&waiter));
-        let mut place = Place { state: Rc::clone(&self.state), waiter: Some(waiter) };
+        self.state.waiters.borrow_mut().push_back(Rc::clone(&waiter));
+        let mut guard = WaiterGuard { state: Rc::clone(&self.state), waiter: Some(waiter) };
         poll_fn(|cx| {
-            let waiter = place.waiter.as_ref().expect("polled after it was ready");
+            let waiter = guard.waiter.as_ref().expect("polled after it was ready");
             if !waiter.granted.get() {
                 let mut waker = waiter.waker.borrow_mut();
                 match waker.as_mut() {
@@ -91,7 +91,7 @@ impl Budget {
                 }
                 return Poll::Pending;
             }
-            place.waiter = None;
+            guard.waiter = None;
             Poll::Ready(())
         })
         .await;
@@ -110,27 +110,27 @@ impl Budget {
 
     /// True while someone waits in [`Budget::take`].
     pub(crate) fn has_waiters(&self) -> bool {
-        !self.state.waiting.borrow().is_empty()
+        !self.state.waiters.borrow().is_empty()
     }
 }
 
-impl State {
+impl BudgetState {
     fn take(self: &Rc<Self>, bytes: usize) -> Option<Charge> {
         let used = self.used.get().checked_add(bytes).filter(|used| *used <= self.limit)?;
         self.used.set(used);
         Some(Charge { state: Rc::clone(self), bytes })
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.used.set(self.used.get() - bytes);
-        self.serve();
+        self.grant_waiters();
     }
 
     /// Grants the front of the queue as far as the room goes.
-    fn serve(&self) {
+    fn grant_waiters(&self) {
         loop {
             let waker = {
-                let mut waiting = self.waiting.borrow_mut();
+                let mut waiting = self.waiters.borrow_mut();
                 let Some(first) = waiting.front() else { return };
                 let used = self.used.get() + first.bytes;
                 if used > self.limit {
@@ -158,25 +158,25 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.state.give_back(self.bytes);
+        self.state.release(self.bytes);
     }
 }
 
 /// A place in the queue that is left when its future is dropped.
-struct Place {
-    state: Rc<State>,
+struct WaiterGuard {
+    state: Rc<BudgetState>,
     waiter: Option<Rc<Waiter>>,
 }
 
-impl Drop for Place {
+impl Drop for WaiterGuard {
     fn drop(&mut self) {
         let Some(waiter) = self.waiter.take() else { return };
         if waiter.granted.get() {
-            self.state.give_back(waiter.bytes);
+            self.state.release(waiter.bytes);
         } else {
-            self.state.waiting.borrow_mut().retain(|other| !Rc::ptr_eq(other, &waiter));
+            self.state.waiters.borrow_mut().retain(|other| !Rc::ptr_eq(other, &waiter));
             // Whoever stood behind a large request may fit now.
-            self.state.serve();
+            self.state.grant_waiters();
         }
     }
 }
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_and_gives_back() {
+    fn charges_count_against_the_limit_until_dropped() {
         let budget = Budget::new(3 * BLOCK);
         let one = budget.try_take(BLOCK).expect("room for one");
         let two = budget.try_take(2 * BLOCK).expect("room for two more");
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn charges_what_the_buddy_allocator_takes() {
+    fn the_footprint_is_rounded_up_to_a_power_of_two() {
         assert_eq!(footprint(1), BLOCK);
         assert_eq!(footprint(3 * BLOCK), 4 * BLOCK);
         assert_eq!(footprint((1 << 20) + BLOCK), 2 << 20);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn larger_than_the_budget_is_refused_not_queued() {
+    fn a_request_larger_than_the_budget_is_refused_not_queued() {
         let budget = Budget::new(4 * BLOCK);
         let refused = poll(pin!(budget.take(5 * BLOCK)));
         let want = OverLimit { bytes: 8 * BLOCK, limit: 4 * BLOCK };
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn first_come_first_served_even_where_a_later_one_would_fit() {
+    fn waiters_are_served_in_order_even_if_a_later_request_fits() {
         let budget = Budget::new(4 * BLOCK);
         let held = budget.try_take(2 * BLOCK).expect("room");
         let mut large = Box::pin(budget.take(4 * BLOCK));
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn leaving_the_queue_lets_the_next_one_through() {
+    fn cancelling_a_waiter_unblocks_the_next_waiter() {
         let budget = Budget::new(4 * BLOCK);
         let _held = budget.try_take(2 * BLOCK).expect("room");
         let mut large = Box::pin(budget.take(4 * BLOCK));
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_that_is_never_picked_up_is_given_back() {
+    fn dropping_a_granted_waiter_releases_its_bytes() {
         let budget = Budget::new(BLOCK);
         let held = budget.try_take(BLOCK).expect("room");
         let mut waiting = Box::pin(budget.take(BLOCK));

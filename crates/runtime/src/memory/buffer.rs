@@ -7,14 +7,14 @@ use std::rc::Rc;
 use corelog_io::{BLOCK, Buf, align_up};
 use glommio::io::{DmaBuffer, ReadResult};
 
-use super::boxes::{Memory, Shared, Spares};
+use super::boxes::{NativeBuffer, SharedBuffer, SpareBoxes};
 use super::budget::{Budget, Charge};
 use crate::choice::Runtime;
 use crate::ring;
 
 /// A writable buffer out of the executor's registered pool.
 pub struct RealBuf {
-    shared: Frozen,
+    shared: RuntimeBuffer,
 }
 
 /// Immutable bytes: a frozen [`RealBuf`] or what a read brought. Clones share the memory, which
@@ -23,13 +23,13 @@ pub struct RealBuf {
 pub struct RealBytes {
     start: NonNull<u8>,
     len: usize,
-    held: Held,
+    owner: BytesOwner,
 }
 
 /// What keeps bytes in their place.
 #[derive(Clone)]
-enum Held {
-    Frozen(Frozen),
+enum BytesOwner {
+    RuntimeBuffer(RuntimeBuffer),
     /// What glommio has read lies in a buffer of its own.
     Read {
         #[expect(dead_code, reason = "held for the bytes that it keeps in their place")]
@@ -37,89 +37,91 @@ enum Held {
         charge: Rc<Charge>,
     },
     /// No memory: an empty read.
-    Nothing,
+    Empty,
 }
 
 /// A buffer that its runtime can write.
 #[derive(Clone)]
-pub(crate) enum Frozen {
-    Glommio(Shared<DmaBuffer>),
-    Ring(Shared<ring::Buffer>),
+pub(crate) enum RuntimeBuffer {
+    Glommio(SharedBuffer<DmaBuffer>),
+    Ring(SharedBuffer<ring::Buffer>),
 }
 
 /// A shard's [`Spares`], of its runtime.
-pub(crate) enum Boxes {
-    Glommio(Rc<Spares<DmaBuffer>>),
-    Ring(Rc<Spares<ring::Buffer>>),
+pub(crate) enum BufferCache {
+    Glommio(Rc<SpareBoxes<DmaBuffer>>),
+    Ring(Rc<SpareBoxes<ring::Buffer>>),
 }
 
 /// What one read has brought.
-pub(crate) enum Piece {
+pub(crate) enum ReadData {
     Glommio(ReadResult),
     /// The first so many bytes of the buffer.
     Ring(ring::Buffer, usize),
 }
 
-impl Boxes {
+impl BufferCache {
     /// None yet.
-    pub(crate) fn new(runtime: Runtime) -> Boxes {
+    pub(crate) fn new(runtime: Runtime) -> BufferCache {
         match runtime {
-            Runtime::Glommio => Boxes::Glommio(Spares::new()),
-            Runtime::Ring | Runtime::Epoll => Boxes::Ring(Spares::new()),
+            Runtime::Glommio => BufferCache::Glommio(SpareBoxes::new()),
+            Runtime::Ring | Runtime::Epoll => BufferCache::Ring(SpareBoxes::new()),
         }
     }
 
-    fn lend(&self, len: usize, charge: Charge) -> Frozen {
+    fn allocate(&self, len: usize, charge: Charge) -> RuntimeBuffer {
         match self {
-            Boxes::Glommio(spares) => Frozen::Glommio(spares.lend(len, charge)),
-            Boxes::Ring(spares) => Frozen::Ring(spares.lend(len, charge)),
+            BufferCache::Glommio(spares) => RuntimeBuffer::Glommio(spares.allocate(len, charge)),
+            BufferCache::Ring(spares) => RuntimeBuffer::Ring(spares.allocate(len, charge)),
         }
     }
 
     /// What a read brought, charged with the whole buffer that was read into.
-    pub(crate) fn of_read(&self, piece: Piece, charge: Charge) -> RealBytes {
-        let len = piece.as_ref().len();
-        match (self, piece) {
-            _ if len == 0 => RealBytes::new(&[], Held::Nothing),
-            (_, Piece::Glommio(result)) => {
+    pub(crate) fn wrap_read(&self, data: ReadData, charge: Charge) -> RealBytes {
+        let len = data.as_ref().len();
+        match (self, data) {
+            _ if len == 0 => RealBytes::new(&[], BytesOwner::Empty),
+            (_, ReadData::Glommio(result)) => {
                 let (start, charge) = (NonNull::from(&*result).cast(), Rc::new(charge));
-                RealBytes { start, len, held: Held::Read { result, charge } }
+                RealBytes { start, len, owner: BytesOwner::Read { result, charge } }
             }
-            (Boxes::Ring(spares), Piece::Ring(buffer, _)) => {
-                RealBytes::frozen(Frozen::Ring(spares.boxed(buffer, charge)), len)
+            (BufferCache::Ring(spares), ReadData::Ring(buffer, _)) => {
+                RealBytes::from_buffer(RuntimeBuffer::Ring(spares.wrap(buffer, charge)), len)
             }
-            (Boxes::Glommio(_), Piece::Ring(..)) => unreachable!("a shard has one runtime"),
+            (BufferCache::Glommio(_), ReadData::Ring(..)) => {
+                unreachable!("a shard has one runtime")
+            }
         }
     }
 
     /// A copy of `bytes`, charged to `charge`.
     pub(crate) fn copy_of(&self, bytes: &[u8], charge: Charge) -> RealBytes {
         let whole = usize::try_from(align_up(bytes.len() as u64)).unwrap_or(usize::MAX);
-        let mut copy = self.lend(whole, charge);
-        copy.alone_mut()[..bytes.len()].copy_from_slice(bytes);
-        RealBytes::frozen(copy, bytes.len())
+        let mut copy = self.allocate(whole, charge);
+        copy.unique_bytes_mut()[..bytes.len()].copy_from_slice(bytes);
+        RealBytes::from_buffer(copy, bytes.len())
     }
 }
 
-impl Frozen {
+impl RuntimeBuffer {
     fn bytes(&self) -> &[u8] {
         match self {
-            Frozen::Glommio(shared) => shared.bytes(),
-            Frozen::Ring(shared) => shared.bytes(),
+            RuntimeBuffer::Glommio(shared) => shared.bytes(),
+            RuntimeBuffer::Ring(shared) => shared.bytes(),
         }
     }
 
-    fn alone_mut(&mut self) -> &mut [u8] {
+    fn unique_bytes_mut(&mut self) -> &mut [u8] {
         match self {
-            Frozen::Glommio(shared) => shared.alone().bytes_mut(),
-            Frozen::Ring(shared) => shared.alone().bytes_mut(),
+            RuntimeBuffer::Glommio(shared) => shared.unique_mut().bytes_mut(),
+            RuntimeBuffer::Ring(shared) => shared.unique_mut().bytes_mut(),
         }
     }
 
-    fn charged(&self) -> usize {
+    fn charged_bytes(&self) -> usize {
         match self {
-            Frozen::Glommio(shared) => shared.charged(),
-            Frozen::Ring(shared) => shared.charged(),
+            RuntimeBuffer::Glommio(shared) => shared.charged_bytes(),
+            RuntimeBuffer::Ring(shared) => shared.charged_bytes(),
         }
     }
 }
@@ -127,13 +129,17 @@ impl Frozen {
 impl RealBuf {
     /// A buffer of `len` bytes against `budget`, or `None` where that is used up. Call it on an
     /// executor's thread. Contents are whatever the memory held before.
-    pub(crate) fn alloc(budget: &Budget, boxes: &Boxes, len: usize) -> Option<RealBuf> {
+    pub(crate) fn alloc(
+        budget: &Budget,
+        buffer_cache: &BufferCache,
+        len: usize,
+    ) -> Option<RealBuf> {
         assert!(
             len > 0 && len.is_multiple_of(BLOCK),
             "a buffer of {len} bytes is not a whole number of blocks"
         );
         let charge = budget.try_take(len)?;
-        Some(RealBuf { shared: boxes.lend(len, charge) })
+        Some(RealBuf { shared: buffer_cache.allocate(len, charge) })
     }
 }
 
@@ -145,7 +151,7 @@ impl AsRef<[u8]> for RealBuf {
 
 impl AsMut<[u8]> for RealBuf {
     fn as_mut(&mut self) -> &mut [u8] {
-        self.shared.alone_mut()
+        self.shared.unique_bytes_mut()
     }
 }
 
@@ -155,38 +161,38 @@ impl Buf for RealBuf {
     fn freeze(mut self, len: usize) -> RealBytes {
         assert!(len.is_multiple_of(BLOCK), "{len} bytes are not whole blocks");
         match &mut self.shared {
-            Frozen::Glommio(shared) => shared.alone().trim(len),
-            Frozen::Ring(shared) => shared.alone().trim(len),
+            RuntimeBuffer::Glommio(shared) => shared.unique_mut().trim(len),
+            RuntimeBuffer::Ring(shared) => shared.unique_mut().trim(len),
         }
-        RealBytes::frozen(self.shared, len)
+        RealBytes::from_buffer(self.shared, len)
     }
 }
 
 impl RealBytes {
-    fn frozen(shared: Frozen, len: usize) -> RealBytes {
+    fn from_buffer(shared: RuntimeBuffer, len: usize) -> RealBytes {
         let start = NonNull::from(&shared.bytes()[..len]).cast();
-        RealBytes { start, len, held: Held::Frozen(shared) }
+        RealBytes { start, len, owner: BytesOwner::RuntimeBuffer(shared) }
     }
 
-    fn new(bytes: &'static [u8], held: Held) -> RealBytes {
-        RealBytes { start: NonNull::from(bytes).cast(), len: bytes.len(), held }
+    fn new(bytes: &'static [u8], owner: BytesOwner) -> RealBytes {
+        RealBytes { start: NonNull::from(bytes).cast(), len: bytes.len(), owner }
     }
 
     /// Bytes of the budget that the memory behind them occupies.
-    pub(crate) fn charged(&self) -> usize {
-        match &self.held {
-            Held::Frozen(shared) => shared.charged(),
-            Held::Read { charge, .. } => charge.bytes(),
-            Held::Nothing => 0,
+    pub(crate) fn charged_bytes(&self) -> usize {
+        match &self.owner {
+            BytesOwner::RuntimeBuffer(shared) => shared.charged_bytes(),
+            BytesOwner::Read { charge, .. } => charge.bytes(),
+            BytesOwner::Empty => 0,
         }
     }
 
     /// The buffer, where it is one that the runtime can write and holds these bytes and no others:
     /// glommio cannot write from the buffer of a read.
-    pub(crate) fn writable(&self) -> Option<&Frozen> {
-        match &self.held {
-            Held::Frozen(shared) if shared.bytes().len() == self.len => Some(shared),
-            Held::Frozen(_) | Held::Read { .. } | Held::Nothing => None,
+    pub(crate) fn as_write_source(&self) -> Option<&RuntimeBuffer> {
+        match &self.owner {
+            BytesOwner::RuntimeBuffer(shared) if shared.bytes().len() == self.len => Some(shared),
+            BytesOwner::RuntimeBuffer(_) | BytesOwner::Read { .. } | BytesOwner::Empty => None,
         }
     }
 }
@@ -199,16 +205,16 @@ impl AsRef<[u8]> for RealBytes {
     }
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for ReadData {
     fn as_ref(&self) -> &[u8] {
         match self {
-            Piece::Glommio(result) => result,
-            Piece::Ring(buffer, len) => &buffer.as_bytes()[..*len],
+            ReadData::Glommio(result) => result,
+            ReadData::Ring(buffer, len) => &buffer.as_bytes()[..*len],
         }
     }
 }
 
-impl Memory for DmaBuffer {
+impl NativeBuffer for DmaBuffer {
     fn alloc(len: usize) -> DmaBuffer {
         crate::glommio::buffers::allocate(len)
     }
@@ -226,7 +232,7 @@ impl Memory for DmaBuffer {
     }
 }
 
-impl Memory for ring::Buffer {
+impl NativeBuffer for ring::Buffer {
     fn alloc(len: usize) -> ring::Buffer {
         ring::Buffer::alloc(len)
     }

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn pools_are_aligned_to_huge_pages_and_survive_every_way_of_growing() {
+    fn pools_stay_huge_page_aligned_and_keep_their_contents_across_realloc() {
         let (small, pool) = (layout(4096, 4096), layout(huge_page_bytes() + (1 << 20), 4096));
         // SAFETY: layouts are those of the allocations; nothing is read that was not written.
         unsafe {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn other_allocations_are_the_systems() {
+    fn only_large_page_aligned_allocations_count_as_pools() {
         let huge = huge_page_bytes();
         assert!(pool_layout(layout(huge, 8)).is_none());
         assert!(pool_layout(layout(huge - 1, 4096)).is_none());

@@ -24,7 +24,7 @@ use bytes::Bytes;
 /// they may be read from any thread.
 pub(crate) unsafe trait Lendable: AsRef<[u8]> + Clone + 'static {
     /// Bytes of the budget for leases that a view of the value takes, however short it is.
-    fn pinned(&self) -> usize {
+    fn pinned_bytes(&self) -> usize {
         self.as_ref().len()
     }
 }
@@ -35,8 +35,8 @@ unsafe impl Lendable for super::buffer::RealBytes {
     /// At least half of what the buffer was charged with: one of 1 MiB + 4 KiB is charged 2 MiB,
     /// and one that met the end of a file was charged for all that was asked for. So leases keep at
     /// most twice their bytes from those who want to read (`Limits::read_bytes` allows for that).
-    fn pinned(&self) -> usize {
-        self.as_ref().len().max(self.charged() / 2)
+    fn pinned_bytes(&self) -> usize {
+        self.as_ref().len().max(self.charged_bytes() / 2)
     }
 }
 
@@ -45,38 +45,38 @@ const NONE: u32 = u32::MAX;
 
 /// The leases of one shard, local to its thread.
 pub(crate) struct Leases<T: Lendable> {
-    returns: Arc<Returns>,
+    returned: Arc<ReturnStack>,
     /// What each slot keeps alive.
-    held: RefCell<Vec<Option<T>>>,
-    free: RefCell<Vec<u32>>,
+    slot_values: RefCell<Vec<Option<T>>>,
+    free_slots: RefCell<Vec<u32>>,
     /// Leases out on each buffer, by the buffer's address: one that is lent to a hundred readers
     /// pins its memory once and is counted once.
-    buffers: RefCell<HashMap<usize, usize>>,
+    leases_per_buffer: RefCell<HashMap<usize, usize>>,
     bytes: Cell<usize>,
     bytes_max: usize,
-    copied: Cell<u64>,
+    copy_count: Cell<u64>,
 }
 
 /// The returned slots: a stack, linked through the slots themselves.
-struct Returns {
+struct ReturnStack {
     head: AtomicU32,
     next: Box<[AtomicU32]>,
 }
 
 /// The far end of a lease: what a `Bytes` owns.
-struct View {
+struct LeaseView {
     start: NonNull<u8>,
     len: usize,
     slot: u32,
-    returns: Arc<Returns>,
+    returned: Arc<ReturnStack>,
 }
 
 // SAFETY: a view reads memory that, by the contract of `Lendable`, any thread may read as long as
 // the slot holds its value; the slot is emptied only after the view was dropped. It drops nothing of
 // the value itself.
-unsafe impl Send for View {}
+unsafe impl Send for LeaseView {}
 
-impl AsRef<[u8]> for View {
+impl AsRef<[u8]> for LeaseView {
     fn as_ref(&self) -> &[u8] {
         // SAFETY: `start` and `len` are a part of the slot's value, which outlives `self`: the slot
         // is taken back only after `drop` below has pushed it. Where the shard ends first, the
@@ -85,13 +85,13 @@ impl AsRef<[u8]> for View {
     }
 }
 
-impl Drop for View {
+impl Drop for LeaseView {
     fn drop(&mut self) {
-        self.returns.push(self.slot);
+        self.returned.push(self.slot);
     }
 }
 
-impl Returns {
+impl ReturnStack {
     fn push(&self, slot: u32) {
         let mut head = self.head.load(Ordering::Relaxed);
         loop {
@@ -120,16 +120,16 @@ impl<T: Lendable> Leases<T> {
     pub(crate) fn new(slots: usize, bytes_max: usize) -> Self {
         let slots = u32::try_from(slots).unwrap_or(NONE).min(NONE - 1);
         Leases {
-            returns: Arc::new(Returns {
+            returned: Arc::new(ReturnStack {
                 head: AtomicU32::new(NONE),
                 next: (0..slots).map(|_| AtomicU32::new(NONE)).collect(),
             }),
-            held: RefCell::new((0..slots).map(|_| None).collect()),
-            free: RefCell::new((0..slots).rev().collect()),
-            buffers: RefCell::new(HashMap::with_capacity(slots as usize)),
+            slot_values: RefCell::new((0..slots).map(|_| None).collect()),
+            free_slots: RefCell::new((0..slots).rev().collect()),
+            leases_per_buffer: RefCell::new(HashMap::with_capacity(slots as usize)),
             bytes: Cell::new(0),
             bytes_max,
-            copied: Cell::new(0),
+            copy_count: Cell::new(0),
         }
     }
 
@@ -142,90 +142,91 @@ impl<T: Lendable> Leases<T> {
             return Bytes::new();
         }
         self.reclaim();
-        let Some(slot) = self.occupy(from) else {
-            self.copied.set(self.copied.get() + 1);
+        let Some(slot) = self.occupy_slot(from) else {
+            self.copy_count.set(self.copy_count.get() + 1);
             return Bytes::copy_from_slice(part);
         };
-        let view = View {
+        let view = LeaseView {
             start: NonNull::from(part).cast(),
             len: part.len(),
             slot,
-            returns: Arc::clone(&self.returns),
+            returned: Arc::clone(&self.returned),
         };
         Bytes::from_owner(view)
     }
 
     /// A slot that holds a clone of `from`, or None where the budget says no.
-    fn occupy(&self, from: &T) -> Option<u32> {
-        let (buffer, len) = buffer_of(from);
-        let mut buffers = self.buffers.borrow_mut();
+    fn occupy_slot(&self, from: &T) -> Option<u32> {
+        let (buffer, len) = address_and_pinned_bytes(from);
+        let mut buffers = self.leases_per_buffer.borrow_mut();
         let lent = buffers.contains_key(&buffer);
         let bytes = self.bytes.get() + if lent { 0 } else { len };
         if bytes > self.bytes_max {
             return None;
         }
-        let slot = self.free.borrow_mut().pop()?;
+        let slot = self.free_slots.borrow_mut().pop()?;
         *buffers.entry(buffer).or_insert(0) += 1;
         self.bytes.set(bytes);
-        self.held.borrow_mut()[slot as usize] = Some(from.clone());
+        self.slot_values.borrow_mut()[slot as usize] = Some(from.clone());
         Some(slot)
     }
 
     /// Takes back every lease that was dropped, and answers how many that were.
     pub(crate) fn reclaim(&self) -> usize {
-        let mut slot = self.returns.take();
+        let mut slot = self.returned.take();
         let mut count = 0;
         while slot != NONE {
-            let next = self.returns.next[slot as usize].load(Ordering::Relaxed);
-            self.vacate(slot);
+            let next = self.returned.next[slot as usize].load(Ordering::Relaxed);
+            self.vacate_slot(slot);
             slot = next;
             count += 1;
         }
         count
     }
 
-    fn vacate(&self, slot: u32) {
-        let value = self.held.borrow_mut()[slot as usize].take().expect("a lease returns once");
-        let (buffer, len) = buffer_of(&value);
-        let mut buffers = self.buffers.borrow_mut();
+    fn vacate_slot(&self, slot: u32) {
+        let value =
+            self.slot_values.borrow_mut()[slot as usize].take().expect("a lease returns once");
+        let (buffer, len) = address_and_pinned_bytes(&value);
+        let mut buffers = self.leases_per_buffer.borrow_mut();
         let count = buffers.get_mut(&buffer).expect("a lent buffer is counted");
         *count -= 1;
         if *count == 0 {
             buffers.remove(&buffer);
             self.bytes.set(self.bytes.get() - len);
         }
-        self.free.borrow_mut().push(slot);
+        self.free_slots.borrow_mut().push(slot);
         // Last, and outside of the borrows: giving memory back may wake a task that comes here.
         drop(buffers);
         drop(value);
     }
 
     /// Leases that are out, as far as the shard knows (after [`Leases::reclaim`]: exactly).
-    pub(crate) fn out(&self) -> usize {
-        self.returns.next.len() - self.free.borrow().len()
+    pub(crate) fn outstanding(&self) -> usize {
+        self.returned.next.len() - self.free_slots.borrow().len()
     }
 
     /// Bytes of distinct buffers that leases pin.
-    pub(crate) fn bytes_out(&self) -> usize {
+    pub(crate) fn outstanding_bytes(&self) -> usize {
         self.bytes.get()
     }
 
     /// How often a copy was given because the budget was used up.
-    pub(crate) fn copied(&self) -> u64 {
-        self.copied.get()
+    pub(crate) fn copy_count(&self) -> u64 {
+        self.copy_count.get()
     }
 }
 
-fn buffer_of<T: Lendable>(value: &T) -> (usize, usize) {
+fn address_and_pinned_bytes<T: Lendable>(value: &T) -> (usize, usize) {
     let bytes = value.as_ref();
-    (bytes.as_ptr().addr(), value.pinned())
+    (bytes.as_ptr().addr(), value.pinned_bytes())
 }
 
 impl<T: Lendable> Drop for Leases<T> {
     fn drop(&mut self) {
         self.reclaim();
         // What is still out is read by somebody: its memory is never freed.
-        for value in self.held.get_mut().drain(..).flatten() {
+        for value in self.slot_values.get_mut().drain(..).flatten() {
             std::mem::forget(value);
         }
     }

@@ -9,15 +9,15 @@ use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 
 /// The bytes that each of `shards` shards with a pool of `pool` bytes may register.
-pub(crate) fn share(pool: usize, shards: usize) -> usize {
+pub(crate) fn lockable_per_shard(pool: usize, shards: usize) -> usize {
     match getrlimit(Resource::Memlock).current.and_then(|limit| usize::try_from(limit).ok()) {
-        Some(limit) if !is_exempt() => share_of(limit, pool, shards),
+        Some(limit) if !is_exempt() => divide_limit(limit, pool, shards),
         _ => usize::MAX,
     }
 }
 
 /// A limit that cannot hold one pool is left to the rings, and so is an eighth of a larger one.
-fn share_of(limit: usize, pool: usize, shards: usize) -> usize {
+fn divide_limit(limit: usize, pool: usize, shards: usize) -> usize {
     if limit <= pool { 0 } else { (limit - limit / 8) / shards.max(1) }
 }
 
@@ -33,8 +33,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pools_never_use_up_the_limit() {
-        assert_eq!(share_of(8 << 20, 64 << 20, 1), 0);
-        assert_eq!(share_of(128 << 20, 64 << 20, 4), 28 << 20);
+    fn pools_leave_part_of_the_memlock_limit_for_rings() {
+        assert_eq!(divide_limit(8 << 20, 64 << 20, 1), 0);
+        assert_eq!(divide_limit(128 << 20, 64 << 20, 4), 28 << 20);
     }
 }

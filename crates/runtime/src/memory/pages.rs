@@ -45,7 +45,7 @@ pub enum SmallBecause {
 ///
 /// # Safety
 /// The caller owns the range, and does not need its contents.
-pub(crate) unsafe fn request(start: *mut u8, len: usize, wanted: bool) -> PoolPages {
+pub(crate) unsafe fn request_huge_pages(start: *mut u8, len: usize, wanted: bool) -> PoolPages {
     let page = huge_page_bytes();
     let skipped = start.align_offset(page);
     if !wanted || len <= skipped + page {
@@ -66,7 +66,7 @@ pub(crate) unsafe fn request(start: *mut u8, len: usize, wanted: bool) -> PoolPa
     unsafe { first.write_volatile(0) };
     let is_huge = || {
         let smaps = fs::read_to_string("/proc/self/smaps");
-        smaps.is_ok_and(|smaps| huge_bytes(&smaps, first.addr(), page) == page)
+        smaps.is_ok_and(|smaps| huge_page_bytes_in_range(&smaps, first.addr(), page) == page)
     };
     if is_huge() {
         return PoolPages::Huge;
@@ -79,11 +79,11 @@ pub(crate) unsafe fn request(start: *mut u8, len: usize, wanted: bool) -> PoolPa
 
 /// The bytes of huge pages in mappings that overlap the range, out of smaps. A mapping may be larger
 /// than the range: the answer is an upper bound, cut to the range's length.
-fn huge_bytes(smaps: &str, start: usize, len: usize) -> usize {
+fn huge_page_bytes_in_range(smaps: &str, start: usize, len: usize) -> usize {
     let mut overlaps = false;
     let mut kib = 0_usize;
     for line in smaps.lines() {
-        if let Some((from, to)) = mapping(line) {
+        if let Some((from, to)) = parse_mapping_range(line) {
             overlaps = from < start + len && start < to;
         } else if overlaps && let Some(value) = line.strip_prefix("AnonHugePages:") {
             kib += value.split_whitespace().next().and_then(|kb| kb.parse().ok()).unwrap_or(0);
@@ -93,7 +93,7 @@ fn huge_bytes(smaps: &str, start: usize, len: usize) -> usize {
 }
 
 /// The range of a mapping's first line in smaps.
-fn mapping(line: &str) -> Option<(usize, usize)> {
+fn parse_mapping_range(line: &str) -> Option<(usize, usize)> {
     let (from, to) = line.split_once(' ')?.0.split_once('-')?;
     Some((usize::from_str_radix(from, 16).ok()?, usize::from_str_radix(to, 16).ok()?))
 }
@@ -106,8 +106,12 @@ mod tests {
     fn counts_huge_pages_of_overlapping_mappings_only() {
         let smaps = "1000000-1800000 rw-p 00000000 00:00 0 \nAnonHugePages:      6144 kB\n\
                      2000000-2200000 rw-p 00000000 00:00 0 \nAnonHugePages:      2048 kB\n";
-        assert_eq!(huge_bytes(smaps, 0x100_0000, 8 << 20), 6 << 20);
-        assert_eq!(huge_bytes(smaps, 0x120_0000, 2 << 20), 2 << 20, "cut to the range");
-        assert_eq!(huge_bytes(smaps, 0x180_0000, 1 << 20), 0);
+        assert_eq!(huge_page_bytes_in_range(smaps, 0x100_0000, 8 << 20), 6 << 20);
+        assert_eq!(
+            huge_page_bytes_in_range(smaps, 0x120_0000, 2 << 20),
+            2 << 20,
+            "cut to the range"
+        );
+        assert_eq!(huge_page_bytes_in_range(smaps, 0x180_0000, 1 << 20), 0);
     }
 }

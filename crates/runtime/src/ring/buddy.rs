@@ -8,9 +8,9 @@ pub(super) const ORDER_MAX: u8 = 18;
 const NONE: u32 = u32::MAX;
 
 /// Free blocks in lists by size. A piece of order `n` is `2^n` blocks at a multiple of `2^n`.
-pub(super) struct Buddy {
+pub(super) struct BuddyAllocator {
     /// For the first block of each free piece: its order.
-    free: Vec<Option<u8>>,
+    free_orders: Vec<Option<u8>>,
     /// Neighbours in the list of the order, by first block.
     links: Vec<Links>,
     heads: [u32; ORDER_MAX as usize + 1],
@@ -18,16 +18,16 @@ pub(super) struct Buddy {
 
 #[derive(Clone, Copy)]
 struct Links {
-    before: u32,
-    after: u32,
+    prev: u32,
+    next: u32,
 }
 
-impl Buddy {
+impl BuddyAllocator {
     /// `blocks` blocks, all of them free.
-    pub(super) fn new(blocks: u32) -> Buddy {
-        let mut buddy = Buddy {
-            free: vec![None; blocks as usize],
-            links: vec![Links { before: NONE, after: NONE }; blocks as usize],
+    pub(super) fn new(blocks: u32) -> BuddyAllocator {
+        let mut buddy = BuddyAllocator {
+            free_orders: vec![None; blocks as usize],
+            links: vec![Links { prev: NONE, next: NONE }; blocks as usize],
             heads: [NONE; ORDER_MAX as usize + 1],
         };
         let mut at = 0;
@@ -42,7 +42,7 @@ impl Buddy {
     }
 
     /// The first block of a piece of `order`, the smallest that fits being split for it.
-    pub(super) fn take(&mut self, order: u8) -> Option<u32> {
+    pub(super) fn allocate(&mut self, order: u8) -> Option<u32> {
         let found = (order..=ORDER_MAX).find(|order| self.heads[*order as usize] != NONE)?;
         let at = self.heads[found as usize];
         self.unlink(at, found);
@@ -53,10 +53,10 @@ impl Buddy {
     }
 
     /// Gives back what [`Buddy::take`] gave, and joins it with free neighbours.
-    pub(super) fn give(&mut self, mut at: u32, mut order: u8) {
+    pub(super) fn release(&mut self, mut at: u32, mut order: u8) {
         while order < ORDER_MAX {
             let other = at ^ (1 << order);
-            if self.free.get(other as usize).copied().flatten() != Some(order) {
+            if self.free_orders.get(other as usize).copied().flatten() != Some(order) {
                 break;
             }
             self.unlink(other, order);
@@ -68,23 +68,23 @@ impl Buddy {
 
     fn link(&mut self, at: u32, order: u8) {
         let head = std::mem::replace(&mut self.heads[order as usize], at);
-        self.links[at as usize] = Links { before: NONE, after: head };
+        self.links[at as usize] = Links { prev: NONE, next: head };
         if head != NONE {
-            self.links[head as usize].before = at;
+            self.links[head as usize].prev = at;
         }
-        self.free[at as usize] = Some(order);
+        self.free_orders[at as usize] = Some(order);
     }
 
     fn unlink(&mut self, at: u32, order: u8) {
-        let Links { before, after } = self.links[at as usize];
-        match before {
-            NONE => self.heads[order as usize] = after,
-            before => self.links[before as usize].after = after,
+        let Links { prev, next } = self.links[at as usize];
+        match prev {
+            NONE => self.heads[order as usize] = next,
+            prev => self.links[prev as usize].next = next,
         }
-        if after != NONE {
-            self.links[after as usize].before = before;
+        if next != NONE {
+            self.links[next as usize].prev = prev;
         }
-        self.free[at as usize] = None;
+        self.free_orders[at as usize] = None;
     }
 }
 
@@ -93,37 +93,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_are_apart_aligned_and_all_come_back() {
+    fn allocations_are_disjoint_and_aligned_and_merge_when_freed() {
         // 45 blocks: pieces of 32, 8, 4 and 1.
-        let mut buddy = Buddy::new(45);
+        let mut buddy = BuddyAllocator::new(45);
         let mut taken: Vec<(u32, u8)> = Vec::new();
         for order in [3, 0, 2, 0, 1, 3, 0] {
-            let at = buddy.take(order).expect("there is room");
+            let at = buddy.allocate(order).expect("there is room");
             assert!(at.is_multiple_of(1 << order), "{at} of order {order}");
             for &(other, size) in &taken {
                 assert!(at + (1 << order) <= other || other + (1 << size) <= at, "{at} is twice");
             }
             taken.push((at, order));
         }
-        assert_eq!(buddy.take(5), None, "the 32 blocks were split");
+        assert_eq!(buddy.allocate(5), None, "the 32 blocks were split");
         for (at, order) in taken {
-            buddy.give(at, order);
+            buddy.release(at, order);
         }
-        let all: Vec<_> = [5, 3, 2, 0].map(|order| buddy.take(order)).into();
+        let all: Vec<_> = [5, 3, 2, 0].map(|order| buddy.allocate(order)).into();
         assert_eq!(all, [Some(0), Some(32), Some(40), Some(44)], "joined as at first");
-        assert_eq!(buddy.take(0), None);
+        assert_eq!(buddy.allocate(0), None);
     }
 
     #[test]
-    fn random_use_never_overlaps_and_loses_nothing() {
-        let mut buddy = Buddy::new(300);
+    fn random_allocations_never_overlap_or_leak_blocks() {
+        let mut buddy = BuddyAllocator::new(300);
         let (mut taken, mut owner) = (Vec::new(), vec![false; 300]);
         let mut rng = fastrand::Rng::with_seed(7);
         for _ in 0..20_000 {
             let pick = rng.usize(..);
             if !pick.is_multiple_of(3) {
                 let order = (pick / 3 % 5) as u8;
-                let Some(at) = buddy.take(order) else { continue };
+                let Some(at) = buddy.allocate(order) else { continue };
                 for block in at..at + (1 << order) {
                     assert!(!std::mem::replace(&mut owner[block as usize], true));
                 }
@@ -131,10 +131,10 @@ mod tests {
             } else if !taken.is_empty() {
                 let (at, order) = taken.swap_remove(pick / 3 % taken.len());
                 owner[at as usize..(at + (1 << order)) as usize].fill(false);
-                buddy.give(at, order);
+                buddy.release(at, order);
             }
         }
-        taken.drain(..).for_each(|(at, order)| buddy.give(at, order));
-        assert_eq!((buddy.take(8), buddy.take(5)), (Some(0), Some(256)));
+        taken.drain(..).for_each(|(at, order)| buddy.release(at, order));
+        assert_eq!((buddy.allocate(8), buddy.allocate(5)), (Some(0), Some(256)));
     }
 }

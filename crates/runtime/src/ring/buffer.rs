@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::local;
 use super::memory::Memory;
-use super::queues::Queues;
+use super::queues::IoQueues;
 
 /// Whole blocks of memory with one owner, out of the executor's registered pool where that has
 /// room. May be dropped at any time on its thread, also after the executor.
@@ -20,8 +20,8 @@ impl Buffer {
     pub(crate) fn alloc(len: usize) -> Buffer {
         let local = local::current();
         let memory = Memory::new(local.as_ref().map(|local| &local.pool), len);
-        if let (Some(index), Some(local)) = (memory.new_chunk(), &local)
-            && let Some(ring) = local.queues.borrow_mut().as_mut().and_then(Queues::uring)
+        if let (Some(index), Some(local)) = (memory.chunk_to_register(), &local)
+            && let Some(ring) = local.io_queues.borrow_mut().as_mut().and_then(IoQueues::uring)
         {
             // The buffer also works unregistered.
             let _ = local.pool.register(ring, index);

@@ -17,37 +17,37 @@ use rustix::io::Errno;
 use rustix::thread::CpuSet;
 
 use super::io_threads::IoThreads;
-use super::remote::Remote;
-use super::request::{Action, Ended, Request, Wait};
+use super::remote::RemoteQueue;
+use super::request::{Action, Completion, Request, Wait};
 
 /// This many waits are passed to `ppoll` instead of being added to the epoll set. An embedder typically
 /// waits for one epoll set of its own, and adding that would walk all its members under a global lock.
-const DIRECT_WAITS: usize = 4;
+const PPOLL_WAITS_MAX: usize = 4;
 
 /// The key of the eventfd through which other threads wake the loop.
-const WAKE: u64 = u64::MAX;
+const WAKE_KEY: u64 = u64::MAX;
 
 pub(super) struct Epoll {
     set: OwnedFd,
     /// By device, and by whether they read: slow syncs must not delay reads, nor one disk another.
     pools: BTreeMap<(u64, bool), IoThreads>,
-    remote: Arc<Remote>,
+    remote: Arc<RemoteQueue>,
     cpus: CpuSet,
-    direct: [Option<(u64, BorrowedFd<'static>)>; DIRECT_WAITS],
-    added: HashMap<u64, BorrowedFd<'static>>,
+    ppoll_waits: [Option<(u64, BorrowedFd<'static>)>; PPOLL_WAITS_MAX],
+    epoll_waits: HashMap<u64, BorrowedFd<'static>>,
     /// Completed waits that the loop has not taken yet.
-    ready: VecDeque<Ended>,
+    completed_waits: VecDeque<Completion>,
 }
 
 impl Epoll {
     /// The I/O threads run on `cpus`.
-    pub(super) fn new(remote: &Arc<Remote>, cpus: CpuSet) -> io::Result<Epoll> {
+    pub(super) fn new(remote: &Arc<RemoteQueue>, cpus: CpuSet) -> io::Result<Epoll> {
         let set = epoll::create(CreateFlags::CLOEXEC)?;
         // Edge-triggered: each write is an event, and the counter is never read.
         epoll::add(
             &set,
-            remote.event(),
-            EventData::new_u64(WAKE),
+            remote.eventfd(),
+            EventData::new_u64(WAKE_KEY),
             EventFlags::IN | EventFlags::ET,
         )?;
         // The default slack of 50 microseconds is as long as the shortest timers.
@@ -57,9 +57,9 @@ impl Epoll {
             pools: BTreeMap::new(),
             remote: Arc::clone(remote),
             cpus,
-            direct: [None; DIRECT_WAITS],
-            added: HashMap::new(),
-            ready: VecDeque::new(),
+            ppoll_waits: [None; PPOLL_WAITS_MAX],
+            epoll_waits: HashMap::new(),
+            completed_waits: VecDeque::new(),
         })
     }
 
@@ -69,7 +69,7 @@ impl Epoll {
     pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
         let is_read = matches!(request.action, Action::Read(_));
         let name = if is_read { "corelog-read" } else { "corelog-write" };
-        let new = || IoThreads::of_loop(name, Some(Arc::clone(&self.remote)), self.cpus);
+        let new = || IoThreads::for_event_loop(name, Some(Arc::clone(&self.remote)), self.cpus);
         let threads = self.pools.entry((request.device, is_read)).or_insert_with(new);
         // SAFETY: guaranteed by the caller.
         unsafe { threads.push(request, key) };
@@ -81,60 +81,64 @@ impl Epoll {
     pub(super) unsafe fn push_wait(&mut self, fd: RawFd, key: u64) {
         // SAFETY: `end_wait` forgets the descriptor before `take` can return the key.
         let fd = unsafe { BorrowedFd::borrow_raw(fd) };
-        if let Some(free) = self.direct.iter_mut().find(|slot| slot.is_none()) {
+        if let Some(free) = self.ppoll_waits.iter_mut().find(|slot| slot.is_none()) {
             *free = Some((key, fd));
         } else if let Err(error) =
             epoll::add(&self.set, fd, EventData::new_u64(key), EventFlags::IN)
         {
             // For example a regular file, which is always readable.
-            self.ready.push_back(Ended { key, result: -error.raw_os_error() });
+            self.completed_waits.push_back(Completion { key, result: -error.raw_os_error() });
         } else {
-            self.added.insert(key, fd);
+            self.epoll_waits.insert(key, fd);
         }
     }
 
     /// Completes a wait, unless it has completed already.
-    fn end_wait(&mut self, key: u64, result: i32) {
-        if let Some(slot) = self.direct.iter_mut().find(|slot| slot.is_some_and(|it| it.0 == key)) {
+    fn complete_wait(&mut self, key: u64, result: i32) {
+        if let Some(slot) =
+            self.ppoll_waits.iter_mut().find(|slot| slot.is_some_and(|it| it.0 == key))
+        {
             *slot = None;
-        } else if let Some(fd) = self.added.remove(&key) {
+        } else if let Some(fd) = self.epoll_waits.remove(&key) {
             // Closing a duplicate would not remove it.
             let _ = epoll::delete(&self.set, fd);
         } else {
             return;
         }
-        self.ready.push_back(Ended { key, result });
+        self.completed_waits.push_back(Completion { key, result });
     }
 
-    fn waits(&self) -> usize {
-        self.direct.iter().flatten().count() + self.added.len()
+    fn wait_count(&self) -> usize {
+        self.ppoll_waits.iter().flatten().count() + self.epoll_waits.len()
     }
 
-    pub(super) fn under_way(&self) -> usize {
-        self.ending() + self.waits() + self.ready.len()
+    pub(super) fn outstanding_ops(&self) -> usize {
+        self.outstanding_file_ops() + self.wait_count() + self.completed_waits.len()
     }
 
-    pub(super) fn ending(&self) -> usize {
+    pub(super) fn outstanding_file_ops(&self) -> usize {
         self.pools.values().map(IoThreads::in_flight).sum()
     }
 
     fn has_completions(&self) -> bool {
-        !self.ready.is_empty() || self.pools.values().any(IoThreads::has_completions)
+        !self.completed_waits.is_empty() || self.pools.values().any(IoThreads::has_completions)
     }
 
-    pub(super) fn has_news(&mut self) -> bool {
+    pub(super) fn has_events(&mut self) -> bool {
         // The loop's next call reports a failure.
-        self.has_completions() || self.enter(Wait::No).is_err() || !self.ready.is_empty()
+        self.has_completions()
+            || self.enter(Wait::NonBlocking).is_err()
+            || !self.completed_waits.is_empty()
     }
 
     /// Completes the waits that are ready. Only after [`Remote::fall_asleep`] does the completion of
     /// a file operation end the sleep.
     pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
-        let timeout = match if self.has_completions() { Wait::No } else { wait } {
-            Wait::No if self.waits() == 0 => return Ok(()),
-            Wait::No => Some(Timespec::default()),
+        let timeout = match if self.has_completions() { Wait::NonBlocking } else { wait } {
+            Wait::NonBlocking if self.wait_count() == 0 => return Ok(()),
+            Wait::NonBlocking => Some(Timespec::default()),
             Wait::AtMost(time) => Timespec::try_from(time).ok(),
-            Wait::Ever => None,
+            Wait::Forever => None,
         };
         match self.poll(timeout.as_ref()) {
             Ok(()) | Err(Errno::INTR | Errno::NOMEM) => Ok(()),
@@ -143,8 +147,8 @@ impl Epoll {
     }
 
     fn poll(&mut self, timeout: Option<&Timespec>) -> Result<(), Errno> {
-        let direct = self.direct;
-        let mut fds = [self.set.as_fd(); DIRECT_WAITS + 1];
+        let direct = self.ppoll_waits;
+        let mut fds = [self.set.as_fd(); PPOLL_WAITS_MAX + 1];
         let mut len = 1;
         for (_, fd) in direct.iter().flatten() {
             fds[len] = *fd;
@@ -155,31 +159,33 @@ impl Epoll {
         let [is_set_ready, are_ready @ ..] = fds.map(|fd| !fd.revents().is_empty());
         for ((key, _), is_ready) in direct.into_iter().flatten().zip(are_ready) {
             if is_ready {
-                self.end_wait(key, 0);
+                self.complete_wait(key, 0);
             }
         }
         if is_set_ready {
             let mut events = [MaybeUninit::uninit(); 64];
             for event in epoll::wait(&self.set, &mut events, Some(&Timespec::default()))?.0 {
-                self.end_wait({ event.data }.u64(), 0);
+                self.complete_wait({ event.data }.u64(), 0);
             }
         }
         Ok(())
     }
 
-    pub(super) fn take(&mut self, into: &mut [Ended]) -> usize {
-        let count = self.ready.len().min(into.len());
-        into.iter_mut().zip(self.ready.drain(..count)).for_each(|(slot, ended)| *slot = ended);
+    pub(super) fn take(&mut self, into: &mut [Completion]) -> usize {
+        let count = self.completed_waits.len().min(into.len());
+        into.iter_mut()
+            .zip(self.completed_waits.drain(..count))
+            .for_each(|(slot, completion)| *slot = completion);
         self.pools.values_mut().fold(count, |count, pool| count + pool.take(&mut into[count..]))
     }
 
     pub(super) fn cancel_wait(&mut self, key: u64) {
-        self.end_wait(key, -libc::ECANCELED);
+        self.complete_wait(key, -libc::ECANCELED);
     }
 
     pub(super) fn cancel_all(&mut self) {
-        let direct = self.direct.iter().flatten().map(|(key, _)| key);
-        let keys: Vec<u64> = direct.chain(self.added.keys()).copied().collect();
+        let direct = self.ppoll_waits.iter().flatten().map(|(key, _)| key);
+        let keys: Vec<u64> = direct.chain(self.epoll_waits.keys()).copied().collect();
         keys.into_iter().for_each(|key| self.cancel_wait(key));
         self.pools.values_mut().for_each(IoThreads::cancel_queued);
     }

@@ -17,14 +17,14 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::thread::CpuSet;
 
 use super::epoll::Epoll;
-use super::local::{self, Local};
-use super::memory::Pool;
-use super::ops::Ops;
-use super::queues::Queues;
-use super::remote::Remote;
-use super::tasks::{Alive, guarded};
+use super::event_loop::DRAIN_TIMEOUT;
+use super::local::{self, LocalState};
+use super::memory::BufferPool;
+use super::ops::OpTable;
+use super::queues::IoQueues;
+use super::remote::RemoteQueue;
+use super::tasks::{LiveTasks, ignore_panic};
 use super::timers::Timers;
-use super::turns::DRAIN_PATIENCE;
 use super::uring::Uring;
 use crate::memory::pages::PoolPages;
 use crate::polling::Polling;
@@ -36,38 +36,38 @@ pub(crate) struct Options {
     /// to a power of two. Eight times as many are with the kernel at most, others wait.
     pub(crate) entries: u32,
     /// The size to which the buffer pool may grow.
-    pub(crate) pool: usize,
+    pub(crate) pool_bytes: usize,
     /// How many bytes of the pool may be registered with the ring.
-    pub(crate) lockable: usize,
+    pub(crate) lockable_bytes: usize,
     /// Whether the pool lies on huge pages where it can.
     pub(crate) huge_pages: bool,
     /// Whether the whole pool is resident from the start.
     pub(crate) prefault: bool,
     pub(crate) polling: Polling,
     /// Use epoll and I/O threads on these CPUs instead of io_uring.
-    pub(crate) io_threads: Option<CpuSet>,
+    pub(crate) io_thread_cpus: Option<CpuSet>,
 }
 
 impl Default for Options {
     fn default() -> Options {
         Options {
             entries: 256,
-            pool: 0,
-            lockable: usize::MAX,
+            pool_bytes: 0,
+            lockable_bytes: usize::MAX,
             huge_pages: true,
             prefault: false,
-            polling: Polling { anticipate: true, ..Polling::default() },
-            io_threads: None,
+            polling: Polling { hybrid: true, ..Polling::default() },
+            io_thread_cpus: None,
         }
     }
 }
 
 /// The executor of its thread. Dropping it drops its tasks and ends its I/O.
 pub(crate) struct Executor {
-    local: Rc<Local>,
+    local: Rc<LocalState>,
     polling: Polling,
     /// Tells whether the pool's memory is registered.
-    registered: io::Result<()>,
+    registration: io::Result<()>,
     /// Local to its thread.
     _not_send: PhantomData<*const ()>,
 }
@@ -79,33 +79,34 @@ impl Executor {
             return Err(io::Error::other("this thread already has a ring executor"));
         }
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let remote = Arc::new(Remote::new(event));
-        let mut queues = match options.io_threads {
-            Some(cpus) => Queues::Epoll(Epoll::new(&remote, cpus)?),
-            None => Queues::Uring(Uring::new(options.entries, remote.event().as_raw_fd())?),
+        let remote = Arc::new(RemoteQueue::new(event));
+        let mut queues = match options.io_thread_cpus {
+            Some(cpus) => IoQueues::Epoll(Epoll::new(&remote, cpus)?),
+            None => IoQueues::Uring(Uring::new(options.entries, remote.eventfd().as_raw_fd())?),
         };
-        let pool = Pool::new(options.pool, options.huge_pages)?;
+        let pool = BufferPool::new(options.pool_bytes, options.huge_pages)?;
         if options.prefault {
             pool.prefault();
         }
-        let registered = queues.uring().map_or(Ok(()), |ring| pool.attach(ring, options.lockable));
-        let local = Rc::new(Local {
+        let registration =
+            queues.uring().map_or(Ok(()), |ring| pool.attach(ring, options.lockable_bytes));
+        let local = Rc::new(LocalState {
             remote,
-            queue: RefCell::new(VecDeque::new()),
-            visitors: RefCell::new(VecDeque::new()),
-            alive: Alive::default(),
-            queues: RefCell::new(Some(queues)),
-            ops: Ops::default(),
+            run_queue: RefCell::new(VecDeque::new()),
+            remote_run_queue: RefCell::new(VecDeque::new()),
+            live_tasks: LiveTasks::default(),
+            io_queues: RefCell::new(Some(queues)),
+            ops: OpTable::default(),
             timers: Rc::new(Timers::default()),
             pool,
-            idle_with: Cell::new(Some(0)),
-            turns: Cell::new(0),
-            ran: Cell::new(0),
-            turning: RefCell::new(Vec::new()),
-            closing: Cell::new(false),
+            in_flight_at_idle: Cell::new(Some(0)),
+            iterations: Cell::new(0),
+            task_polls: Cell::new(0),
+            iteration_waiters: RefCell::new(Vec::new()),
+            is_closing: Cell::new(false),
         });
         local::replace(Some(Rc::clone(&local)));
-        Ok(Executor { local, polling: options.polling, registered, _not_send: PhantomData })
+        Ok(Executor { local, polling: options.polling, registration, _not_send: PhantomData })
     }
 
     /// On what pages the pool lies.
@@ -114,19 +115,19 @@ impl Executor {
     }
 
     /// Why the pool is not registered with the ring, where it is not.
-    pub(crate) fn unregistered(&self) -> Option<&io::Error> {
-        self.registered.as_ref().err()
+    pub(crate) fn registration_error(&self) -> Option<&io::Error> {
+        self.registration.as_ref().err()
     }
 
     /// Calls of io_uring_enter so far.
     #[cfg(test)]
-    pub(crate) fn enters(&self) -> u64 {
+    pub(crate) fn enter_count(&self) -> u64 {
         self.local
-            .queues
+            .io_queues
             .borrow_mut()
             .as_mut()
-            .and_then(Queues::uring)
-            .map_or(0, |ring| ring.enters())
+            .and_then(IoQueues::uring)
+            .map_or(0, |ring| ring.enter_count())
     }
 
     /// Runs `main` to its end, and tasks meanwhile. Then those that are ready are run once more,
@@ -138,39 +139,41 @@ impl Executor {
     /// Where `main` does, or the kernel refuses the ring.
     pub(crate) fn run<T>(&self, main: impl Future<Output = T>) -> T {
         let local = &self.local;
-        let woken =
-            Arc::new(Woken { flag: AtomicBool::new(true), remote: Arc::clone(&local.remote) });
+        let woken = Arc::new(MainWaker {
+            is_woken: AtomicBool::new(true),
+            remote: Arc::clone(&local.remote),
+        });
         let waker = Waker::from(Arc::clone(&woken));
         let (mut main, mut cx) = (pin!(main), Context::from_waker(&waker));
-        let answer = loop {
-            local.begin_turn();
-            if woken.flag.swap(false, Ordering::Acquire)
-                && let Poll::Ready(answer) = main.as_mut().poll(&mut cx)
+        let output = loop {
+            local.begin_iteration();
+            if woken.is_woken.swap(false, Ordering::Acquire)
+                && let Poll::Ready(output) = main.as_mut().poll(&mut cx)
             {
-                break answer;
+                break output;
             }
             local.run_tasks();
-            local.end_turn(self.polling, None, &|| woken.flag.load(Ordering::Acquire));
+            local.end_iteration(self.polling, None, &|| woken.is_woken.load(Ordering::Acquire));
         };
-        local.drain(DRAIN_PATIENCE);
-        answer
+        local.drain(DRAIN_TIMEOUT);
+        output
     }
 }
 
 /// The waker of what [`Executor::run`] was given.
-struct Woken {
-    flag: AtomicBool,
-    remote: Arc<Remote>,
+struct MainWaker {
+    is_woken: AtomicBool,
+    remote: Arc<RemoteQueue>,
 }
 
-impl Wake for Woken {
+impl Wake for MainWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
         // A store would end the release sequence of an earlier waker.
-        self.flag.swap(true, Ordering::Release);
+        self.is_woken.swap(true, Ordering::Release);
         self.remote.wake();
     }
 }
@@ -178,15 +181,15 @@ impl Wake for Woken {
 impl Drop for Executor {
     fn drop(&mut self) {
         let local = &self.local;
-        local.closing.set(true);
+        local.is_closing.set(true);
         let dropped = local.drop_tasks();
         let mut ended = false;
-        guarded(|| ended = local.end_io());
+        ignore_panic(|| ended = local.finish_io());
         // Wakers in there are of tasks that are gone.
-        drop(mem::take(&mut *local.turning.borrow_mut()));
+        drop(mem::take(&mut *local.iteration_waiters.borrow_mut()));
         local::replace(None);
         if ended && dropped {
-            let queues = local.queues.borrow_mut().take();
+            let queues = local.io_queues.borrow_mut().take();
             drop(queues);
             local.pool.detach();
         } else {

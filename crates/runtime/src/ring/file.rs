@@ -6,39 +6,39 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd};
 use std::rc::Rc;
 
 use super::buffer::Buffer;
-use super::local::{self, Local};
-use super::ops::{Kept, Op};
-use super::queues::Queues;
-use super::request::{Action, Request, Transfer, Wait, call_len};
+use super::local::{self, LocalState};
+use super::ops::{Op, OpResources};
+use super::queues::IoQueues;
+use super::request::{Action, Request, Transfer, Wait, capped_len};
 
 /// A transfer of this many bytes gets a system call of its own, so that the device works while the shard
 /// copies or verifies the next one.
-const SUBMIT_AT_ONCE: usize = 256 << 10;
+const IMMEDIATE_SUBMIT_BYTES: usize = 256 << 10;
 
 /// An open file of this thread's executor. It is closed with the last of its operations, and of its
 /// handles.
 pub(crate) struct File {
-    opened: Rc<Opened>,
+    inner: Rc<FileInner>,
 }
 
 /// What the operations on a file share.
-pub(super) struct Opened {
+pub(super) struct FileInner {
     /// Taken out only to be closed.
     fd: Option<OwnedFd>,
     device: u64,
-    local: Rc<Local>,
+    local: Rc<LocalState>,
 }
 
 impl File {
     /// A file whose I/O goes through `fd`, with the executor of this thread.
     pub(crate) fn on_device(fd: OwnedFd, device: u64) -> io::Result<File> {
         let local = local::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
-        Ok(File { opened: Rc::new(Opened { fd: Some(fd), device, local }) })
+        Ok(File { inner: Rc::new(FileInner { fd: Some(fd), device, local }) })
     }
 
     /// What its operations keep.
-    pub(super) fn opened(&self) -> &Rc<Opened> {
-        &self.opened
+    pub(super) fn inner(&self) -> &Rc<FileInner> {
+        &self.inner
     }
 
     /// Reads up to `len` bytes at `at` to the beginning of `buffer`, and gives it back. May bring
@@ -55,12 +55,13 @@ impl File {
         len: usize,
     ) -> (io::Result<usize>, Buffer) {
         assert!(len <= buffer.len(), "a read of {len} bytes to {buffer:?}");
-        let (memory, fixed) = (buffer.memory().pointer(), buffer.memory().registered());
-        let read = Action::Read(Transfer { memory, len: call_len(len), at, fixed });
-        let kept = Kept { buffer: Some(buffer), bytes: None, file: Rc::clone(&self.opened) };
+        let (memory, fixed_index) = (buffer.memory().pointer(), buffer.memory().registered_index());
+        let read = Action::Read(Transfer { memory, len: capped_len(len), at, fixed_index });
+        let resources =
+            OpResources { buffer: Some(buffer), bytes: None, file: Rc::clone(&self.inner) };
         // SAFETY: the request names the buffer and the file that are kept.
-        let (result, kept) = unsafe { self.run(read, kept) }.await;
-        (result, kept.buffer.expect("a read keeps its buffer"))
+        let (result, resources) = unsafe { self.run(read, resources) }.await;
+        (result, resources.buffer.expect("a read keeps its buffer"))
     }
 
     /// Writes the bytes from `from` on at `at`, or the beginning of them, and returns their number.
@@ -78,58 +79,65 @@ impl File {
     ) -> io::Result<usize> {
         assert!(from < bytes.len(), "a write from {from} of {bytes:?}");
         let memory = bytes.memory().pointer().wrapping_add(from);
-        let (len, fixed) = (call_len(bytes.len() - from), bytes.memory().registered());
-        let write = Action::Write(Transfer { memory, len, at, fixed }, is_synced);
-        let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.opened));
+        let (len, fixed_index) =
+            (capped_len(bytes.len() - from), bytes.memory().registered_index());
+        let write = Action::Write(Transfer { memory, len, at, fixed_index }, is_synced);
+        let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.inner));
         // SAFETY: the request names the bytes and the file that are kept.
-        unsafe { self.run(write, Kept { buffer: None, bytes, file }) }.await.0
+        unsafe { self.run(write, OpResources { buffer: None, bytes, file }) }.await.0
     }
 
     /// Syncs the file's data and length; what was written before is durable when it has ended well.
     pub(crate) async fn fdatasync(&self) -> io::Result<()> {
-        let kept = Kept { buffer: None, bytes: None, file: Rc::clone(&self.opened) };
+        let resources = OpResources { buffer: None, bytes: None, file: Rc::clone(&self.inner) };
         // SAFETY: the request names the file that is kept, and no memory.
-        unsafe { self.run(Action::Fdatasync, kept) }.await.0.map(|_| ())
+        unsafe { self.run(Action::Fdatasync, resources) }.await.0.map(|_| ())
     }
 
     /// Closes it, and answers the error of that; where operations are under way, the last of them
     /// closes it, and this says nothing.
     pub(crate) fn close(self) -> io::Result<()> {
-        Rc::into_inner(self.opened).map_or(Ok(()), |mut opened| opened.close())
+        Rc::into_inner(self.inner).map_or(Ok(()), |mut inner| inner.close())
     }
 
     /// # Safety
     ///
     /// As [`Op::start`].
-    async unsafe fn run(&self, action: Action, kept: Kept) -> (io::Result<usize>, Kept) {
-        let request = Request { fd: self.as_fd().as_raw_fd(), device: self.opened.device, action };
-        let is_large = kept
+    async unsafe fn run(
+        &self,
+        action: Action,
+        resources: OpResources,
+    ) -> (io::Result<usize>, OpResources) {
+        let request = Request { fd: self.as_fd().as_raw_fd(), device: self.inner.device, action };
+        let is_large = resources
             .bytes
             .as_deref()
-            .or(kept.buffer.as_ref())
-            .is_some_and(|it| it.len() >= SUBMIT_AT_ONCE);
+            .or(resources.buffer.as_ref())
+            .is_some_and(|it| it.len() >= IMMEDIATE_SUBMIT_BYTES);
         // SAFETY: passed on.
-        let op = match unsafe { Op::start(&self.opened.local, request, kept) } {
+        let op = match unsafe { Op::start(&self.inner.local, request, resources) } {
             Ok(op) => op,
-            Err((error, kept)) => return (Err(error), kept),
+            Err((error, resources)) => return (Err(error), resources),
         };
-        if is_large && let Some(Queues::Uring(ring)) = &mut *self.opened.local.queues.borrow_mut() {
+        if is_large
+            && let Some(IoQueues::Uring(ring)) = &mut *self.inner.local.io_queues.borrow_mut()
+        {
             // The loop's next call reports a failure.
-            let _ = ring.enter(Wait::No);
+            let _ = ring.enter(Wait::NonBlocking);
         }
-        let (result, kept) = op.await;
+        let (result, resources) = op.await;
         let count = usize::try_from(result);
-        (count.map_err(|_| io::Error::from_raw_os_error(-result)), kept)
+        (count.map_err(|_| io::Error::from_raw_os_error(-result)), resources)
     }
 }
 
 impl AsFd for File {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.opened.fd.as_ref().expect("only the last owner takes it").as_fd()
+        self.inner.fd.as_ref().expect("only the last owner takes it").as_fd()
     }
 }
 
-impl Opened {
+impl FileInner {
     fn close(&mut self) -> io::Result<()> {
         let Some(fd) = self.fd.take() else { return Ok(()) };
         // SAFETY: the number is ours and open, and nobody knows it any more: no operation is under
@@ -141,7 +149,7 @@ impl Opened {
     }
 }
 
-impl Drop for Opened {
+impl Drop for FileInner {
     fn drop(&mut self) {
         // A dropped handle has nobody to tell.
         let _ = self.close();

@@ -14,63 +14,64 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::CpuSet;
 
-use super::remote::Remote;
-use super::request::{Ended, Request};
+use super::remote::RemoteQueue;
+use super::request::{Completion, Request};
 
 /// The most threads of a pool, and so its queue depth at the device. They start on demand.
 pub(super) const THREADS_MAX: usize = 16;
 /// Threads that were not needed for one to two of these periods end.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const SPAWN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const STACK_BYTES: usize = 256 << 10;
 
 pub(crate) struct IoThreads {
-    exchange: Arc<Exchange>,
+    shared: Arc<PoolShared>,
     threads: Vec<JoinHandle<()>>,
     /// When the system last refused a thread.
-    refused: Option<Instant>,
+    last_spawn_failure: Option<Instant>,
     /// Requests whose completions have not been taken.
     in_flight: usize,
 }
 
-struct Exchange {
+struct PoolShared {
     name: &'static str,
     cpus: CpuSet,
-    remote: Option<Arc<Remote>>,
-    state: Mutex<State>,
-    work: Condvar,
+    remote: Option<Arc<RemoteQueue>>,
+    state: Mutex<PoolState>,
+    wake_worker: Condvar,
     /// Written under the lock. The fences of [`Remote`] order it against the loop's sleep.
     has_completions: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
+struct PoolState {
     requests: VecDeque<(Request, u64)>,
-    completions: VecDeque<Ended>,
+    completions: VecDeque<Completion>,
     waker: Option<Waker>,
     threads: usize,
-    idle: usize,
+    idle_threads: usize,
     /// The most threads that were needed at once, in this period and the previous one.
-    needed: [usize; 2],
-    period: Option<Instant>,
+    peak_demand: [usize; 2],
+    period_start: Option<Instant>,
     is_closed: bool,
 }
 
 impl IoThreads {
     /// A pool whose completions wake the loop of `remote`.
-    pub(super) fn of_loop(
+    pub(super) fn for_event_loop(
         name: &'static str,
-        remote: Option<Arc<Remote>>,
+        remote: Option<Arc<RemoteQueue>>,
         cpus: CpuSet,
     ) -> IoThreads {
-        let (state, work, has_completions) = Default::default();
-        let exchange = Arc::new(Exchange { name, cpus, remote, state, work, has_completions });
-        IoThreads { exchange, threads: Vec::new(), refused: None, in_flight: 0 }
+        let (state, wake_worker, has_completions) = Default::default();
+        let shared =
+            Arc::new(PoolShared { name, cpus, remote, state, wake_worker, has_completions });
+        IoThreads { shared, threads: Vec::new(), last_spawn_failure: None, in_flight: 0 }
     }
 
     /// A pool for [`IoThreads::poll_take`].
     pub(crate) fn new(name: &'static str, cpus: CpuSet) -> IoThreads {
-        IoThreads::of_loop(name, None, cpus)
+        IoThreads::for_event_loop(name, None, cpus)
     }
 
     /// If the system allows no thread at all, this blocks until the request is complete.
@@ -80,41 +81,43 @@ impl IoThreads {
     /// The contract of [`Request::perform`] holds until the completion with `key` has been taken.
     pub(crate) unsafe fn push(&mut self, request: Request, key: u64) {
         self.in_flight += 1;
-        let mut state = self.exchange.state();
+        let mut state = self.shared.state();
         let needed = (self.in_flight - state.completions.len()).min(THREADS_MAX);
-        state.needed[0] = state.needed[0].max(needed);
-        if state.threads < needed && self.refused.is_none_or(|at| at.elapsed() >= RETRY_AFTER) {
+        state.peak_demand[0] = state.peak_demand[0].max(needed);
+        if state.threads < needed
+            && self.last_spawn_failure.is_none_or(|at| at.elapsed() >= SPAWN_RETRY_DELAY)
+        {
             self.threads.retain(|thread| !thread.is_finished());
-            match self.exchange.spawn() {
+            match self.shared.spawn() {
                 Ok(thread) => {
                     self.threads.push(thread);
                     state.threads += 1;
                 }
-                Err(_) => self.refused = Some(Instant::now()),
+                Err(_) => self.last_spawn_failure = Some(Instant::now()),
             }
         }
         if state.threads == 0 {
             // SAFETY: guaranteed by the caller.
             let result = unsafe { request.perform() };
-            return self.exchange.complete(&mut state, Ended { key, result });
+            return self.shared.complete(&mut state, Completion { key, result });
         }
         state.requests.push_back((request, key));
-        let has_idle = state.idle > 0;
+        let has_idle = state.idle_threads > 0;
         drop(state);
         if has_idle {
-            self.exchange.work.notify_one();
+            self.shared.wake_worker.notify_one();
         }
     }
 
     /// Takes the [`Ended::result`] of the next completion.
     pub(crate) fn poll_take(&mut self, cx: &Context<'_>) -> Poll<i32> {
-        let mut state = self.exchange.state();
-        let Some(ended) = state.completions.pop_front() else {
+        let mut state = self.shared.state();
+        let Some(completion) = state.completions.pop_front() else {
             state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         };
         self.in_flight -= 1;
-        Poll::Ready(ended.result)
+        Poll::Ready(completion.result)
     }
 
     pub(super) fn in_flight(&self) -> usize {
@@ -122,27 +125,29 @@ impl IoThreads {
     }
 
     pub(super) fn has_completions(&self) -> bool {
-        self.exchange.has_completions.load(Ordering::Relaxed)
+        self.shared.has_completions.load(Ordering::Relaxed)
     }
 
     /// Moves completions to `into`, and returns their number.
-    pub(super) fn take(&mut self, into: &mut [Ended]) -> usize {
+    pub(super) fn take(&mut self, into: &mut [Completion]) -> usize {
         if !self.has_completions() {
             return 0;
         }
-        let completions = &mut self.exchange.state().completions;
+        let completions = &mut self.shared.state().completions;
         let count = completions.len().min(into.len());
-        into.iter_mut().zip(completions.drain(..count)).for_each(|(slot, ended)| *slot = ended);
-        self.exchange.has_completions.store(!completions.is_empty(), Ordering::Relaxed);
+        into.iter_mut()
+            .zip(completions.drain(..count))
+            .for_each(|(slot, completion)| *slot = completion);
+        self.shared.has_completions.store(!completions.is_empty(), Ordering::Relaxed);
         self.in_flight -= count;
         count
     }
 
     /// Fails the requests that no thread has begun.
     pub(super) fn cancel_queued(&mut self) {
-        let mut state = self.exchange.state();
+        let mut state = self.shared.state();
         while let Some((_, key)) = state.requests.pop_front() {
-            self.exchange.complete(&mut state, Ended { key, result: -libc::ECANCELED });
+            self.shared.complete(&mut state, Completion { key, result: -libc::ECANCELED });
         }
     }
 }
@@ -150,33 +155,33 @@ impl IoThreads {
 impl Drop for IoThreads {
     /// Does not block for long: an executor with requests in flight is leaked, not dropped.
     fn drop(&mut self) {
-        self.exchange.state().is_closed = true;
-        self.exchange.work.notify_all();
+        self.shared.state().is_closed = true;
+        self.shared.wake_worker.notify_all();
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
     }
 }
 
-impl Exchange {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl PoolShared {
+    fn state(&self) -> MutexGuard<'_, PoolState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn spawn(self: &Arc<Self>) -> io::Result<JoinHandle<()>> {
-        let exchange = Arc::clone(self);
+        let shared = Arc::clone(self);
         let builder = thread::Builder::new().name(self.name.to_owned()).stack_size(STACK_BYTES);
-        builder.spawn(move || exchange.serve())
+        builder.spawn(move || shared.run_worker())
     }
 
-    fn serve(&self) {
+    fn run_worker(&self) {
         // On failure the thread shares the shard's CPU, which is only slower.
         let _ = rustix::thread::sched_setaffinity(None, &self.cpus);
-        while let Some((request, key)) = self.next() {
+        while let Some((request, key)) = self.next_request() {
             // SAFETY: by the contract of `push`; the completion is published afterwards.
             let result = unsafe { request.perform() };
             let mut state = self.state();
-            self.complete(&mut state, Ended { key, result });
+            self.complete(&mut state, Completion { key, result });
             let waker = state.waker.take();
             drop(state);
             waker.into_iter().for_each(Waker::wake);
@@ -185,29 +190,30 @@ impl Exchange {
     }
 
     /// The next request, or `None` if this thread is to end.
-    fn next(&self) -> Option<(Request, u64)> {
+    fn next_request(&self) -> Option<(Request, u64)> {
         let mut state = self.state();
         while state.requests.is_empty() {
-            if state.period.is_none_or(|began| began.elapsed() >= IDLE_PERIOD) {
-                (state.period, state.needed) = (Some(Instant::now()), [0, state.needed[0]]);
+            if state.period_start.is_none_or(|began| began.elapsed() >= IDLE_PERIOD) {
+                (state.period_start, state.peak_demand) =
+                    (Some(Instant::now()), [0, state.peak_demand[0]]);
             }
-            if state.is_closed || state.threads > state.needed[0].max(state.needed[1]) {
+            if state.is_closed || state.threads > state.peak_demand[0].max(state.peak_demand[1]) {
                 state.threads -= 1;
                 return None;
             }
-            state.idle += 1;
+            state.idle_threads += 1;
             state = self
-                .work
+                .wake_worker
                 .wait_timeout(state, IDLE_PERIOD)
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
-            state.idle -= 1;
+            state.idle_threads -= 1;
         }
         state.requests.pop_front()
     }
 
-    fn complete(&self, state: &mut State, ended: Ended) {
-        state.completions.push_back(ended);
+    fn complete(&self, state: &mut PoolState, completion: Completion) {
+        state.completions.push_back(completion);
         self.has_completions.store(true, Ordering::Relaxed);
     }
 }

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use corelog_io::BLOCK;
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
-use super::buddy::{Buddy, ORDER_MAX};
+use super::buddy::{BuddyAllocator, ORDER_MAX};
 use super::uring::Uring;
 use crate::memory::huge_alloc::huge_page_bytes;
 use crate::memory::pages::{self, PoolPages};
@@ -25,7 +25,7 @@ const CHUNKS_MAX: usize = 1024;
 
 /// Whether a chunk is registered with the ring.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Chunk {
+enum ChunkState {
     Unused,
     Registered,
     Refused,
@@ -33,22 +33,22 @@ enum Chunk {
 
 /// One region of memory, lent in pieces of a power of two of blocks. It lives as long as a piece of
 /// it.
-pub(super) struct Pool {
+pub(super) struct BufferPool {
     map: *mut u8,
     map_len: usize,
     start: *mut u8,
     len: usize,
-    free: RefCell<Buddy>,
+    allocator: RefCell<BuddyAllocator>,
     /// Bytes of a chunk, as a power of two.
     chunk_shift: u32,
     /// The chunks that may be registered, by their index in the ring's table.
-    chunks: RefCell<Vec<Chunk>>,
+    chunks: RefCell<Vec<ChunkState>>,
     pages: PoolPages,
 }
 
-impl Pool {
+impl BufferPool {
     /// A pool that can grow to `len` bytes, rounded down to whole blocks.
-    pub(super) fn new(len: usize, huge: bool) -> io::Result<Rc<Pool>> {
+    pub(super) fn new(len: usize, huge: bool) -> io::Result<Rc<BufferPool>> {
         let len = len / BLOCK * BLOCK;
         let blocks = u32::try_from(len / BLOCK).map_err(|_| io::ErrorKind::OutOfMemory)?;
         let align = if len < huge_page_bytes() { BLOCK } else { huge_page_bytes() };
@@ -60,17 +60,17 @@ impl Pool {
         let map = map.cast::<u8>();
         // SAFETY: less than `align`, by which the mapping is longer than `len`.
         let start = unsafe { map.add(map.align_offset(align)) };
-        let free = RefCell::new(Buddy::new(blocks));
+        let allocator = RefCell::new(BuddyAllocator::new(blocks));
         // SAFETY: the range is in our mapping, of which nothing is lent yet.
-        let pages = unsafe { pages::request(start, len, huge) };
+        let pages = unsafe { pages::request_huge_pages(start, len, huge) };
         let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_MIN).next_power_of_two().ilog2();
         let chunks = RefCell::default();
-        Ok(Rc::new(Pool { map, map_len, start, len, free, chunk_shift, chunks, pages }))
+        Ok(Rc::new(BufferPool { map, map_len, start, len, allocator, chunk_shift, chunks, pages }))
     }
 
     /// Makes all free memory resident.
     pub(super) fn prefault(self: &Rc<Self>) {
-        let mut blocks: Vec<_> = std::iter::from_fn(|| Memory::of_pool(self, BLOCK)).collect();
+        let mut blocks: Vec<_> = std::iter::from_fn(|| Memory::from_pool(self, BLOCK)).collect();
         blocks.iter_mut().for_each(|block| block.bytes_mut()[0] = 0);
     }
 
@@ -92,7 +92,7 @@ impl Pool {
             return Err(io::Error::other("RLIMIT_MEMLOCK is too low"));
         }
         ring.create_buffer_table(count)?;
-        self.chunks.replace(vec![Chunk::Unused; count]);
+        self.chunks.replace(vec![ChunkState::Unused; count]);
         self.register(ring, 0)
     }
 
@@ -110,12 +110,12 @@ impl Pool {
         };
         let result = ring.register_memory(index, chunk);
         self.chunks.borrow_mut()[usize::from(index)] =
-            if result.is_ok() { Chunk::Registered } else { Chunk::Refused };
+            if result.is_ok() { ChunkState::Registered } else { ChunkState::Refused };
         result
     }
 }
 
-impl Drop for Pool {
+impl Drop for BufferPool {
     fn drop(&mut self) {
         // SAFETY: ours since `new`. Every piece that was lent keeps the pool, so none is out. An
         // error could only mean a wrong range, and leaves it mapped.
@@ -127,63 +127,67 @@ impl Drop for Pool {
 pub(super) struct Memory {
     start: NonNull<u8>,
     len: usize,
-    from: From,
+    origin: MemoryOrigin,
 }
 
-enum From {
-    Pool {
-        pool: Rc<Pool>,
+enum MemoryOrigin {
+    BufferPool {
+        pool: Rc<BufferPool>,
         at: u32,
         order: u8,
     },
     /// The system's allocator.
-    Beyond(Layout),
+    Heap(Layout),
 }
 
 impl Memory {
     /// `len` bytes of `pool`, or beyond it where it has no piece of that size. Contents are
     /// whatever the memory held before.
-    pub(super) fn new(pool: Option<&Rc<Pool>>, len: usize) -> Memory {
+    pub(super) fn new(pool: Option<&Rc<BufferPool>>, len: usize) -> Memory {
         assert!(
             len > 0 && len.is_multiple_of(BLOCK),
             "a buffer of {len} bytes is not a whole number of blocks"
         );
-        pool.and_then(|pool| Memory::of_pool(pool, len)).unwrap_or_else(|| Memory::beyond(len))
+        pool.and_then(|pool| Memory::from_pool(pool, len)).unwrap_or_else(|| Memory::from_heap(len))
     }
 
-    fn of_pool(pool: &Rc<Pool>, len: usize) -> Option<Memory> {
+    fn from_pool(pool: &Rc<BufferPool>, len: usize) -> Option<Memory> {
         let order = (len / BLOCK).checked_next_power_of_two()?.ilog2() as u8;
         if order > ORDER_MAX {
             return None;
         }
-        let at = pool.free.borrow_mut().take(order)?;
+        let at = pool.allocator.borrow_mut().allocate(order)?;
         // SAFETY: the piece lies within the pool's mapping.
         let start = unsafe { NonNull::new_unchecked(pool.start.add(at as usize * BLOCK)) };
-        Some(Memory { start, len, from: From::Pool { pool: Rc::clone(pool), at, order } })
+        Some(Memory {
+            start,
+            len,
+            origin: MemoryOrigin::BufferPool { pool: Rc::clone(pool), at, order },
+        })
     }
 
-    fn beyond(len: usize) -> Memory {
+    fn from_heap(len: usize) -> Memory {
         let layout = Layout::from_size_align(len, BLOCK).expect("a length that memory can have");
         // SAFETY: the length is not zero. Zeroed, since whoever reads it as bytes needs it
         // initialised.
         let start = unsafe { alloc_zeroed(layout) };
         let start = NonNull::new(start).unwrap_or_else(|| handle_alloc_error(layout));
-        Memory { start, len, from: From::Beyond(layout) }
+        Memory { start, len, origin: MemoryOrigin::Heap(layout) }
     }
 
     /// Its index in the ring's buffer table, if it is registered.
-    pub(super) fn registered(&self) -> Option<u16> {
-        self.chunk_if(Chunk::Registered)
+    pub(super) fn registered_index(&self) -> Option<u16> {
+        self.chunk_in_state(ChunkState::Registered)
     }
 
     /// The index of its chunk, if that is still to be registered.
-    pub(super) fn new_chunk(&self) -> Option<u16> {
-        self.chunk_if(Chunk::Unused)
+    pub(super) fn chunk_to_register(&self) -> Option<u16> {
+        self.chunk_in_state(ChunkState::Unused)
     }
 
     /// The index of the chunk that holds all of it, if there is one in this `state`.
-    fn chunk_if(&self, state: Chunk) -> Option<u16> {
-        let From::Pool { pool, at, .. } = &self.from else { return None };
+    fn chunk_in_state(&self, state: ChunkState) -> Option<u16> {
+        let MemoryOrigin::BufferPool { pool, at, .. } = &self.origin else { return None };
         // A piece is aligned to its size, so one that fits into a chunk never spans two.
         let index = (*at as usize * BLOCK) >> pool.chunk_shift;
         let fits = self.len <= 1 << pool.chunk_shift;
@@ -210,10 +214,12 @@ impl Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        match &self.from {
-            From::Pool { pool, at, order } => pool.free.borrow_mut().give(*at, *order),
+        match &self.origin {
+            MemoryOrigin::BufferPool { pool, at, order } => {
+                pool.allocator.borrow_mut().release(*at, *order)
+            }
             // SAFETY: allocated with this layout, freed once.
-            From::Beyond(layout) => unsafe { dealloc(self.start.as_ptr(), *layout) },
+            MemoryOrigin::Heap(layout) => unsafe { dealloc(self.start.as_ptr(), *layout) },
         }
     }
 }
@@ -223,8 +229,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_aligned_apart_and_the_pool_goes_round() {
-        let pool = Pool::new(8 * BLOCK, false).expect("a pool");
+    fn allocations_are_aligned_and_disjoint_and_overflow_to_the_heap() {
+        let pool = BufferPool::new(8 * BLOCK, false).expect("a pool");
         let mut all: Vec<_> = (0..9).map(|_| Memory::new(Some(&pool), BLOCK)).collect();
         for (number, memory) in all.iter_mut().enumerate() {
             assert!(memory.pointer().addr().is_multiple_of(BLOCK));
@@ -234,17 +240,20 @@ mod tests {
         for (number, memory) in all.iter().enumerate() {
             assert_eq!(memory.bytes(), [number as u8 + 1; BLOCK]);
         }
-        assert!(matches!(all[7].from, From::Pool { .. }));
-        assert!(matches!(all[8].from, From::Beyond(_)), "the ninth of eight");
+        assert!(matches!(all[7].origin, MemoryOrigin::BufferPool { .. }));
+        assert!(matches!(all[8].origin, MemoryOrigin::Heap(_)), "the ninth of eight");
         all.clear();
-        assert!(matches!(Memory::new(Some(&pool), 8 * BLOCK).from, From::Pool { .. }));
-        assert!(matches!(Memory::new(Some(&pool), 9 * BLOCK).from, From::Beyond(_)));
-        assert!(matches!(Memory::new(None, BLOCK).from, From::Beyond(_)));
+        assert!(matches!(
+            Memory::new(Some(&pool), 8 * BLOCK).origin,
+            MemoryOrigin::BufferPool { .. }
+        ));
+        assert!(matches!(Memory::new(Some(&pool), 9 * BLOCK).origin, MemoryOrigin::Heap(_)));
+        assert!(matches!(Memory::new(None, BLOCK).origin, MemoryOrigin::Heap(_)));
     }
 
     #[test]
     fn memory_outlives_its_pool_handle() {
-        let pool = Pool::new(4 << 20, true).expect("a pool");
+        let pool = BufferPool::new(4 << 20, true).expect("a pool");
         let mut memory = Memory::new(Some(&pool), 3 * BLOCK);
         drop(pool);
         memory.bytes_mut().fill(9);
@@ -252,8 +261,8 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_of_nothing_gives_nothing() {
-        let pool = Pool::new(BLOCK - 1, true).expect("a pool");
-        assert!(matches!(Memory::new(Some(&pool), BLOCK).from, From::Beyond(_)));
+    fn an_empty_pool_falls_back_to_the_heap() {
+        let pool = BufferPool::new(BLOCK - 1, true).expect("a pool");
+        assert!(matches!(Memory::new(Some(&pool), BLOCK).origin, MemoryOrigin::Heap(_)));
     }
 }

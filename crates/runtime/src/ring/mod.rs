@@ -18,6 +18,7 @@
 mod buddy;
 mod buffer;
 mod epoll;
+mod event_loop;
 mod executor;
 mod file;
 mod io_threads;
@@ -30,18 +31,17 @@ mod remote;
 mod request;
 mod tasks;
 mod timers;
-mod turns;
 mod uring;
 
 #[cfg(test)]
 mod tests;
 
 pub(super) use buffer::Buffer;
+pub(super) use event_loop::{turn_to_io, turns, yield_now};
 pub(super) use executor::{Executor, Options};
 pub(super) use file::File;
 pub(super) use io_threads::IoThreads;
 pub(super) use readable::readable;
 pub(super) use request::Request;
-pub(super) use tasks::{for_others, spawn};
+pub(super) use tasks::{spawn, with_remote_priority};
 pub(super) use timers::sleep;
-pub(super) use turns::{turn_to_io, turns, yield_now};

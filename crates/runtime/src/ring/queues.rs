@@ -5,11 +5,11 @@ use std::io;
 use std::os::fd::RawFd;
 
 use super::epoll::Epoll;
-use super::request::{Ended, Request, Wait};
+use super::request::{Completion, Request, Wait};
 use super::uring::Uring;
 
 /// [`Uring`] documents the methods.
-pub(super) enum Queues {
+pub(super) enum IoQueues {
     Uring(Uring),
     Epoll(Epoll),
 }
@@ -17,18 +17,18 @@ pub(super) enum Queues {
 macro_rules! either {
     ($queues:expr, $it:ident => $call:expr) => {
         match $queues {
-            Queues::Uring($it) => $call,
-            Queues::Epoll($it) => $call,
+            IoQueues::Uring($it) => $call,
+            IoQueues::Epoll($it) => $call,
         }
     };
 }
 
-impl Queues {
+impl IoQueues {
     /// The ring, with which files and memory can be registered.
     pub(super) fn uring(&mut self) -> Option<&mut Uring> {
         match self {
-            Queues::Uring(ring) => Some(ring),
-            Queues::Epoll(_) => None,
+            IoQueues::Uring(ring) => Some(ring),
+            IoQueues::Epoll(_) => None,
         }
     }
 
@@ -40,8 +40,8 @@ impl Queues {
         // SAFETY: guaranteed by the caller.
         unsafe {
             match self {
-                Queues::Uring(ring) => ring.push(request.entry(), key),
-                Queues::Epoll(epoll) => epoll.push(request, key),
+                IoQueues::Uring(ring) => ring.push(request.entry(), key),
+                IoQueues::Epoll(epoll) => epoll.push(request, key),
             }
         }
     }
@@ -54,27 +54,27 @@ impl Queues {
         unsafe { either!(self, it => it.push_wait(fd, key)) }
     }
 
-    pub(super) fn under_way(&self) -> usize {
-        either!(self, it => it.under_way())
+    pub(super) fn outstanding_ops(&self) -> usize {
+        either!(self, it => it.outstanding_ops())
     }
 
-    pub(super) fn ending(&self) -> usize {
-        either!(self, it => it.ending())
+    pub(super) fn outstanding_file_ops(&self) -> usize {
+        either!(self, it => it.outstanding_file_ops())
     }
 
-    pub(super) fn has_news(&mut self) -> bool {
-        either!(self, it => it.has_news())
+    pub(super) fn has_events(&mut self) -> bool {
+        either!(self, it => it.has_events())
     }
 
     /// An error comes with the name of the system call.
     pub(super) fn enter(&mut self, wait: Wait) -> Result<(), (&'static str, io::Error)> {
         match self {
-            Queues::Uring(ring) => ring.enter(wait).map_err(|error| ("io_uring_enter", error)),
-            Queues::Epoll(epoll) => epoll.enter(wait).map_err(|error| ("epoll_wait", error)),
+            IoQueues::Uring(ring) => ring.enter(wait).map_err(|error| ("io_uring_enter", error)),
+            IoQueues::Epoll(epoll) => epoll.enter(wait).map_err(|error| ("epoll_wait", error)),
         }
     }
 
-    pub(super) fn take(&mut self, into: &mut [Ended]) -> usize {
+    pub(super) fn take(&mut self, into: &mut [Completion]) -> usize {
         either!(self, it => it.take(into))
     }
 

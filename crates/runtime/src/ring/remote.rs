@@ -11,37 +11,37 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering, fence};
 
-use super::tasks::Ready;
+use super::tasks::ReadyTask;
 
 /// Shared by an executor and the wakers of all its tasks.
-pub(super) struct Remote {
+pub(super) struct RemoteQueue {
     /// Tasks that other threads have woken: a stack, linked through the tasks. A task is on it once
     /// at most, and only the loop takes any off, all at once, so there is no ABA.
     head: AtomicPtr<()>,
     /// True while the loop waits in the kernel, and nobody has undertaken to wake it.
     sleeping: AtomicBool,
     /// The eventfd that wakes the loop.
-    event: OwnedFd,
+    eventfd: OwnedFd,
 }
 
 /// The place of a task in the stack.
 #[derive(Default)]
-pub(super) struct Link(AtomicPtr<()>);
+pub(super) struct StackLink(AtomicPtr<()>);
 
-impl Remote {
-    pub(super) fn new(event: OwnedFd) -> Remote {
-        Remote { head: AtomicPtr::default(), sleeping: AtomicBool::new(false), event }
+impl RemoteQueue {
+    pub(super) fn new(eventfd: OwnedFd) -> RemoteQueue {
+        RemoteQueue { head: AtomicPtr::default(), sleeping: AtomicBool::new(false), eventfd }
     }
 
-    pub(super) fn event(&self) -> BorrowedFd<'_> {
-        self.event.as_fd()
+    pub(super) fn eventfd(&self) -> BorrowedFd<'_> {
+        self.eventfd.as_fd()
     }
 
     /// Hands a task that was woken to its executor.
-    pub(super) fn push(&self, task: Ready) {
+    pub(super) fn push(&self, task: ReadyTask) {
         let raw = task.into_raw();
         // SAFETY: the pointer is of `into_raw`; not dropped, as it is on its way into the stack.
-        let task = ManuallyDrop::new(unsafe { Ready::from_raw(raw) });
+        let task = ManuallyDrop::new(unsafe { ReadyTask::from_raw(raw) });
         let mut head = self.head.load(Ordering::Relaxed);
         loop {
             task.metadata().0.store(head, Ordering::Relaxed);
@@ -61,7 +61,7 @@ impl Remote {
         let sleeps = self.sleeping.load(Ordering::Relaxed);
         if sleeps && self.sleeping.swap(false, Ordering::Relaxed) {
             // It fails only where the count is full, and then the loop is being woken already.
-            let _ = rustix::io::write(&self.event, &1_u64.to_le_bytes());
+            let _ = rustix::io::write(&self.eventfd, &1_u64.to_le_bytes());
         }
     }
 
@@ -70,7 +70,7 @@ impl Remote {
     }
 
     /// Takes all that other threads have woken, in the order in which it came.
-    pub(super) fn take(&self, mut each: impl FnMut(Ready)) {
+    pub(super) fn take(&self, mut each: impl FnMut(ReadyTask)) {
         if self.is_empty() {
             return;
         }
@@ -78,26 +78,26 @@ impl Remote {
         let mut first = ptr::null_mut();
         while let Some(raw) = NonNull::new(next) {
             // SAFETY: pushed by `push`, which gave it away; we are the only one who takes any off.
-            let task = ManuallyDrop::new(unsafe { Ready::from_raw(raw) });
+            let task = ManuallyDrop::new(unsafe { ReadyTask::from_raw(raw) });
             next = task.metadata().0.swap(first, Ordering::Relaxed);
             first = raw.as_ptr();
         }
         while let Some(raw) = NonNull::new(first) {
             // SAFETY: as above; it is dropped once, as each is in the list once.
-            let task = unsafe { Ready::from_raw(raw) };
+            let task = unsafe { ReadyTask::from_raw(raw) };
             first = task.metadata().0.load(Ordering::Relaxed);
             each(task);
         }
     }
 
     /// Says that the loop is about to wait. The caller looks for work once more before it does.
-    pub(super) fn fall_asleep(&self) {
+    pub(super) fn prepare_to_sleep(&self) {
         self.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
     /// The loop is awake.
-    pub(super) fn awake(&self) {
+    pub(super) fn mark_awake(&self) {
         self.sleeping.store(false, Ordering::Relaxed);
     }
 }

@@ -29,14 +29,14 @@ pub(super) struct Transfer {
     pub(super) len: u32,
     pub(super) at: u64,
     /// The memory's index in the ring's table, if it is registered.
-    pub(super) fixed: Option<u16>,
+    pub(super) fixed_index: Option<u16>,
 }
 
 // SAFETY: the pointer is used only by `perform`, whose caller guarantees access to the memory.
 unsafe impl Send for Request {}
 
 /// The kernel moves less than 2 GiB per call; the caller requests the rest again.
-pub(super) fn call_len(len: usize) -> u32 {
+pub(super) fn capped_len(len: usize) -> u32 {
     len.min(1 << 30) as u32
 }
 
@@ -45,9 +45,9 @@ impl Request {
     pub(crate) fn write(fd: BorrowedFd<'_>, bytes: &[u8], at: u64, is_synced: bool) -> Request {
         let transfer = Transfer {
             memory: bytes.as_ptr().cast_mut(),
-            len: call_len(bytes.len()),
+            len: capped_len(bytes.len()),
             at,
-            fixed: None,
+            fixed_index: None,
         };
         Request { fd: fd.as_raw_fd(), device: 0, action: Action::Write(transfer, is_synced) }
     }
@@ -56,13 +56,13 @@ impl Request {
     pub(super) fn entry(&self) -> squeue::Entry {
         let fd = Fd(self.fd);
         match self.action {
-            Action::Read(Transfer { memory, len, at, fixed }) => match fixed {
+            Action::Read(Transfer { memory, len, at, fixed_index }) => match fixed_index {
                 Some(index) => opcode::ReadFixed::new(fd, memory, len, index).offset(at).build(),
                 None => opcode::Read::new(fd, memory, len).offset(at).build(),
             },
-            Action::Write(Transfer { memory, len, at, fixed }, is_synced) => {
+            Action::Write(Transfer { memory, len, at, fixed_index }, is_synced) => {
                 let sync = if is_synced { libc::RWF_DSYNC } else { 0 };
-                match fixed {
+                match fixed_index {
                     Some(index) => opcode::WriteFixed::new(fd, memory, len, index)
                         .offset(at)
                         .rw_flags(sync)
@@ -122,7 +122,7 @@ fn errno() -> i32 {
 
 /// An operation has ended.
 #[derive(Clone, Copy)]
-pub(super) struct Ended {
+pub(super) struct Completion {
     pub(super) key: u64,
     /// As the kernel says it: a count, or an error's number below zero.
     pub(super) result: i32,
@@ -131,7 +131,7 @@ pub(super) struct Ended {
 /// How long to wait for a completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
-    No,
+    NonBlocking,
     AtMost(Duration),
-    Ever,
+    Forever,
 }

@@ -18,21 +18,21 @@ use std::task::{Context, Poll, Waker};
 
 use async_task::{Builder, Runnable};
 
-use super::local::{self, Local};
-use super::remote::{Link, Remote};
+use super::local::{self, LocalState};
+use super::remote::{RemoteQueue, StackLink};
 
 /// A task that is to run.
-pub(super) type Ready = Runnable<Link>;
+pub(super) type ReadyTask = Runnable<StackLink>;
 
 /// Wakers of all tasks that have not ended, by which the end of the executor finds them.
 #[derive(Default)]
-pub(super) struct Alive {
+pub(super) struct LiveTasks {
     wakers: RefCell<Vec<Option<Waker>>>,
     free: RefCell<Vec<usize>>,
 }
 
-impl Alive {
-    fn enter(&self) -> usize {
+impl LiveTasks {
+    fn reserve_slot(&self) -> usize {
         self.free.borrow_mut().pop().unwrap_or_else(|| {
             let mut wakers = self.wakers.borrow_mut();
             wakers.push(None);
@@ -40,13 +40,13 @@ impl Alive {
         })
     }
 
-    fn set(&self, place: usize, waker: Waker) {
-        self.wakers.borrow_mut()[place] = Some(waker);
+    fn set(&self, slot: usize, waker: Waker) {
+        self.wakers.borrow_mut()[slot] = Some(waker);
     }
 
-    fn leave(&self, place: usize) {
-        let waker = self.wakers.borrow_mut()[place].take();
-        self.free.borrow_mut().push(place);
+    fn release_slot(&self, slot: usize) {
+        let waker = self.wakers.borrow_mut()[slot].take();
+        self.free.borrow_mut().push(slot);
         drop(waker);
     }
 
@@ -55,46 +55,46 @@ impl Alive {
     }
 
     /// Wakers of all of them by now.
-    pub(super) fn all(&self) -> Vec<Waker> {
+    pub(super) fn all_wakers(&self) -> Vec<Waker> {
         self.wakers.borrow().iter().flatten().cloned().collect()
     }
 }
 
 /// A task's place among those that have not ended.
-struct Place {
-    number: usize,
-    local: Rc<Local>,
+struct LiveTaskGuard {
+    slot: usize,
+    local: Rc<LocalState>,
 }
 
-impl Drop for Place {
+impl Drop for LiveTaskGuard {
     fn drop(&mut self) {
-        self.local.alive.leave(self.number);
+        self.local.live_tasks.release_slot(self.slot);
     }
 }
 
 /// A task whose panics stay in here: those of its destructor, too, over which `async-task` would
 /// abort.
-struct Caught<F> {
+struct PanicSafeTask<F> {
     task: ManuallyDrop<F>,
-    _place: Place,
+    _live_guard: LiveTaskGuard,
 }
 
-impl<F: Future<Output = ()>> Future for Caught<F> {
+impl<F: Future<Output = ()>> Future for PanicSafeTask<F> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         // SAFETY: the task is not moved out of its place, neither here nor when `self` is dropped.
         let task = unsafe { self.map_unchecked_mut(|this| &mut *this.task) };
         let mut polled = Poll::Ready(());
-        guarded(|| polled = task.poll(cx));
+        ignore_panic(|| polled = task.poll(cx));
         polled
     }
 }
 
-impl<F> Drop for Caught<F> {
+impl<F> Drop for PanicSafeTask<F> {
     fn drop(&mut self) {
         // SAFETY: dropped in its place, once, and not touched behind that.
-        guarded(|| unsafe { ManuallyDrop::drop(&mut self.task) });
+        ignore_panic(|| unsafe { ManuallyDrop::drop(&mut self.task) });
     }
 }
 
@@ -105,45 +105,47 @@ impl<F> Drop for Caught<F> {
 ///
 /// On a thread without an executor.
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
-    let local = local::expect();
-    if local.closing.get() {
+    let local = local::expect_current();
+    if local.is_closing.get() {
         // The destructor of a task has spawned one.
-        return guarded(|| drop(task));
+        return ignore_panic(|| drop(task));
     }
-    let place = Place { number: local.alive.enter(), local: Rc::clone(&local) };
-    let number = place.number;
-    let caught = Caught { task: ManuallyDrop::new(task), _place: place };
+    let live_guard =
+        LiveTaskGuard { slot: local.live_tasks.reserve_slot(), local: Rc::clone(&local) };
+    let number = live_guard.slot;
+    let caught = PanicSafeTask { task: ManuallyDrop::new(task), _live_guard: live_guard };
     let remote = Arc::clone(&local.remote);
-    let schedule = move |ready: Ready| schedule(&remote, ready);
-    let builder = Builder::new().propagate_panic(false).metadata(Link::default());
+    let schedule = move |ready: ReadyTask| schedule(&remote, ready);
+    let builder = Builder::new().propagate_panic(false).metadata(StackLink::default());
     let (ready, handle) = builder.spawn_local(move |_| caught, schedule);
     handle.detach();
-    local.alive.set(number, ready.waker());
-    local.queue.borrow_mut().push_back(ready);
+    local.live_tasks.set(number, ready.waker());
+    local.run_queue.borrow_mut().push_back(ready);
 }
 
 thread_local! {
-    static FOR_OTHERS: Cell<bool> = const { Cell::new(false) };
+    static HAS_REMOTE_PRIORITY: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Calls `wakes`, which acts for other threads: the tasks that it wakes run as soon as those do
 /// that another thread has woken itself. On a thread of another runtime it is a plain call.
-pub(crate) fn for_others(wakes: impl FnOnce()) {
+pub(crate) fn with_remote_priority(wakes: impl FnOnce()) {
     struct Restore(bool);
     impl Drop for Restore {
         fn drop(&mut self) {
-            FOR_OTHERS.set(self.0);
+            HAS_REMOTE_PRIORITY.set(self.0);
         }
     }
-    let _restore = Restore(FOR_OTHERS.replace(true));
+    let _restore = Restore(HAS_REMOTE_PRIORITY.replace(true));
     wakes();
 }
 
 /// Where a task goes that was woken on this thread.
-fn schedule(remote: &Arc<Remote>, ready: Ready) {
+fn schedule(remote: &Arc<RemoteQueue>, ready: ReadyTask) {
     let elsewhere = match local::current() {
         Some(local) if Arc::ptr_eq(&local.remote, remote) => {
-            let queue = if FOR_OTHERS.get() { &local.visitors } else { &local.queue };
+            let queue =
+                if HAS_REMOTE_PRIORITY.get() { &local.remote_run_queue } else { &local.run_queue };
             queue.borrow_mut().push_back(ready);
             None
         }
@@ -155,7 +157,7 @@ fn schedule(remote: &Arc<Remote>, ready: Ready) {
 }
 
 /// Calls what is not ours: a task, a waker, the destructor of either. A panic in it stays in here.
-pub(super) fn guarded(call: impl FnOnce()) {
+pub(super) fn ignore_panic(call: impl FnOnce()) {
     if let Err(payload) = catch_unwind(AssertUnwindSafe(call)) {
         // Its own destructor may panic, and then that of the new one: such a chain is not followed.
         if let Err(second) = catch_unwind(AssertUnwindSafe(|| drop(payload))) {

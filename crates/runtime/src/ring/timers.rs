@@ -14,25 +14,25 @@ use super::local;
 #[derive(Default)]
 pub(super) struct Timers {
     /// By the time that is waited for, and a number that tells equal times apart.
-    due: RefCell<BTreeMap<(Instant, u64), Waker>>,
-    numbers: Cell<u64>,
+    sleepers: RefCell<BTreeMap<(Instant, u64), Waker>>,
+    next_sequence: Cell<u64>,
 }
 
 impl Timers {
     /// When the first sleep ends.
-    pub(super) fn next(&self) -> Option<Instant> {
-        self.due.borrow().first_key_value().map(|(key, _)| key.0)
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.sleepers.borrow().first_key_value().map(|(key, _)| key.0)
     }
 
     /// How many sleep.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.due.borrow().len()
+        self.sleepers.borrow().len()
     }
 
     /// A waker whose time has come by `now`, the earliest first.
     pub(super) fn pop_due(&self, now: Instant) -> Option<Waker> {
-        let mut due = self.due.borrow_mut();
+        let mut due = self.sleepers.borrow_mut();
         let first = due.first_entry().filter(|first| first.key().0 <= now)?;
         Some(first.remove())
     }
@@ -44,15 +44,15 @@ impl Timers {
 ///
 /// When it is first polled on a thread without an executor.
 pub(crate) fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static {
-    Sleep { duration, set: None }
+    Sleep { duration, entry: None }
 }
 
 struct Sleep {
     duration: Duration,
-    set: Option<Set>,
+    entry: Option<TimerEntry>,
 }
 
-struct Set {
+struct TimerEntry {
     /// None: later than the clock can tell.
     key: Option<(Instant, u64)>,
     timers: Rc<Timers>,
@@ -64,16 +64,16 @@ impl Future for Sleep {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let now = Instant::now();
         let duration = self.duration;
-        let set = self.set.get_or_insert_with(|| {
-            let timers = Rc::clone(&local::expect().timers);
-            let number = timers.numbers.replace(timers.numbers.get() + 1);
-            Set { key: now.checked_add(duration).map(|at| (at, number)), timers }
+        let entry = self.entry.get_or_insert_with(|| {
+            let timers = Rc::clone(&local::expect_current().timers);
+            let number = timers.next_sequence.replace(timers.next_sequence.get() + 1);
+            TimerEntry { key: now.checked_add(duration).map(|at| (at, number)), timers }
         });
-        let Some(key) = set.key else { return Poll::Pending };
+        let Some(key) = entry.key else { return Poll::Pending };
         let old = if key.0 <= now {
-            set.timers.due.borrow_mut().remove(&key)
+            entry.timers.sleepers.borrow_mut().remove(&key)
         } else {
-            set.timers.due.borrow_mut().insert(key, cx.waker().clone())
+            entry.timers.sleepers.borrow_mut().insert(key, cx.waker().clone())
         };
         // Outside of the borrow: it may be the last of its task.
         drop(old);
@@ -83,8 +83,8 @@ impl Future for Sleep {
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        if let Some(Set { key: Some(key), timers }) = &self.set {
-            let old = timers.due.borrow_mut().remove(key);
+        if let Some(TimerEntry { key: Some(key), timers }) = &self.entry {
+            let old = timers.sleepers.borrow_mut().remove(key);
             drop(old);
         }
     }

@@ -9,18 +9,18 @@ use std::ptr;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
-use super::request::{Ended, Wait};
+use super::request::{Completion, Wait};
 
 /// Marks the number of a wait, which may never end: it takes no room from the others.
-const WAITS: u64 = 1 << 62;
+const WAIT_FLAG: u64 = 1 << 62;
 
 /// Completions that are of no operation carry these numbers; operations count from 0.
-const OF_EVENT: u64 = u64::MAX;
-const OF_CANCEL: u64 = u64::MAX - 1;
-const OF_CANCEL_ONE: u64 = u64::MAX - 2;
+const EVENTFD_KEY: u64 = u64::MAX;
+const CANCEL_ALL_KEY: u64 = u64::MAX - 1;
+const CANCEL_WAIT_KEY: u64 = u64::MAX - 2;
 
 /// Room that is kept in the completion queue for entries that are of no operation.
-const SPARE: usize = 8;
+const RESERVED_COMPLETIONS: usize = 8;
 
 /// A ring, and what did not fit into it.
 pub(super) struct Uring {
@@ -35,32 +35,33 @@ pub(super) struct Uring {
     /// The others, at most.
     in_flight_max: usize,
     /// The descriptor by which other threads wake the loop.
-    event: RawFd,
+    eventfd: RawFd,
     /// Whether the kernel watches it.
-    watching: bool,
+    is_eventfd_armed: bool,
     /// Calls of io_uring_enter.
-    enters: u64,
+    enter_count: u64,
 }
 
 impl Uring {
     /// A ring with `entries` entries that watches `event`.
-    pub(super) fn new(entries: u32, event: RawFd) -> io::Result<Uring> {
-        let ring = build(entries)?;
+    pub(super) fn new(entries: u32, eventfd: RawFd) -> io::Result<Uring> {
+        let ring = build_ring(entries)?;
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
             let text = "the kernel's io_uring is too old for the ring runtime: Linux 5.11 or newer \
                         is needed";
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
-        let in_flight_max = (ring.params().cq_entries() as usize).saturating_sub(SPARE).max(1);
+        let in_flight_max =
+            (ring.params().cq_entries() as usize).saturating_sub(RESERVED_COMPLETIONS).max(1);
         Ok(Uring {
             ring,
             backlog: VecDeque::new(),
             in_flight: 0,
             waits: 0,
             in_flight_max,
-            event,
-            watching: false,
-            enters: 0,
+            eventfd,
+            is_eventfd_armed: false,
+            enter_count: 0,
         })
     }
 
@@ -96,24 +97,25 @@ impl Uring {
     /// As for [`Uring::push`].
     pub(super) unsafe fn push_wait(&mut self, fd: RawFd, key: u64) {
         let entry = opcode::PollAdd::new(Fd(fd), libc::POLLIN as u32).build();
-        self.queue(entry.user_data(key | WAITS));
+        self.queue(entry.user_data(key | WAIT_FLAG));
     }
 
     fn queue(&mut self, entry: squeue::Entry) {
-        if self.backlog.is_empty() && self.has_room(&entry) {
+        if self.backlog.is_empty() && self.has_capacity(&entry) {
             self.push_now(&entry);
         } else {
             self.backlog.push_back(entry);
         }
     }
 
-    fn has_room(&mut self, entry: &squeue::Entry) -> bool {
-        let is_given = is_wait(entry.get_user_data()) || self.bounded() < self.in_flight_max;
-        is_given && !self.ring.submission().is_full()
+    fn has_capacity(&mut self, entry: &squeue::Entry) -> bool {
+        let is_within_limit =
+            is_wait(entry.get_user_data()) || self.file_ops_in_flight() < self.in_flight_max;
+        is_within_limit && !self.ring.submission().is_full()
     }
 
     /// Operations in flight that are no waits.
-    fn bounded(&self) -> usize {
+    fn file_ops_in_flight(&self) -> usize {
         self.in_flight - self.waits
     }
 
@@ -130,73 +132,73 @@ impl Uring {
 
     /// Moves what waits into the kernel's queue as far as there is room. True where it is only the
     /// queue that has too little.
-    fn fill(&mut self) -> bool {
-        if !self.watching && !self.ring.submission().is_full() {
-            let watch = opcode::PollAdd::new(Fd(self.event), libc::POLLIN as u32).multi(true);
-            let watch = watch.build().user_data(OF_EVENT);
+    fn flush_backlog(&mut self) -> bool {
+        if !self.is_eventfd_armed && !self.ring.submission().is_full() {
+            let watch = opcode::PollAdd::new(Fd(self.eventfd), libc::POLLIN as u32).multi(true);
+            let watch = watch.build().user_data(EVENTFD_KEY);
             // SAFETY: the entry names no memory, and a descriptor that outlives the ring.
-            self.watching = unsafe { self.ring.submission().push(&watch) }.is_ok();
+            self.is_eventfd_armed = unsafe { self.ring.submission().push(&watch) }.is_ok();
         }
         while let Some(entry) = self.backlog.pop_front() {
-            if !self.has_room(&entry) {
+            if !self.has_capacity(&entry) {
                 self.backlog.push_front(entry);
                 return self.ring.submission().is_full();
             }
             self.push_now(&entry);
         }
-        !self.watching
+        !self.is_eventfd_armed
     }
 
     /// Operations that have not ended.
-    pub(super) fn under_way(&self) -> usize {
+    pub(super) fn outstanding_ops(&self) -> usize {
         self.in_flight + self.backlog.len()
     }
 
     /// Of these, all but the waits that the kernel has.
-    pub(super) fn ending(&self) -> usize {
-        self.bounded() + self.backlog.len()
+    pub(super) fn outstanding_file_ops(&self) -> usize {
+        self.file_ops_in_flight() + self.backlog.len()
     }
 
     /// Whether the kernel has something for us: a completion, or work that ends in one.
-    pub(super) fn has_news(&mut self) -> bool {
-        let asks = {
+    pub(super) fn has_events(&mut self) -> bool {
+        let needs_enter = {
             let entries = self.ring.submission();
             entries.taskrun() || entries.cq_overflow()
         };
-        asks || !self.ring.completion().is_empty()
+        needs_enter || !self.ring.completion().is_empty()
     }
 
     /// Hands to the kernel what is queued, has it do what it has put off, and waits for a
     /// completion. Without anything to do, and without a wait, it is no call.
     pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
         // Nothing may sleep here that has room there: what the kernel has by now may never end.
-        while self.fill() {
-            self.call(Wait::No)?;
+        while self.flush_backlog() {
+            self.enter_once(Wait::NonBlocking)?;
             if self.ring.submission().is_full() {
                 // It is short of something, and took nothing: the loop comes again.
                 return Ok(());
             }
         }
-        self.call(wait)
+        self.enter_once(wait)
     }
 
-    fn call(&mut self, wait: Wait) -> io::Result<()> {
-        let (queued, asks) = {
+    fn enter_once(&mut self, wait: Wait) -> io::Result<()> {
+        let (queued, needs_enter) = {
             let entries = self.ring.submission();
             (entries.len(), entries.taskrun() || entries.cq_overflow())
         };
-        if wait == Wait::No && queued == 0 && !asks {
+        if wait == Wait::NonBlocking && queued == 0 && !needs_enter {
             return Ok(());
         }
-        self.enters += 1;
+        self.enter_count += 1;
         let submitter = self.ring.submitter();
         let entered = match wait {
-            Wait::No => {
-                let flags = if asks { EnterFlags::GETEVENTS } else { EnterFlags::empty() };
+            Wait::NonBlocking => {
+                let flags = if needs_enter { EnterFlags::GETEVENTS } else { EnterFlags::empty() };
                 // SAFETY: no argument is given, and the entries are as `push` was promised.
                 unsafe { submitter.enter::<libc::sigset_t>(queued as u32, 0, flags.bits(), None) }
             }
-            Wait::Ever => submitter.submit_and_wait(1),
+            Wait::Forever => submitter.submit_and_wait(1),
             Wait::AtMost(time) => {
                 let time = Timespec::from(time);
                 submitter.submit_with_args(1, &SubmitArgs::new().timespec(&time))
@@ -219,21 +221,22 @@ impl Uring {
 
     /// Fills `into` with operations that have ended, and answers how many those are: fewer than it
     /// has room for only where there are no more.
-    pub(super) fn take(&mut self, into: &mut [Ended]) -> usize {
+    pub(super) fn take(&mut self, into: &mut [Completion]) -> usize {
         let mut count = 0;
         let mut completions = self.ring.completion();
         while count < into.len() {
             let Some(completion) = completions.next() else { break };
             match completion.user_data() {
-                OF_EVENT => self.watching = cqueue::more(completion.flags()),
-                OF_CANCEL => {}
-                OF_CANCEL_ONE => {
+                EVENTFD_KEY => self.is_eventfd_armed = cqueue::more(completion.flags()),
+                CANCEL_ALL_KEY => {}
+                CANCEL_WAIT_KEY => {
                     self.in_flight -= 1;
                     self.waits -= 1;
                 }
                 number => {
                     self.waits -= usize::from(is_wait(number));
-                    into[count] = Ended { key: number & !WAITS, result: completion.result() };
+                    into[count] =
+                        Completion { key: number & !WAIT_FLAG, result: completion.result() };
                     count += 1;
                 }
             }
@@ -246,12 +249,13 @@ impl Uring {
     /// comes all the same. The request stands behind it in every queue, and in front of what gets the
     /// number next. It takes no room either.
     pub(super) fn cancel_wait(&mut self, key: u64) {
-        self.queue(opcode::AsyncCancel::new(key | WAITS).build().user_data(OF_CANCEL_ONE));
+        self.queue(opcode::AsyncCancel::new(key | WAIT_FLAG).build().user_data(CANCEL_WAIT_KEY));
     }
 
     /// Asks the kernel to end whatever is under way and can be ended.
     pub(super) fn cancel_all(&mut self) {
-        let cancel = opcode::AsyncCancel2::new(CancelBuilder::any()).build().user_data(OF_CANCEL);
+        let cancel =
+            opcode::AsyncCancel2::new(CancelBuilder::any()).build().user_data(CANCEL_ALL_KEY);
         // SAFETY: the entry names neither memory nor a file. Where there is no room, it is asked
         // again.
         let _ = unsafe { self.ring.submission().push(&cancel) };
@@ -259,8 +263,8 @@ impl Uring {
 
     /// Calls of io_uring_enter so far.
     #[cfg(test)]
-    pub(super) fn enters(&self) -> u64 {
-        self.enters
+    pub(super) fn enter_count(&self) -> u64 {
+        self.enter_count
     }
 }
 
@@ -273,12 +277,12 @@ impl Drop for Uring {
 
 /// Whether the number is of a wait, or of a request to end one.
 fn is_wait(number: u64) -> bool {
-    number & WAITS != 0
+    number & WAIT_FLAG != 0
 }
 
 /// A ring by one thread for itself, whose completions are made when the thread asks for them: it is
 /// not interrupted at its work. Older kernels get what they know of that.
-fn build(entries: u32) -> io::Result<IoUring> {
+fn build_ring(entries: u32) -> io::Result<IoUring> {
     let completions = entries.saturating_mul(8).max(64);
     let base = || {
         let mut builder = IoUring::builder();

@@ -12,10 +12,10 @@ fn the_real_platform_keeps_the_contract() {
 /// The same through the page cache: what `DirectIo::Preferred` falls back to. Asked for by hand
 /// here, as the build's file system takes O_DIRECT.
 #[test]
-fn buffered_handles_keep_the_contract() {
-    on_each(|runtime| {
+fn buffered_io_satisfies_the_platform_contract() {
+    for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "contract_buffered");
-        let main = main_of({
+        let main = shard_main_from({
             let dir = dir.clone();
             move |_, platform| {
                 let dir = dir.clone();
@@ -25,9 +25,9 @@ fn buffered_handles_keep_the_contract() {
                 }
             }
         });
-        let probed = direct::buffered(&dir, |_, _| None).expect("the directory is writable");
+        let probed = direct::probe_buffered(&dir, |_, _| None).expect("the directory is writable");
         let threads = ShardThreads::start_with(options(runtime, &dir, 1), main, probed)
             .expect("the runtime starts");
-        assert_eq!(threads.join(), [ShardEnd::Clean]);
+        assert_eq!(threads.join(), [ShardExit::Clean]);
     });
 }

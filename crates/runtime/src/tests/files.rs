@@ -10,31 +10,31 @@ const READ: Open =
     Open { write: false, create_new: false, dsync: false, lock: false, short: false };
 
 #[test]
-fn what_is_written_is_read_back() {
+fn written_data_is_read_back_unchanged() {
     on_shard("round_trip", |platform, dir| async move {
         let disk = platform.disk();
         let path = dir.join("file");
         let file = disk.open(&path, CREATE).await.expect("create");
-        file.write_at(pattern(disk, MIB, 1), 0).await.expect("write");
-        file.write_at(pattern(disk, BLOCK, 2), MIB as u64).await.expect("write");
+        file.write_at(pattern_buffer(disk, MIB, 1), 0).await.expect("write");
+        file.write_at(pattern_buffer(disk, BLOCK, 2), MIB as u64).await.expect("write");
         let read = file.read_at(0, MIB).await.expect("read");
-        assert!(read.as_ref() == patterned(MIB, 1));
+        assert!(read.as_ref() == pattern_bytes(MIB, 1));
         file.sync().await.expect("sync");
         file.close().await.expect("close");
         let file = disk.open(&path, READ).await.expect("open again");
         let read = file.read_at(MIB as u64, BLOCK).await.expect("read");
-        assert!(read.as_ref() == patterned(BLOCK, 2));
+        assert!(read.as_ref() == pattern_bytes(BLOCK, 2));
         assert_eq!(file.len().await.expect("length"), (MIB + BLOCK) as u64);
         file.close().await.expect("close");
     });
 }
 
 #[test]
-fn reads_end_where_the_file_ends() {
+fn reads_stop_at_the_end_of_the_file() {
     on_shard("eof", |platform, dir| async move {
         let disk = platform.disk();
         let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
-        file.write_at(pattern(disk, 2 * BLOCK, 3), 0).await.expect("write");
+        file.write_at(pattern_buffer(disk, 2 * BLOCK, 3), 0).await.expect("write");
         // At a block boundary, across it, and beyond.
         assert_eq!(file.read_at(0, 4 * BLOCK).await.expect("read").as_ref().len(), 2 * BLOCK);
         let block = BLOCK as u64;
@@ -43,7 +43,7 @@ fn reads_end_where_the_file_ends() {
         // Inside a block: 5000 bytes, of which 904 in the second one.
         file.set_len(5000).await.expect("cut");
         let read = file.read_at(0, 4 * BLOCK).await.expect("read");
-        assert!(read.as_ref() == &patterned(2 * BLOCK, 3)[..5000]);
+        assert!(read.as_ref() == &pattern_bytes(2 * BLOCK, 3)[..5000]);
         assert_eq!(file.read_at(block, BLOCK).await.expect("read").as_ref().len(), 904);
         assert_eq!(disk.bytes_held().1, BLOCK.next_power_of_two() * 4, "one read is still held");
         drop(read);
@@ -53,7 +53,7 @@ fn reads_end_where_the_file_ends() {
 }
 
 #[test]
-fn errors_name_operation_path_and_position_and_keep_the_number() {
+fn errors_carry_the_operation_path_position_and_errno() {
     on_shard("errors", |platform, dir| async move {
         let disk = platform.disk();
         let missing = disk.open(&dir.join("none"), READ).await.err().expect("it is not there");
@@ -62,11 +62,12 @@ fn errors_name_operation_path_and_position_and_keep_the_number() {
         let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
         let again = disk.open(&dir.join("file"), CREATE).await.err().expect("it exists");
         assert_eq!(again.source.raw_os_error(), Some(libc::EEXIST));
-        file.write_at(pattern(disk, BLOCK, 0), 0).await.expect("write");
+        file.write_at(pattern_buffer(disk, BLOCK, 0), 0).await.expect("write");
         file.close().await.expect("close");
 
         let file = disk.open(&dir.join("file"), READ).await.expect("open");
-        let error = file.write_at(pattern(disk, BLOCK, 0), 4096).await.expect_err("read-only");
+        let error =
+            file.write_at(pattern_buffer(disk, BLOCK, 0), 4096).await.expect_err("read-only");
         assert_eq!((error.op, error.at), (IoOp::Write, Some(4096)));
         assert_eq!(error.source.raw_os_error(), Some(libc::EBADF));
         let error = file.read_at(1, BLOCK).await.err().expect("not a block");

@@ -13,38 +13,38 @@ use super::*;
 
 /// Tasks in a row. The moment that matters is a few instructions long: only the script
 /// `scripts/foreign-wakes.sh`, which makes it longer and runs more tasks, meets it for certain.
-fn tasks() -> usize {
+fn task_count() -> usize {
     corelog_testkit::campaign_size(200, 5_000)
 }
 
 /// The waking thread lets go so many turns of a spin after the task's last poll, at most.
-const LATER: usize = 2048;
+const DROP_DELAY_SPINS_MAX: usize = 2048;
 
 /// Every task is woken from outside and ends while that thread lets go of its waker, a little
 /// earlier or later each time. A task that is freed twice shows as an abort of the test.
 #[test]
-fn a_task_ends_while_another_thread_lets_go_of_it() {
-    let _cores = two_cores();
+fn a_task_can_complete_while_another_thread_drops_its_waker() {
+    let _cores = lock_two_cores();
     on_shard("foreign_wakes", |platform, _| async move {
-        let (hand, wakers) = mpsc::channel::<Waker>();
+        let (waker_sender, wakers) = mpsc::channel::<Waker>();
         // The number of the task that is being polled for the last time.
         let ending = Arc::new(AtomicUsize::new(0));
         let seen = Arc::clone(&ending);
         let gone = Arc::new(AtomicUsize::new(0));
-        let let_go = Arc::clone(&gone);
+        let dropped = Arc::clone(&gone);
         let outside = thread::spawn(move || {
             for (at, waker) in (1..).zip(wakers) {
                 waker.wake_by_ref();
                 while seen.load(Ordering::Acquire) < at {
                     thread::yield_now();
                 }
-                (0..at * 61 % LATER).for_each(|turn| _ = std::hint::black_box(turn));
+                (0..at * 61 % DROP_DELAY_SPINS_MAX).for_each(|turn| _ = std::hint::black_box(turn));
                 drop(waker);
-                let_go.store(at, Ordering::Release);
+                dropped.store(at, Ordering::Release);
             }
         });
-        for at in 1..=tasks() {
-            let (hand, ending) = (hand.clone(), Arc::clone(&ending));
+        for at in 1..=task_count() {
+            let (waker_sender, ending) = (waker_sender.clone(), Arc::clone(&ending));
             let mut handed = false;
             let task = poll_fn(move |cx| {
                 if handed {
@@ -52,28 +52,28 @@ fn a_task_ends_while_another_thread_lets_go_of_it() {
                     return Poll::Ready(at);
                 }
                 handed = true;
-                hand.send(cx.waker().clone()).expect("the thread is there");
+                waker_sender.send(cx.waker().clone()).expect("the thread is there");
                 Poll::Pending
             });
-            let (reply, answer) = oneshot::channel();
+            let (reply, receiver) = oneshot::channel();
             platform.spawn().spawn(async move {
                 reply.send(task.await).expect("it is waited for");
             });
-            assert_eq!(answer.await, Ok(at));
+            assert_eq!(receiver.await, Ok(at));
             // The next task would lie where this one lay, and hide what happens to it.
             while gone.load(Ordering::Acquire) < at {
                 platform.spawn().yield_now().await;
             }
             platform.spawn().yield_now().await;
         }
-        drop(hand);
+        drop(waker_sender);
         outside.join().expect("it ends with the last sender");
     });
 }
 
 /// The same by the operations of files that end on a file thread.
 #[test]
-fn file_operations_end_while_their_thread_lets_go_of_them() {
+fn file_operations_can_complete_while_their_thread_drops_the_waker() {
     const CREATE: Open =
         Open { write: true, create_new: true, dsync: false, lock: true, short: false };
     on_shard("foreign_files", |platform, dir| async move {

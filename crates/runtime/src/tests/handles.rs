@@ -8,7 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::*;
 
 /// The open flags of this process's descriptors on `path`, as the kernel has them.
-fn flags_of(path: &Path) -> Vec<libc::c_int> {
+fn open_flags_of(path: &Path) -> Vec<libc::c_int> {
     let numbers = fs::read_dir("/proc/self/fd").expect("proc is mounted").flatten();
     numbers
         .filter(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == path))
@@ -25,15 +25,15 @@ fn flags_of(path: &Path) -> Vec<libc::c_int> {
 /// The runtime uses the one descriptor that we opened, without O_NONBLOCK, on which io_uring returns EAGAIN.
 /// A short file never has O_DSYNC; `tests/system/traced_syncs.rs` checks how it and the others are synced.
 #[test]
-fn flags_reach_the_descriptor_that_does_the_io() {
+fn open_flags_are_set_on_the_descriptor_that_does_the_io() {
     on_shard("flags", |platform, dir| async move {
         let disk = platform.disk();
         let path = dir.join("file");
         let how =
             Open { create_new: true, dsync: true, lock: true, short: true, ..Open::default() };
         let file = disk.open(&path, how).await.expect("create");
-        file.write_at(pattern(disk, BLOCK, 1), 0).await.expect("write");
-        let [flags] = flags_of(&path)[..] else { panic!("{:?}", flags_of(&path)) };
+        file.write_at(pattern_buffer(disk, BLOCK, 1), 0).await.expect("write");
+        let [flags] = open_flags_of(&path)[..] else { panic!("{:?}", open_flags_of(&path)) };
         for (flag, name, want) in [
             (libc::O_DIRECT, "O_DIRECT", true),
             (libc::O_DSYNC, "O_DSYNC", false),
@@ -44,9 +44,9 @@ fn flags_reach_the_descriptor_that_does_the_io() {
             assert_eq!(flags & flag != 0, want, "{name} in {flags:o}");
         }
         file.close().await.expect("close");
-        assert_eq!(flags_of(&path), [], "closed means closed");
+        assert_eq!(open_flags_of(&path), [], "closed means closed");
         let plain = disk.open(&path, Open::default()).await.expect("open");
-        let [flags] = flags_of(&path)[..] else { panic!("{:?}", flags_of(&path)) };
+        let [flags] = open_flags_of(&path)[..] else { panic!("{:?}", open_flags_of(&path)) };
         assert_eq!(flags & libc::O_DSYNC, 0);
         drop(plain);
     });
@@ -55,12 +55,12 @@ fn flags_reach_the_descriptor_that_does_the_io() {
 /// Only regular files: a FIFO under a segment's name neither opens nor stops the file thread. On
 /// buffered handles, as O_DIRECT refuses most of what is no file by itself.
 #[test]
-fn what_is_no_file_is_refused() {
-    on_each(|runtime| {
+fn opening_a_fifo_or_directory_is_refused() {
+    for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "fifo");
-        let probed = direct::buffered(&dir, |_, _| None).expect("the directory is writable");
+        let probed = direct::probe_buffered(&dir, |_, _| None).expect("the directory is writable");
         let options = options(runtime, &dir, 1);
-        let main = main_of(move |_, platform| {
+        let main = shard_main_from(move |_, platform| {
             let dir = dir.clone();
             async move {
                 let fifo = dir.join("fifo");
@@ -76,7 +76,7 @@ fn what_is_no_file_is_refused() {
             }
         });
         let threads = ShardThreads::start_with(options, main, probed).expect("the runtime starts");
-        assert_eq!(threads.join(), [ShardEnd::Clean]);
+        assert_eq!(threads.join(), [ShardExit::Clean]);
     });
 }
 
@@ -103,7 +103,7 @@ fn running_out_of_descriptors_is_an_error_like_any_other() {
         assert_eq!((error.op, error.path), (IoOp::Open, dir.join(open.len().to_string())));
         // What is open works on, down to its close, and then there is room again.
         let first = open.swap_remove(0);
-        first.write_at(pattern(disk, BLOCK, 1), 0).await.expect("write");
+        first.write_at(pattern_buffer(disk, BLOCK, 1), 0).await.expect("write");
         first.set_len(100).await.expect("cut");
         first.sync().await.expect("sync");
         first.close().await.expect("close");

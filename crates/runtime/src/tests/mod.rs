@@ -2,11 +2,11 @@
 
 mod contract;
 mod dropped;
-mod ends;
 mod files;
 mod foreign;
 mod handles;
 mod readable;
+mod shutdown;
 mod start;
 mod timers;
 
@@ -23,7 +23,7 @@ use corelog_io::{BLOCK, Buf, Disk, IoOp, Platform};
 use corelog_testkit::own_dir;
 
 use super::choice::Runtime;
-use super::executor::threads::{RuntimeOptions, ShardEnd, ShardMain, ShardThreads};
+use super::executor::threads::{RuntimeOptions, ShardExit, ShardMain, ShardThreads};
 use super::fs::direct::{self, DirectIo};
 use super::fs::disk::{MemoryLimits, RealDisk};
 use super::memory::buffer::RealBytes;
@@ -33,13 +33,13 @@ use crate::observer::IoObserver;
 const MIB: usize = 1 << 20;
 
 /// Held by tests whose two threads race. Side by side on two cores they take twice as long as in turn.
-pub(super) fn two_cores() -> MutexGuard<'static, ()> {
+pub(super) fn lock_two_cores() -> MutexGuard<'static, ()> {
     static CORES: Mutex<()> = Mutex::new(());
     CORES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs `test` on each runtime, the fallback with io_uring denied.
-fn on_each(test: impl Fn(Runtime) + Sync) {
+fn for_each_runtime(test: impl Fn(Runtime) + Sync) {
     for runtime in Runtime::ALL {
         println!("on {runtime}:");
         test(runtime);
@@ -51,7 +51,7 @@ fn on_each(test: impl Fn(Runtime) + Sync) {
 /// A directory of the test's own, empty, on the file system of the build.
 fn fresh_dir(runtime: Runtime, name: &str) -> PathBuf {
     let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp/runtime");
-    let dir = own_dir::of_this_run(&base).join(format!("{name}.{runtime}"));
+    let dir = own_dir::process_dir(&base).join(format!("{name}.{runtime}"));
     std::fs::create_dir(&dir).expect("no other test has this name");
     dir.canonicalize().expect("it was just made")
 }
@@ -100,19 +100,19 @@ fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
             lease_bytes: 4 * MIB,
         },
         file_threads: 1,
-        lease_patience: Duration::from_secs(5),
-        floor_us: 0,
+        lease_timeout: Duration::from_secs(5),
+        clock_floor_us: 0,
         previous_run_us: None,
         io_observer: Arc::new(|_| Rc::new(CountingObserver::default())),
         on_clock_jump: Arc::new(|_| ()),
         before_poll: || (),
         on_panic: Arc::new(|shard, text| panic!("shard {shard}: {text}")),
-        on_end: Arc::new(|_| ()),
+        on_shard_exit: Arc::new(|_| ()),
     }
 }
 
 /// A shard's main future out of a test's closure.
-fn main_of<F>(test: impl Fn(usize, RealPlatform) -> F + Send + Sync + 'static) -> ShardMain
+fn shard_main_from<F>(test: impl Fn(usize, RealPlatform) -> F + Send + Sync + 'static) -> ShardMain
 where
     F: Future<Output = ()> + 'static,
 {
@@ -126,7 +126,7 @@ where
     F: Future<Output = ()> + 'static,
 {
     let test = Arc::new(test);
-    on_each(|runtime| {
+    for_each_runtime(|runtime| {
         let test = Arc::clone(&test);
         on_shard_of(runtime, name, move |platform, dir| test(platform, dir));
     });
@@ -143,9 +143,9 @@ where
 {
     let dir = fresh_dir(runtime, name);
     let of_test = dir.clone();
-    let main = main_of(move |_, platform| test(platform, of_test.clone()));
+    let main = shard_main_from(move |_, platform| test(platform, of_test.clone()));
     let threads = ShardThreads::start(options(runtime, &dir, 1), main).expect("the shard starts");
-    assert_eq!(threads.join(), [ShardEnd::Clean]);
+    assert_eq!(threads.join(), [ShardExit::Clean]);
     dir
 }
 
@@ -156,20 +156,20 @@ async fn is_pending(future: &mut (impl Future + Unpin)) -> bool {
 }
 
 /// A frozen buffer of `len` bytes that differ by place and by `seed`.
-fn pattern(disk: &RealDisk, len: usize, seed: u8) -> RealBytes {
+fn pattern_buffer(disk: &RealDisk, len: usize, seed: u8) -> RealBytes {
     let mut buf = disk.alloc(len).expect("the budget has room");
-    fill(buf.as_mut(), seed);
+    fill_pattern(buf.as_mut(), seed);
     buf.freeze(len)
 }
 
-fn fill(bytes: &mut [u8], seed: u8) {
+fn fill_pattern(bytes: &mut [u8], seed: u8) {
     for (at, byte) in bytes.iter_mut().enumerate() {
         *byte = seed ^ (at % 251) as u8 ^ (at / BLOCK) as u8;
     }
 }
 
-fn patterned(len: usize, seed: u8) -> Vec<u8> {
+fn pattern_bytes(len: usize, seed: u8) -> Vec<u8> {
     let mut bytes = vec![0; len];
-    fill(&mut bytes, seed);
+    fill_pattern(&mut bytes, seed);
     bytes
 }

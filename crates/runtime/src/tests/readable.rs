@@ -10,14 +10,14 @@ use rustix::pipe::pipe;
 use super::*;
 
 /// Whether no descriptor of the pipe's other end is left.
-fn is_alone(write: &OwnedFd) -> bool {
+fn is_reader_closed(write: &OwnedFd) -> bool {
     let mut fds = [PollFd::new(write, PollFlags::OUT)];
     rustix::event::poll(&mut fds, Some(&Default::default())).unwrap();
     fds[0].revents().contains(PollFlags::ERR)
 }
 
 #[test]
-fn a_wait_ends_when_there_is_something_to_read_and_not_before() {
+fn a_readiness_wait_completes_only_when_the_descriptor_is_readable() {
     on_shard("readable", |platform, _| async move {
         let (read, write) = pipe().unwrap();
         let mut wait = Box::pin(platform.spawn().readable(read.as_fd()).unwrap());
@@ -39,7 +39,7 @@ fn a_wait_ends_when_there_is_something_to_read_and_not_before() {
 }
 
 #[test]
-fn waits_that_are_dropped_keep_no_descriptor() {
+fn dropped_readiness_waits_close_their_descriptors() {
     on_shard("readable_dropped", |platform, _| async move {
         let (read, write) = pipe().unwrap();
         let mut waits = Vec::new();
@@ -51,12 +51,12 @@ fn waits_that_are_dropped_keep_no_descriptor() {
         }
         platform.spawn().turn_to_io().await;
         drop(read);
-        assert!(!is_alone(&write), "the waits have descriptors of their own");
+        assert!(!is_reader_closed(&write), "the waits have descriptors of their own");
         waits.truncate(150);
         drop(waits);
         let (end, ended) = oneshot::channel();
         std::thread::spawn(move || {
-            until("every descriptor is closed", || is_alone(&write), |is_alone| *is_alone);
+            until("every descriptor is closed", || is_reader_closed(&write), |is_alone| *is_alone);
             end.send(()).expect("the shard waits");
         });
         ended.await.expect("no descriptor is kept");

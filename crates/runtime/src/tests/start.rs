@@ -1,17 +1,17 @@
 //! Starting: what is refused, in which words, and what is left behind.
 
 use super::*;
-use crate::executor::placement::Place;
+use crate::executor::placement::CpuPlacement;
 use crate::fs::direct::DirectIoError;
 use crate::memory::pages::{PoolPages, SmallBecause};
 use crate::start_error::StartError;
 
-fn nothing() -> ShardMain {
-    main_of(|_, _| async {})
+fn empty_main() -> ShardMain {
+    shard_main_from(|_, _| async {})
 }
 
 fn start_error(options: RuntimeOptions) -> StartError {
-    match ShardThreads::start(options, nothing()) {
+    match ShardThreads::start(options, empty_main()) {
         Err(error) => error,
         Ok(threads) => panic!("it started: {:?}", threads.join()),
     }
@@ -19,11 +19,11 @@ fn start_error(options: RuntimeOptions) -> StartError {
 
 #[test]
 fn every_shard_runs_and_gets_its_number() {
-    on_each(|runtime| {
+    for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "numbers");
         let seen = Arc::new(Mutex::new(Vec::new()));
         let notes = Arc::clone(&seen);
-        let main = main_of(move |shard, platform| {
+        let main = shard_main_from(move |shard, platform| {
             let notes = Arc::clone(&notes);
             async move {
                 assert!(platform.disk().is_direct());
@@ -33,7 +33,7 @@ fn every_shard_runs_and_gets_its_number() {
         let threads = ShardThreads::start(options(runtime, &dir, 3), main)
             .expect("three shards on any machine");
         assert!(threads.facts().direct);
-        assert_eq!(threads.join(), vec![ShardEnd::Clean; 3]);
+        assert_eq!(threads.join(), vec![ShardExit::Clean; 3]);
         let mut seen = seen.lock().expect("no panic").clone();
         seen.sort_unstable();
         assert_eq!(seen, [0, 1, 2]);
@@ -42,18 +42,18 @@ fn every_shard_runs_and_gets_its_number() {
 }
 
 #[test]
-fn pinned_shards_get_a_cpu_each_and_their_pools_huge_pages() {
-    on_each(|runtime| {
+fn a_pinned_shard_gets_a_cpu_and_requests_huge_pages() {
+    for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "pinned");
         let options = RuntimeOptions {
             pinning: crate::Pinning::Always,
             io_memory: 4 * crate::memory::huge_alloc::huge_page_bytes(),
             ..options(runtime, &dir, 1)
         };
-        let threads = ShardThreads::start(options, nothing()).expect("the runtime starts");
+        let threads = ShardThreads::start(options, empty_main()).expect("the runtime starts");
         let facts = threads.facts().shards[0];
         let alone = std::thread::available_parallelism().expect("it is known").get() == 1;
-        assert_eq!(facts.place == Place::Anywhere, alone, "{facts:?}");
+        assert_eq!(facts.placement == CpuPlacement::Unpinned, alone, "{facts:?}");
         // Whether there are huge pages is the machine's; that they were asked for is ours.
         assert!(
             !matches!(
@@ -62,13 +62,13 @@ fn pinned_shards_get_a_cpu_each_and_their_pools_huge_pages() {
             ),
             "{facts:?}"
         );
-        assert_eq!(threads.join(), [ShardEnd::Clean]);
+        assert_eq!(threads.join(), [ShardExit::Clean]);
     });
 }
 
 #[test]
-fn a_directory_that_is_missing_is_named() {
-    on_each(|runtime| {
+fn the_error_for_a_missing_data_directory_names_it() {
+    for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "missing").join("nowhere");
         let error = start_error(options(runtime, &dir, 1));
         let StartError::DirectIo(DirectIoError::Failed { dir: named, source, .. }) = &error else {

@@ -12,7 +12,7 @@ use super::*;
 use crate::glommio::counts::counts;
 
 #[test]
-fn sleeps_end_in_the_order_of_their_times_and_none_before() {
+fn sleeps_complete_in_deadline_order_and_never_early() {
     on_shard("sleeps", |platform, _| async move {
         let ended = Rc::new(RefCell::new(Vec::new()));
         let tasks = [30, 10, 20, 10].map(Duration::from_millis).map(|time| {
@@ -47,7 +47,7 @@ fn sleeps_end_in_the_order_of_their_times_and_none_before() {
 }
 
 #[test]
-fn readers_of_the_counts_do_not_take_them_from_each_other() {
+fn reading_the_executor_counts_does_not_reset_them() {
     on_shard_of(Runtime::Glommio, "counts", |platform, _| async move {
         let before = counts();
         for _ in 0..10 {
@@ -59,14 +59,14 @@ fn readers_of_the_counts_do_not_take_them_from_each_other() {
         platform.spawn().turn_to_io().await;
         platform.spawn().turn_to_io().await;
         let after = counts();
-        assert!(after.tasks >= before.tasks + 10, "{before:?} to {after:?}");
-        assert!(after.turns > before.turns, "{before:?} to {after:?}");
+        assert!(after.task_polls >= before.task_polls + 10, "{before:?} to {after:?}");
+        assert!(after.iterations > before.iterations, "{before:?} to {after:?}");
     });
 }
 
 /// What storage asks for after it has kept the shard busy.
 #[test]
-fn a_turn_to_io_is_a_turn() {
+fn turn_to_io_always_advances_the_iteration_count() {
     on_shard("turns", |platform, _| async move {
         let spawn = platform.spawn();
         for _ in 0..100 {
@@ -80,9 +80,9 @@ fn a_turn_to_io_is_a_turn() {
 }
 
 #[test]
-fn timers_and_rings_go_with_their_executor() {
+fn timerfds_and_rings_are_closed_with_their_executor() {
     const ROUNDS: usize = 8;
-    let name = "tests::timers::timers_and_rings_go_with_their_executor";
+    let name = "tests::timers::timerfds_and_rings_are_closed_with_their_executor";
     if !corelog_testkit::process::runs_alone(name) {
         return;
     }

@@ -15,12 +15,12 @@ use crate::placement::PartitionId;
 use crate::thread::ShardThread;
 use crate::transport::client_budget::ClientBudget;
 use crate::transport::records::Records;
-use crate::transport::reply::{Call, Ends};
-use crate::transport::request::{Ask, Reader, Request};
-use crate::transport::router::{ByMailbox, Handle, Route, Shards};
+use crate::transport::reply::{Call, CallAndReply};
+use crate::transport::request::{PartitionOp, Reader, Request};
+use crate::transport::router::{MailboxRoute, Route, ShardHandle, Shards};
 
 /// A call keeps a batch up to this length, which fits into glibc's per-thread cache.
-const KEPT_BYTES_MAX: usize = 1024;
+const CALLER_FREED_BATCH_BYTES_MAX: usize = 1024;
 
 /// The future of an append.
 pub type AppendCall = Call<Appended, AppendError>;
@@ -50,7 +50,7 @@ pub struct Client {
 }
 
 /// A batch that is not on its way: bytes as they came, or admitted already.
-pub(crate) enum Outgoing {
+pub(crate) enum UnsentBatch {
     Raw(Bytes),
     /// Keeps its header.
     Stamped(Bytes),
@@ -58,32 +58,32 @@ pub(crate) enum Outgoing {
     Admitted(AdmittedBatch),
 }
 
-impl Outgoing {
+impl UnsentBatch {
     pub(super) fn len(&self) -> usize {
         self.bytes().len()
     }
 
     fn bytes(&self) -> &Bytes {
         match self {
-            Outgoing::Raw(bytes) | Outgoing::Stamped(bytes) | Outgoing::Conditional(bytes, _) => {
-                bytes
-            }
-            Outgoing::Admitted(batch) => batch.bytes(),
+            UnsentBatch::Raw(bytes)
+            | UnsentBatch::Stamped(bytes)
+            | UnsentBatch::Conditional(bytes, _) => bytes,
+            UnsentBatch::Admitted(batch) => batch.bytes(),
         }
     }
 
     pub(super) fn admit(self, scratch: &Scratch) -> Result<AdmittedBatch, AppendError> {
         match self {
-            Outgoing::Raw(bytes) => {
+            UnsentBatch::Raw(bytes) => {
                 AdmittedBatch::admit_in(bytes, scratch).map_err(AppendError::Refused)
             }
-            Outgoing::Stamped(bytes) => {
-                Outgoing::Raw(bytes).admit(scratch).map(AdmittedBatch::already_stamped)
+            UnsentBatch::Stamped(bytes) => {
+                UnsentBatch::Raw(bytes).admit(scratch).map(AdmittedBatch::already_stamped)
             }
-            Outgoing::Conditional(bytes, position) => {
-                Outgoing::Raw(bytes).admit(scratch).map(|batch| batch.only_at(position))
+            UnsentBatch::Conditional(bytes, position) => {
+                UnsentBatch::Raw(bytes).admit(scratch).map(|batch| batch.only_at(position))
             }
-            Outgoing::Admitted(batch) => Ok(batch),
+            UnsentBatch::Admitted(batch) => Ok(batch),
         }
     }
 }
@@ -106,7 +106,7 @@ impl Client {
     /// [retired](Shards::retire) from now on, even after the id is reused.
     #[must_use]
     pub fn pinned(&self) -> Self {
-        Client { epoch: Some(self.epoch(&ByMailbox)), ..self.clone() }
+        Client { epoch: Some(self.epoch(&MailboxRoute)), ..self.clone() }
     }
 
     pub(crate) fn epoch(&self, route: &impl Route) -> u64 {
@@ -119,7 +119,7 @@ impl Client {
     /// Answered when `ack` is reached. Unsound bytes are `Refused` with the field and its position,
     /// without asking a shard.
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.append_by_mailbox(partition, Outgoing::Raw(bytes), ack)
+        self.append_by_mailbox(partition, UnsentBatch::Raw(bytes), ack)
     }
 
     /// As [`Client::append`], but encodes `messages` as the batch, which then needs no verification.
@@ -130,24 +130,29 @@ impl Client {
         ack: Ack,
     ) -> AppendCall {
         let append = |batch| self.append_by_mailbox(partition, batch, ack);
-        self.build(partition, messages).map_or_else(Call::refused, append)
+        self.build_batch(partition, messages).map_or_else(Call::refused, append)
     }
 
-    fn append_by_mailbox(&self, partition: PartitionId, batch: Outgoing, ack: Ack) -> AppendCall {
-        let kept = (batch.len() <= KEPT_BYTES_MAX).then(|| batch.bytes().clone());
-        let mut call = self.append_by(&ByMailbox, partition, batch, ack).0;
+    fn append_by_mailbox(
+        &self,
+        partition: PartitionId,
+        batch: UnsentBatch,
+        ack: Ack,
+    ) -> AppendCall {
+        let kept = (batch.len() <= CALLER_FREED_BATCH_BYTES_MAX).then(|| batch.bytes().clone());
+        let mut call = self.append_via(&MailboxRoute, partition, batch, ack).0;
         call.batch = kept;
         call
     }
 
     /// Encodes `messages` as an admitted batch for `partition`.
-    pub(super) fn build<'a>(
+    pub(super) fn build_batch<'a>(
         &self,
         partition: PartitionId,
         messages: impl IntoIterator<Item = Message<'a>>,
-    ) -> Result<Outgoing, AppendError> {
+    ) -> Result<UnsentBatch, AppendError> {
         let built = AdmittedBatch::build_in(messages, &self.shards.owner_of(partition).scratch);
-        built.map(Outgoing::Admitted).map_err(AppendError::Build)
+        built.map(UnsentBatch::Admitted).map_err(AppendError::Build)
     }
 
     /// As [`Client::append`], but stores the batch only at `position`.
@@ -158,7 +163,7 @@ impl Client {
         bytes: Bytes,
         ack: Ack,
     ) -> AppendCall {
-        self.append_by(&ByMailbox, partition, Outgoing::Conditional(bytes, position), ack).0
+        self.append_via(&MailboxRoute, partition, UnsentBatch::Conditional(bytes, position), ack).0
     }
 
     /// [`Client::append`], waiting on this thread. On a shard's own thread nothing is appended.
@@ -168,25 +173,25 @@ impl Client {
         bytes: Bytes,
         ack: Ack,
     ) -> Result<Appended, AppendError> {
-        may_block()?;
+        ensure_may_block()?;
         self.append(partition, bytes, ack).wait()
     }
 
     /// Ends when everything appended to `partition` before the call has reached `ack`.
     pub fn flush(&self, partition: PartitionId, ack: Ack) -> FlushCall {
-        self.flush_by(&ByMailbox, partition, ack)
+        self.flush_via(&MailboxRoute, partition, ack)
     }
 
     /// [`Client::flush`], waiting on this thread.
     pub fn flush_blocking(&self, partition: PartitionId, ack: Ack) -> Result<(), AppendError> {
-        may_block()?;
+        ensure_may_block()?;
         self.flush(partition, ack).wait()
     }
 
     /// Whole batches from where `query` says. The records lend memory of the shard: see
     /// [`Records`]. A dropped poll sends home what it would have got.
     pub fn poll(&self, partition: PartitionId, query: PollQuery) -> PollCall {
-        self.poll_by(&ByMailbox, partition, query)
+        self.poll_via(&MailboxRoute, partition, query)
     }
 
     /// [`Client::poll`], waiting on this thread.
@@ -195,18 +200,18 @@ impl Client {
         partition: PartitionId,
         query: PollQuery,
     ) -> Result<Records, PollError> {
-        may_block()?;
+        ensure_may_block()?;
         self.poll(partition, query).wait()
     }
 
     /// Where the log of `partition` stands.
     pub fn watermarks(&self, partition: PartitionId) -> WatermarksCall {
-        self.watermarks_by(&ByMailbox, partition)
+        self.watermarks_via(&MailboxRoute, partition)
     }
 
     /// [`Client::watermarks`], waiting on this thread.
     pub fn watermarks_blocking(&self, partition: PartitionId) -> Result<Watermarks, PollError> {
-        may_block()?;
+        ensure_may_block()?;
         self.watermarks(partition).wait()
     }
 
@@ -218,7 +223,7 @@ impl Client {
         offset: u64,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        self.store_by(&ByMailbox, partition, who, Some(offset), ack)
+        self.store_offset_via(&MailboxRoute, partition, who, Some(offset), ack)
     }
 
     /// Deletes what `who` has stored.
@@ -228,7 +233,7 @@ impl Client {
         who: ConsumerKey,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        self.store_by(&ByMailbox, partition, who, None, ack)
+        self.store_offset_via(&MailboxRoute, partition, who, None, ack)
     }
 
     /// What `who` has stored.
@@ -237,7 +242,7 @@ impl Client {
         partition: PartitionId,
         who: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
-        self.offset_by(&ByMailbox, partition, who)
+        self.offset_via(&MailboxRoute, partition, who)
     }
 
     /// Deletes the `count` oldest sealed segments, as far as consumers have read them.
@@ -247,8 +252,12 @@ impl Client {
         count: u32,
     ) -> Call<Trimmed, ControlError> {
         let (handle, client) = (self.shards.owner_of(partition), Some(&self.budget));
-        handle.call(&handle.trims, client, &ByMailbox, |reply| {
-            Request::Ask(partition, self.epoch(&ByMailbox), Ask::DeleteSegments { count, reply })
+        handle.call(&handle.trims, client, &MailboxRoute, |reply| {
+            Request::PartitionOp(
+                partition,
+                self.epoch(&MailboxRoute),
+                PartitionOp::DeleteSegments { count, reply },
+            )
         })
     }
 
@@ -268,21 +277,21 @@ impl Client {
     }
 
     /// Queues a batch. If it is valid but cannot be queued, it is returned.
-    pub(crate) fn append_by(
+    pub(crate) fn append_via(
         &self,
         route: &impl Route,
         partition: PartitionId,
-        batch: Outgoing,
+        batch: UnsentBatch,
         ack: Ack,
-    ) -> (AppendCall, Option<Outgoing>) {
+    ) -> (AppendCall, Option<UnsentBatch>) {
         let (handle, epoch) = (self.shards.owner_of(partition), self.epoch(route));
         // Room before admission: an overloaded engine must not verify what it will refuse.
         let waiting = handle.appends.budget().waiters.reserved().requests;
-        let room = match route.is_full(handle, waiting) && !handle.appends.is_closed() {
+        let capacity = match route.is_full(handle, waiting) && !handle.appends.is_closed() {
             true => Err(Unavailable::Busy),
-            false => handle.appends.permit(Some((&self.budget, handle.index)), batch.len()),
+            false => handle.appends.try_permit(Some((&self.budget, handle.index)), batch.len()),
         };
-        let permit = match room {
+        let permit = match capacity {
             Ok(permit) => permit,
             Err(why) => return (Call::refused(why.into()), Some(batch)),
         };
@@ -290,84 +299,95 @@ impl Client {
             Ok(batch) => batch,
             Err(error) => return (Call::refused(error), None),
         };
-        match handle.appends.begin(permit) {
-            Ok(ends) => deliver(route, handle, (partition, epoch), batch, ack, ends),
-            Err(why) => (Call::refused(why.into()), Some(Outgoing::Admitted(batch))),
+        match handle.appends.start_call(permit) {
+            Ok(call_and_reply) => {
+                deliver_append(route, handle, (partition, epoch), batch, ack, call_and_reply)
+            }
+            Err(why) => (Call::refused(why.into()), Some(UnsentBatch::Admitted(batch))),
         }
     }
 
-    pub(crate) fn flush_by(&self, route: &impl Route, id: PartitionId, ack: Ack) -> FlushCall {
+    pub(crate) fn flush_via(&self, route: &impl Route, id: PartitionId, ack: Ack) -> FlushCall {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
         handle.call(&handle.flushes, client, route, |reply| {
-            Request::Ask(id, self.epoch(route), Ask::Flush { ack, reply })
+            Request::PartitionOp(id, self.epoch(route), PartitionOp::Flush { ack, reply })
         })
     }
 
-    pub(crate) fn poll_by(
+    pub(crate) fn poll_via(
         &self,
         route: &impl Route,
         id: PartitionId,
         query: PollQuery,
     ) -> PollCall {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
-        let (asked, reader) = (handle.asked(), Reader::Consumer(route.batch_max()));
+        let (sampled_start, reader) = (handle.sampled_start(), Reader::Consumer(route.batch_max()));
         handle.call(&handle.polls, client, route, |reply| {
-            Request::Ask(id, self.epoch(route), Ask::Poll { query, reader, asked, reply })
+            Request::PartitionOp(
+                id,
+                self.epoch(route),
+                PartitionOp::Poll { query, reader, sampled_start, reply },
+            )
         })
     }
 
-    pub(crate) fn store_by(
+    pub(crate) fn store_offset_via(
         &self,
         route: &impl Route,
         id: PartitionId,
-        who: ConsumerKey,
+        consumer: ConsumerKey,
         offset: Option<u64>,
         ack: Ack,
     ) -> Call<(), OffsetError> {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
-        handle.call(&handle.stores, client, route, |reply| {
-            Request::Ask(id, self.epoch(route), Ask::StoreOffset { who, offset, ack, reply })
+        handle.call(&handle.offset_stores, client, route, |reply| {
+            Request::PartitionOp(
+                id,
+                self.epoch(route),
+                PartitionOp::StoreOffset { consumer, offset, ack, reply },
+            )
         })
     }
 
-    pub(crate) fn offset_by(
+    pub(crate) fn offset_via(
         &self,
         route: &impl Route,
         id: PartitionId,
-        who: ConsumerKey,
+        consumer: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
-        handle.call(&handle.offsets, client, route, |reply| {
-            Request::Ask(id, self.epoch(route), Ask::Offset { who, reply })
+        handle.call(&handle.offset_reads, client, route, |reply| {
+            Request::PartitionOp(id, self.epoch(route), PartitionOp::GetOffset { consumer, reply })
         })
     }
 
-    pub(crate) fn watermarks_by(&self, route: &impl Route, id: PartitionId) -> WatermarksCall {
+    pub(crate) fn watermarks_via(&self, route: &impl Route, id: PartitionId) -> WatermarksCall {
         let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
         handle.call(&handle.watermarks, client, route, |reply| {
-            Request::Ask(id, self.epoch(route), Ask::Watermarks { reply })
+            Request::PartitionOp(id, self.epoch(route), PartitionOp::Watermarks { reply })
         })
     }
 }
 
 /// Passes an append to its shard, or returns the batch.
-pub(super) fn deliver(
+pub(super) fn deliver_append(
     route: &impl Route,
-    handle: &Handle,
+    handle: &ShardHandle,
     (partition, epoch): (PartitionId, u64),
     batch: AdmittedBatch,
     ack: Ack,
-    (call, reply): Ends<Appended, AppendError>,
-) -> (AppendCall, Option<Outgoing>) {
-    let ask = Ask::Append { batch, ack, asked: handle.asked(), reply };
-    let Some((request, why)) = route.deliver(handle, Request::Ask(partition, epoch, ask)) else {
+    (call, reply): CallAndReply<Appended, AppendError>,
+) -> (AppendCall, Option<UnsentBatch>) {
+    let op = PartitionOp::Append { batch, ack, sampled_start: handle.sampled_start(), reply };
+    let Some((request, why)) = route.deliver(handle, Request::PartitionOp(partition, epoch, op))
+    else {
         return (call, None);
     };
     drop(call);
-    (Call::refused(why.clone().into()), request.refuse(why).map(Outgoing::Admitted))
+    (Call::refused(why.clone().into()), request.refuse(why).map(UnsentBatch::Admitted))
 }
 
-pub(super) fn may_block() -> Result<(), Unavailable> {
+pub(super) fn ensure_may_block() -> Result<(), Unavailable> {
     match ShardThread::is_current() {
         true => Err(Unavailable::OnShard),
         false => Ok(()),

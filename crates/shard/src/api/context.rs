@@ -8,7 +8,7 @@ use corelog_format::Message;
 use corelog_io::{Platform, Spawn};
 use corelog_storage::{Ack, ConsumerKey, PollQuery, Position};
 
-use crate::api::client::{AppendCall, Client, FlushCall, Outgoing, PollCall, WatermarksCall};
+use crate::api::client::{AppendCall, Client, FlushCall, PollCall, UnsentBatch, WatermarksCall};
 use crate::api::send::SendOrder;
 use crate::error::{AppendError, OffsetError, Unavailable};
 use crate::limits::ClientLimits;
@@ -16,8 +16,8 @@ use crate::placement::PartitionId;
 use crate::transport::records::Lend;
 use crate::transport::reply::Call;
 use crate::transport::request::Request;
-use crate::transport::router::{Handle, Route};
-use crate::worker::shard::{BytesOf, Shard, State};
+use crate::transport::router::{Route, ShardHandle};
+use crate::worker::shard::{BytesOf, Shard, ShardState};
 
 /// A shard from inside: as [`Client`], but partitions of this shard are called directly, without
 /// mailbox and wake; those of others cross. Cheap to clone; local to the shard's thread.
@@ -25,7 +25,7 @@ use crate::worker::shard::{BytesOf, Shard, State};
 /// Direct calls do not queue behind what waits in the mailbox. A partition's appends that all come
 /// through contexts of its shard keep the order of the calls.
 pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
-    state: Rc<State<P, L>>,
+    state: Rc<ShardState<P, L>>,
     client: Rc<Client>,
     order: Rc<SendOrder>,
     epoch: Option<u64>,
@@ -33,15 +33,15 @@ pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
-    fn deliver(&self, to: &Handle, request: Request) -> Option<(Request, Unavailable)> {
+    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
         self.state.deliver(to, request)
     }
 
-    fn is_full(&self, to: &Handle, reserved: usize) -> bool {
+    fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool {
         self.state.is_full(to, reserved)
     }
 
-    fn is_direct(&self, to: &Handle) -> bool {
+    fn is_direct(&self, to: &ShardHandle) -> bool {
         self.state.is_direct(to)
     }
 
@@ -73,8 +73,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
-    fn new(state: Rc<State<P, L>>, limits: &ClientLimits) -> Self {
-        let client = state.seat.shards.client(limits);
+    fn new(state: Rc<ShardState<P, L>>, limits: &ClientLimits) -> Self {
+        let client = state.endpoint.shards.client(limits);
         ShardContext {
             state,
             client: Rc::new(client),
@@ -108,7 +108,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
 
     /// As [`Client::append`].
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.client.append_by(self, partition, Outgoing::Raw(bytes), ack).0
+        self.client.append_via(self, partition, UnsentBatch::Raw(bytes), ack).0
     }
 
     /// As [`Client::append_messages`].
@@ -118,8 +118,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         messages: impl IntoIterator<Item = Message<'a>>,
         ack: Ack,
     ) -> AppendCall {
-        let append = |batch| self.client.append_by(self, partition, batch, ack).0;
-        self.client.build(partition, messages).map_or_else(Call::refused, append)
+        let append = |batch| self.client.append_via(self, partition, batch, ack).0;
+        self.client.build_batch(partition, messages).map_or_else(Call::refused, append)
     }
 
     /// As [`Client::append_if`].
@@ -130,7 +130,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         bytes: Bytes,
         ack: Ack,
     ) -> AppendCall {
-        self.client.append_by(self, partition, Outgoing::Conditional(bytes, position), ack).0
+        self.client.append_via(self, partition, UnsentBatch::Conditional(bytes, position), ack).0
     }
 
     /// As [`Producer::send`](crate::Producer::send).
@@ -145,12 +145,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
 
     /// As [`Client::flush`].
     pub fn flush(&self, partition: PartitionId, ack: Ack) -> FlushCall {
-        self.client.flush_by(self, partition, ack)
+        self.client.flush_via(self, partition, ack)
     }
 
     /// As [`Client::poll`].
     pub fn poll(&self, partition: PartitionId, query: PollQuery) -> PollCall {
-        self.client.poll_by(self, partition, query)
+        self.client.poll_via(self, partition, query)
     }
 
     /// As [`Client::store_offset`].
@@ -161,7 +161,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         offset: u64,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        self.client.store_by(self, partition, who, Some(offset), ack)
+        self.client.store_offset_via(self, partition, who, Some(offset), ack)
     }
 
     /// As [`Client::delete_offset`].
@@ -171,7 +171,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         who: ConsumerKey,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        self.client.store_by(self, partition, who, None, ack)
+        self.client.store_offset_via(self, partition, who, None, ack)
     }
 
     /// As [`Client::offset`].
@@ -180,12 +180,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         partition: PartitionId,
         who: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
-        self.client.offset_by(self, partition, who)
+        self.client.offset_via(self, partition, who)
     }
 
     /// As [`Client::watermarks`].
     pub fn watermarks(&self, partition: PartitionId) -> WatermarksCall {
-        self.client.watermarks_by(self, partition)
+        self.client.watermarks_via(self, partition)
     }
 
     /// The client that shares this context's limits, for code that leaves the shard. Its calls

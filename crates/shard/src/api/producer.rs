@@ -6,12 +6,12 @@ use bytes::Bytes;
 use corelog_format::Message;
 use corelog_storage::Ack;
 
-use crate::api::client::{AppendCall, Client, Outgoing, may_block};
+use crate::api::client::{AppendCall, Client, UnsentBatch, ensure_may_block};
 use crate::error::AppendError;
 use crate::placement::PartitionId;
 use crate::thread::block_on;
 use crate::transport::reply::Call;
-use crate::transport::router::ByMailbox;
+use crate::transport::router::MailboxRoute;
 
 /// Appends to one partition in order, and waits when the engine is at a limit.
 ///
@@ -24,12 +24,12 @@ use crate::transport::router::ByMailbox;
 pub struct Producer {
     client: Client,
     partition: PartitionId,
-    kept: Option<(Outgoing, Ack)>,
+    refused_batch: Option<(UnsentBatch, Ack)>,
 }
 
 impl Producer {
     pub(crate) fn new(client: Client, partition: PartitionId) -> Self {
-        Producer { client, partition, kept: None }
+        Producer { client, partition, refused_batch: None }
     }
 
     /// The partition.
@@ -57,7 +57,7 @@ impl Producer {
         batch: impl Into<Bytes>,
         ack: Ack,
     ) -> Result<AppendCall, AppendError> {
-        self.queue(Outgoing::Raw(batch.into()), ack).await
+        self.enqueue(UnsentBatch::Raw(batch.into()), ack).await
     }
 
     /// The blocking form of [`Producer::send`]: `producer.send_blocking(batch, ack)?.wait()?`.
@@ -69,7 +69,7 @@ impl Producer {
         batch: impl Into<Bytes>,
         ack: Ack,
     ) -> Result<AppendCall, AppendError> {
-        may_block()?;
+        ensure_may_block()?;
         block_on(pin!(self.send(batch, ack)))
     }
 
@@ -83,8 +83,8 @@ impl Producer {
         ack: Ack,
     ) -> impl Future<Output = Result<AppendCall, AppendError>> + Send {
         // Outside the future, which is then `Send` whatever the iterator is.
-        let batch = self.client.build(self.partition, messages);
-        async move { self.queue(batch?, ack).await }
+        let batch = self.client.build_batch(self.partition, messages);
+        async move { self.enqueue(batch?, ack).await }
     }
 
     /// The blocking form of [`Producer::send_messages`].
@@ -96,24 +96,24 @@ impl Producer {
         messages: impl IntoIterator<Item = Message<'a>>,
         ack: Ack,
     ) -> Result<AppendCall, AppendError> {
-        may_block()?;
+        ensure_may_block()?;
         block_on(pin!(self.send_messages(messages, ack)))
     }
 
-    async fn queue(&mut self, batch: Outgoing, ack: Ack) -> Result<AppendCall, AppendError> {
-        if self.kept.is_some() {
+    async fn enqueue(&mut self, batch: UnsentBatch, ack: Ack) -> Result<AppendCall, AppendError> {
+        if self.refused_batch.is_some() {
             return Err(AppendError::OutOfTurn);
         }
-        self.client.send_by(&ByMailbox, self.partition, batch, ack).await
+        self.client.send_via(&MailboxRoute, self.partition, batch, ack).await
     }
 
     /// Appends without waiting. After `Busy` it keeps the batch, and refuses others with `OutOfTurn`
     /// until [`Producer::retry`] has queued it or [`Producer::skip`] has discarded it.
     #[doc(hidden)]
     pub fn append(&mut self, bytes: Bytes, ack: Ack) -> AppendCall {
-        match self.kept {
+        match self.refused_batch {
             Some(_) => Call::refused(AppendError::OutOfTurn),
-            None => self.submit(Outgoing::Raw(bytes), ack),
+            None => self.submit(UnsentBatch::Raw(bytes), ack),
         }
     }
 
@@ -121,26 +121,26 @@ impl Producer {
     /// they are not made again.
     #[doc(hidden)]
     pub fn retry(&mut self) -> Option<AppendCall> {
-        let (batch, ack) = self.kept.take()?;
+        let (batch, ack) = self.refused_batch.take()?;
         Some(self.submit(batch, ack))
     }
 
     /// True while a refused batch is kept.
     #[doc(hidden)]
     pub fn is_behind(&self) -> bool {
-        self.kept.is_some()
+        self.refused_batch.is_some()
     }
 
     /// Gives the kept batch up. True where there was one.
     #[doc(hidden)]
     pub fn skip(&mut self) -> bool {
-        self.kept.take().is_some()
+        self.refused_batch.take().is_some()
     }
 
-    fn submit(&mut self, batch: Outgoing, ack: Ack) -> AppendCall {
-        let (call, back) = self.client.append_by(&ByMailbox, self.partition, batch, ack);
+    fn submit(&mut self, batch: UnsentBatch, ack: Ack) -> AppendCall {
+        let (call, back) = self.client.append_via(&MailboxRoute, self.partition, batch, ack);
         if matches!(call.refusal(), Some(AppendError::Busy)) {
-            self.kept = back.map(|batch| (batch, ack));
+            self.refused_batch = back.map(|batch| (batch, ack));
         }
         call
     }

@@ -8,16 +8,16 @@ use bytes::Bytes;
 use corelog_storage::{Ack, Appended};
 use rustc_hash::FxHashMap;
 
-use crate::api::client::{AppendCall, Client, Outgoing, deliver};
+use crate::api::client::{AppendCall, Client, UnsentBatch, deliver_append};
 use crate::error::{AppendError, Unavailable};
 use crate::placement::PartitionId;
 use crate::transport::budget::Permit;
 use crate::transport::client_budget::ClientBudget;
-use crate::transport::reply::Ends;
-use crate::transport::router::{ByMailbox, Handle, Route};
+use crate::transport::reply::CallAndReply;
+use crate::transport::router::{MailboxRoute, Route, ShardHandle};
 use crate::transport::wait_queue::{Ticket, WaitQueue};
 
-type Sent = Result<AppendCall, AppendError>;
+type SendResult = Result<AppendCall, AppendError>;
 
 /// The order of a context's waiting sends to each partition. A position here reserves no capacity.
 #[derive(Default)]
@@ -41,13 +41,13 @@ impl SendOrder {
 
 impl Client {
     /// Queues the batch as soon as it fits. Cancel-safe: nothing is queued before this completes.
-    pub(crate) async fn send_by(
+    pub(crate) async fn send_via(
         &self,
         route: &impl Route,
         partition: PartitionId,
-        batch: Outgoing,
+        batch: UnsentBatch,
         ack: Ack,
-    ) -> Sent {
+    ) -> SendResult {
         match self.try_send(route, partition, batch, ack) {
             Break(sent) => sent,
             Continue(batch) => self.wait_and_send(route, partition, batch, ack).await,
@@ -62,8 +62,8 @@ impl Client {
         partition: PartitionId,
         bytes: Bytes,
         ack: Ack,
-    ) -> Sent {
-        let mut batch = Outgoing::Raw(bytes);
+    ) -> SendResult {
+        let mut batch = UnsentBatch::Raw(bytes);
         if order.queue(partition).is_none() {
             match self.try_send(route, partition, batch, ack) {
                 Break(sent) => return sent,
@@ -89,11 +89,11 @@ impl Client {
         &self,
         route: &impl Route,
         partition: PartitionId,
-        batch: Outgoing,
+        batch: UnsentBatch,
         ack: Ack,
-    ) -> ControlFlow<Sent, Outgoing> {
-        match self.budget.turns(self.shards().owner(partition)).is_empty() {
-            true => outcome(self.append_by(route, partition, batch, ack)),
+    ) -> ControlFlow<SendResult, UnsentBatch> {
+        match self.budget.send_queue(self.shards().owner(partition)).is_empty() {
+            true => retry_if_busy(self.append_via(route, partition, batch, ack)),
             false => Continue(batch),
         }
     }
@@ -102,17 +102,24 @@ impl Client {
         &self,
         route: &impl Route,
         partition: PartitionId,
-        mut batch: Outgoing,
+        mut batch: UnsentBatch,
         ack: Ack,
-    ) -> Sent {
+    ) -> SendResult {
         let (handle, len) = (self.shards().owner_of(partition), batch.len());
         let is_direct = route.is_direct(handle);
         let wait = || reserve(Arc::clone(&self.budget), Arc::clone(handle), len, is_direct);
         loop {
-            let (_tickets, ends) =
+            let (_tickets, call_and_reply) =
                 handle.watchdog.acquire(wait).await.ok_or(Unavailable::Closed)??;
             let (admitted, epoch) = (batch.admit(&handle.scratch)?, self.epoch(route));
-            match outcome(deliver(route, handle, (partition, epoch), admitted, ack, ends)) {
+            match retry_if_busy(deliver_append(
+                route,
+                handle,
+                (partition, epoch),
+                admitted,
+                ack,
+                call_and_reply,
+            )) {
                 Break(sent) => return sent,
                 // Another thread has just filled the mailbox.
                 Continue(unsent) => batch = unsent,
@@ -125,22 +132,25 @@ impl Client {
 /// order, and keeps them while it waits for the next. The tickets keep its turn and its room in the mailbox.
 async fn reserve(
     client: Arc<ClientBudget>,
-    handle: Arc<Handle>,
+    handle: Arc<ShardHandle>,
     len: usize,
     is_direct: bool,
-) -> Result<([Ticket; 2], Ends<Appended, AppendError>), Unavailable> {
-    let (appends, turn) = (&handle.appends, client.turns(handle.index).join(0));
+) -> Result<([Ticket; 2], CallAndReply<Appended, AppendError>), Unavailable> {
+    let (appends, turn) = (&handle.appends, client.send_queue(handle.index).join(0));
     turn.until(|| Some(())).await;
     let mut charge = Some(client.acquire(handle.index, len).await);
     let ticket = appends.budget().waiters.join(len);
-    let permit = ticket.until(|| Permit::in_turn(appends.budget(), &mut charge, len)).await;
-    let has_room = || is_direct || !ByMailbox.is_full(&handle, 0);
-    let slot = ticket.until(|| if has_room() { appends.take_slot() } else { None }).await;
-    Ok(([ticket, turn], appends.begin_in(slot, permit)?))
+    let permit =
+        ticket.until(|| Permit::take_ignoring_waiters(appends.budget(), &mut charge, len)).await;
+    let has_capacity = || is_direct || !MailboxRoute.is_full(&handle, 0);
+    let slot = ticket.until(|| if has_capacity() { appends.take_slot() } else { None }).await;
+    Ok(([ticket, turn], appends.start_call_in_slot(slot, permit)?))
 }
 
 /// Continues with the batch if the append was `Busy`.
-fn outcome((call, unsent): (AppendCall, Option<Outgoing>)) -> ControlFlow<Sent, Outgoing> {
+fn retry_if_busy(
+    (call, unsent): (AppendCall, Option<UnsentBatch>),
+) -> ControlFlow<SendResult, UnsentBatch> {
     match (call.refusal().cloned(), unsent) {
         (Some(AppendError::Busy), Some(batch)) => Continue(batch),
         (refusal, _) => Break(refusal.map_or(Ok(call), Err)),

@@ -36,16 +36,17 @@ impl Budget {
     /// A request longer than the limit is taken when no bytes are in flight: it would be refused
     /// for ever otherwise.
     pub(crate) fn take(&self, bytes: usize) -> bool {
-        let taken = add(&self.requests, |n| (n < self.requests_max).then(|| n + 1)) && {
-            let fits = add(&self.bytes, |n| {
-                let sum = n.checked_add(bytes)?;
-                (sum <= self.bytes_max || n == 0).then_some(sum)
-            });
-            if !fits {
-                self.requests.fetch_sub(1, Ordering::Relaxed);
-            }
-            fits
-        };
+        let taken = try_update_counter(&self.requests, |n| (n < self.requests_max).then(|| n + 1))
+            && {
+                let fits = try_update_counter(&self.bytes, |n| {
+                    let sum = n.checked_add(bytes)?;
+                    (sum <= self.bytes_max || n == 0).then_some(sum)
+                });
+                if !fits {
+                    self.requests.fetch_sub(1, Ordering::Relaxed);
+                }
+                fits
+            };
         if !taken {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
@@ -61,7 +62,7 @@ impl Budget {
     }
 
     /// Gives back what [`Budget::take`] took.
-    pub(crate) fn give(&self, bytes: usize) {
+    pub(crate) fn release(&self, bytes: usize) {
         self.requests.fetch_sub(1, Ordering::SeqCst);
         self.bytes.fetch_sub(bytes, Ordering::SeqCst);
     }
@@ -78,12 +79,12 @@ impl Budget {
 }
 
 /// The counters order nothing but themselves, so relaxed is enough.
-fn add(counter: &AtomicUsize, next: impl FnMut(usize) -> Option<usize>) -> bool {
+fn try_update_counter(counter: &AtomicUsize, next: impl FnMut(usize) -> Option<usize>) -> bool {
     counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
 }
 
 /// A client's budget, and the number of the shard that it calls.
-pub(crate) type Caller<'a> = (&'a ClientBudget, usize);
+pub(crate) type ClientAndShard<'a> = (&'a ClientBudget, usize);
 
 /// One request's share of two budgets, given back when dropped.
 #[derive(Debug)]
@@ -98,7 +99,7 @@ impl Permit {
     /// Charges a request of `bytes` bytes to the shard and, if there is one, to the client.
     pub(crate) fn take(
         shard: &Arc<Budget>,
-        client: Option<Caller<'_>>,
+        client: Option<ClientAndShard<'_>>,
         bytes: usize,
     ) -> Option<Self> {
         if shard.is_full_for(bytes) {
@@ -109,7 +110,7 @@ impl Permit {
             Some((budget, index)) => Some(budget.take(index, bytes)?),
             None => None,
         };
-        Permit::in_turn(shard, &mut client, bytes).or_else(|| {
+        Permit::take_ignoring_waiters(shard, &mut client, bytes).or_else(|| {
             // The failed attempt was briefly counted, and may have made a waiter fail too.
             shard.waiters.wake_first();
             None
@@ -117,7 +118,7 @@ impl Permit {
     }
 
     /// Charges the shard without regard to its waiters. On success, the permit takes over `client`.
-    pub(crate) fn in_turn(
+    pub(crate) fn take_ignoring_waiters(
         shard: &Arc<Budget>,
         client: &mut Option<Charge>,
         bytes: usize,
@@ -130,15 +131,15 @@ impl Permit {
     }
 
     /// Returns the capacity. Waiters are woken only by the drop, so this may be called under a lock.
-    pub(crate) fn give_back(&mut self) {
-        self.bytes.take().into_iter().for_each(|bytes| self.shard.give(bytes));
-        self.client.iter_mut().for_each(Charge::give_back);
+    pub(crate) fn release(&mut self) {
+        self.bytes.take().into_iter().for_each(|bytes| self.shard.release(bytes));
+        self.client.iter_mut().for_each(Charge::release);
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.give_back();
+        self.release();
         self.shard.waiters.wake_first();
     }
 }
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_limits_hold_and_what_is_refused_takes_nothing() {
+    fn both_limits_are_enforced_and_a_refused_request_holds_no_capacity() {
         let budget = Budget::new(2, 100);
         assert!(budget.take(60));
         assert!(!budget.take(41), "bytes are over");
@@ -157,24 +158,24 @@ mod tests {
         assert!(budget.take(40));
         assert!(!budget.take(0), "requests are over");
         assert_eq!((budget.in_flight(), budget.refused()), ((2, 100), 2));
-        budget.give(60);
-        budget.give(40);
+        budget.release(60);
+        budget.release(40);
         assert_eq!(budget.in_flight(), (0, 0));
     }
 
     #[test]
-    fn a_request_over_the_limit_passes_alone() {
+    fn an_oversized_request_is_accepted_only_when_no_bytes_are_in_flight() {
         let budget = Budget::new(10, 100);
         assert!(budget.take(1000));
         assert!(!budget.take(1));
-        budget.give(1000);
+        budget.release(1000);
         assert!(budget.take(1));
         assert!(!budget.take(1000), "it waits until nothing is in flight");
         assert!(!budget.take(usize::MAX));
     }
 
     #[test]
-    fn a_permit_is_whole_or_not_at_all() {
+    fn a_permit_charges_both_budgets_or_neither() {
         let (shard, client) = (Arc::new(Budget::new(1, 100)), ClientBudget::new(9, 900, 1));
         let permit = Permit::take(&shard, Some((&client, 0)), 70).unwrap();
         assert_eq!((shard.in_flight(), client.in_flight()), ((1, 70), (1, 70)));
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_never_pass_the_limit() {
+    fn concurrent_threads_never_exceed_the_limit() {
         let budget = Arc::new(Budget::new(3, 30));
         std::thread::scope(|scope| {
             for _ in 0..4 {
@@ -196,7 +197,7 @@ mod tests {
                         if budget.take(10) {
                             let (requests, bytes) = budget.in_flight();
                             assert!(requests <= 3 && bytes <= 30, "{requests} {bytes}");
-                            budget.give(10);
+                            budget.release(10);
                         }
                     }
                 });

@@ -22,7 +22,7 @@ pub(crate) struct ClientBudget {
     requests_max: usize,
     bytes_max: usize,
     /// Held while capacity moves between shares.
-    transfer: Mutex<()>,
+    transfer_lock: Mutex<()>,
     /// Makes new requests wait for a transfer. Otherwise, one caller that alternates between
     /// shards could be counted in each of them.
     is_transferring: AtomicBool,
@@ -37,7 +37,7 @@ struct Share {
     /// Bytes by which a request in flight exceeds the whole limit.
     excess: AtomicUsize,
     /// The appends to this shard that wait for capacity. Only the first one tries to get it.
-    turns: Arc<WaitQueue>,
+    send_queue: Arc<WaitQueue>,
     /// The sends to any shard that wait for the client's capacity.
     waiters: Arc<WaitQueue>,
 }
@@ -48,7 +48,7 @@ pub(crate) struct Charge {
     share: Arc<Share>,
     bytes: usize,
     is_oversized: bool,
-    is_returned: bool,
+    is_released: bool,
 }
 
 impl ClientBudget {
@@ -63,7 +63,7 @@ impl ClientBudget {
                 requests: part(requests_max),
                 bytes: part(bytes_max),
                 excess: 0.into(),
-                turns: Arc::default(),
+                send_queue: Arc::default(),
                 waiters: Arc::clone(&waiters),
             })
         };
@@ -71,7 +71,7 @@ impl ClientBudget {
             shares: (0..count).map(share).collect(),
             requests_max,
             bytes_max,
-            transfer: Mutex::new(()),
+            transfer_lock: Mutex::new(()),
             is_transferring: AtomicBool::new(false),
         }
     }
@@ -81,15 +81,18 @@ impl ClientBudget {
     pub(crate) fn take(&self, shard: usize, len: usize) -> Option<Charge> {
         // Only appends yield to waiting sends. A busy producer would lock out its client's polls otherwise.
         let reserved = if len > 0 { self.waiters().reserved() } else { Reserved::default() };
-        self.take_leaving(shard, len, reserved)
+        self.take_unreserved(shard, len, reserved)
     }
 
     /// As [`ClientBudget::take`], but waits for its turn and for the capacity.
     pub(crate) async fn acquire(&self, shard: usize, len: usize) -> Charge {
-        self.waiters().join(len).until(|| self.take_leaving(shard, len, Reserved::default())).await
+        self.waiters()
+            .join(len)
+            .until(|| self.take_unreserved(shard, len, Reserved::default()))
+            .await
     }
 
-    fn take_leaving(&self, shard: usize, len: usize, reserved: Reserved) -> Option<Charge> {
+    fn take_unreserved(&self, shard: usize, len: usize, reserved: Reserved) -> Option<Charge> {
         let index = shard & (self.shares.len() - 1);
         let (share, bytes) = (&self.shares[index], len.min(self.bytes_max));
         if !self.withdraw(index, 1, reserved.requests, |share| &share.requests) {
@@ -103,12 +106,12 @@ impl ClientBudget {
         if is_oversized {
             share.excess.store(len - bytes, SeqCst);
         }
-        Some(Charge { share: Arc::clone(share), bytes, is_oversized, is_returned: false })
+        Some(Charge { share: Arc::clone(share), bytes, is_oversized, is_released: false })
     }
 
     /// The order of the appends that wait to be sent to `shard`.
-    pub(crate) fn turns(&self, shard: usize) -> &Arc<WaitQueue> {
-        &self.shares[shard & (self.shares.len() - 1)].turns
+    pub(crate) fn send_queue(&self, shard: usize) -> &Arc<WaitQueue> {
+        &self.shares[shard & (self.shares.len() - 1)].send_queue
     }
 
     fn waiters(&self) -> &Arc<WaitQueue> {
@@ -117,7 +120,7 @@ impl ClientBudget {
 
     /// Requests and bytes in flight.
     pub(crate) fn in_flight(&self) -> (usize, usize) {
-        let _transfer = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _transfer = self.transfer_lock.lock().unwrap_or_else(PoisonError::into_inner);
         self.shares.iter().fold((self.requests_max, self.bytes_max), |(requests, bytes), share| {
             let bytes = bytes - share.bytes.load(SeqCst) + share.excess.load(SeqCst);
             (requests - share.requests.load(SeqCst), bytes)
@@ -140,7 +143,7 @@ impl ClientBudget {
         {
             return true;
         }
-        let _transfer = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _transfer = self.transfer_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut gathered, needed) = (own.swap(0, SeqCst), amount + reserved);
         if gathered < needed {
             self.is_transferring.store(true, SeqCst);
@@ -162,15 +165,15 @@ impl ClientBudget {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.give_back();
+        self.release();
         self.share.waiters.wake_first();
     }
 }
 
 impl Charge {
     /// Returns the capacity, once, without waking anyone.
-    pub(crate) fn give_back(&mut self) {
-        if std::mem::replace(&mut self.is_returned, true) {
+    pub(crate) fn release(&mut self) {
+        if std::mem::replace(&mut self.is_released, true) {
             return;
         }
         if self.is_oversized {

@@ -4,7 +4,7 @@
 use super::sync::{AtomicU32, AtomicU64, Ordering};
 
 /// No slot. Slot numbers are below it.
-const NONE: u32 = u32::MAX;
+const NO_SLOT: u32 = u32::MAX;
 
 /// The head of the stack. Each slot keeps its own link to the slot below it.
 ///
@@ -19,7 +19,7 @@ pub(crate) struct FreeStack {
 impl FreeStack {
     /// An empty stack.
     pub(crate) fn new() -> Self {
-        FreeStack { head: AtomicU64::new(pack(0, NONE)) }
+        FreeStack { head: AtomicU64::new(pack(0, NO_SLOT)) }
     }
 
     /// Takes a slot off, if one is there. `link(n)` is the link of slot `n`.
@@ -27,7 +27,7 @@ impl FreeStack {
         let mut head = self.head.load(Ordering::Acquire);
         loop {
             let (tag, slot) = unpack(head);
-            if slot == NONE {
+            if slot == NO_SLOT {
                 return None;
             }
             // May be stale where another thread took the slot: then the exchange fails.

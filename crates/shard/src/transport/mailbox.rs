@@ -9,18 +9,21 @@ use std::task::Poll;
 
 use crossbeam_channel as channel;
 
-use crate::transport::wake::Sleep;
+use crate::transport::wake::SleepState;
 
 /// A mailbox for at most `depth` messages (at least 1), allocated here and now.
 pub(crate) fn mailbox<T>(depth: usize) -> (Sender<T>, Receiver<T>) {
     let (push, pop) = channel::bounded(depth.max(1));
-    let sleep = Arc::new(Sleep::new());
-    (Sender { queue: push, sleep: Arc::clone(&sleep) }, Receiver { queue: pop, sleep })
+    let sleep_state = Arc::new(SleepState::new());
+    (
+        Sender { queue: push, sleep_state: Arc::clone(&sleep_state) },
+        Receiver { queue: pop, sleep_state },
+    )
 }
 
 /// A push that did not happen; the message comes back.
 #[derive(Debug)]
-pub(crate) enum Refused<T> {
+pub(crate) enum SendError<T> {
     /// The mailbox is full.
     Full(T),
     /// The receiver is gone.
@@ -30,25 +33,25 @@ pub(crate) enum Refused<T> {
 /// The senders' side.
 pub(crate) struct Sender<T> {
     queue: channel::Sender<T>,
-    sleep: Arc<Sleep>,
+    sleep_state: Arc<SleepState>,
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Sender { queue: self.queue.clone(), sleep: Arc::clone(&self.sleep) }
+        Sender { queue: self.queue.clone(), sleep_state: Arc::clone(&self.sleep_state) }
     }
 }
 
 impl<T> Sender<T> {
     /// Pushes `message` and wakes the receiver if it sleeps. Never waits.
-    pub(crate) fn try_send(&self, message: T) -> Result<(), Refused<T>> {
+    pub(crate) fn try_send(&self, message: T) -> Result<(), SendError<T>> {
         match self.queue.try_send(message) {
             Ok(()) => {
-                self.sleep.notify();
+                self.sleep_state.notify();
                 Ok(())
             }
-            Err(channel::TrySendError::Full(message)) => Err(Refused::Full(message)),
-            Err(channel::TrySendError::Disconnected(message)) => Err(Refused::Closed(message)),
+            Err(channel::TrySendError::Full(message)) => Err(SendError::Full(message)),
+            Err(channel::TrySendError::Disconnected(message)) => Err(SendError::Closed(message)),
         }
     }
 
@@ -57,7 +60,7 @@ impl<T> Sender<T> {
         self.queue.is_full()
     }
 
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn free_capacity(&self) -> usize {
         self.queue.capacity().unwrap_or(usize::MAX).saturating_sub(self.len())
     }
 
@@ -71,7 +74,7 @@ impl<T> Sender<T> {
 /// dropped too, so whoever drops it drains it first.
 pub(crate) struct Receiver<T> {
     queue: channel::Receiver<T>,
-    sleep: Arc<Sleep>,
+    sleep_state: Arc<SleepState>,
 }
 
 impl<T> Receiver<T> {
@@ -86,24 +89,24 @@ impl<T> Receiver<T> {
     }
 
     /// The receiver's sleep, for others who wake it.
-    pub(crate) fn sleep(&self) -> Arc<Sleep> {
-        Arc::clone(&self.sleep)
+    pub(crate) fn sleep_state(&self) -> Arc<SleepState> {
+        Arc::clone(&self.sleep_state)
     }
 
     /// Ends when a message waits or `done` says true. Only pushes wake: `done` may become true only
     /// by a message that someone else on this thread popped, or by one who notifies the receiver's
     /// sleep behind it. One task at a time may await this: the mailbox has one waker. Cancel-safe.
     pub(crate) async fn ready_or(&self, done: impl Fn() -> bool) {
-        let Receiver { queue, sleep } = self;
+        let Receiver { queue, sleep_state } = self;
         poll_fn(|cx| {
-            let sees = || !queue.is_empty() || done();
-            if !sees() {
-                sleep.announce(cx.waker());
-                if !sees() {
+            let is_ready = || !queue.is_empty() || done();
+            if !is_ready() {
+                sleep_state.prepare_to_sleep(cx.waker());
+                if !is_ready() {
                     return Poll::Pending;
                 }
             }
-            sleep.awake();
+            sleep_state.mark_awake();
             Poll::Ready(())
         })
         .await;

@@ -7,10 +7,10 @@
 
 pub(crate) mod budget;
 pub(crate) mod client_budget;
+pub(crate) mod control_types;
 pub(crate) mod current;
 mod free;
 pub(crate) mod mailbox;
-pub(crate) mod payload;
 pub(crate) mod polling;
 pub(crate) mod records;
 pub(crate) mod remote_wake;

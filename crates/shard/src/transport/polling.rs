@@ -9,31 +9,31 @@ const NO_CPU: usize = usize::MAX;
 
 /// Shared by one shard and its callers. On the same CPU neither polls: it would only delay the other.
 #[repr(align(128))]
-pub(crate) struct Polling {
+pub(crate) struct SharedPolling {
     pub(crate) scheduler: Scheduler,
     shard_cpu: AtomicUsize,
     /// [`NO_CPU`] unless a thread has blocked on the shard since that last polled in vain.
     caller_cpu: AtomicUsize,
 }
 
-impl Polling {
-    pub(crate) fn new(scheduler: Scheduler) -> Polling {
-        Polling { scheduler, shard_cpu: (scheduler.cpu)().into(), caller_cpu: NO_CPU.into() }
+impl SharedPolling {
+    pub(crate) fn new(scheduler: Scheduler) -> SharedPolling {
+        SharedPolling { scheduler, shard_cpu: (scheduler.cpu)().into(), caller_cpu: NO_CPU.into() }
     }
 
     /// On a caller's thread: returns when `is_answered`, or when it is better to sleep.
-    pub(crate) fn await_response(&self, is_answered: impl Fn() -> bool) {
-        if self.note_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed)
+    pub(crate) fn await_response(&self, is_completed: impl Fn() -> bool) {
+        if self.record_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed)
             && let Some(wait) = self.scheduler.begin(Expected::Response)
         {
-            wait.charged().finish(is_answered);
+            wait.charged().finish(is_completed);
         }
     }
 
     /// On the shard: true if a thread on another CPU has recently blocked on it.
     pub(crate) fn has_remote_caller(&self) -> bool {
         let caller = self.caller_cpu.load(Relaxed);
-        caller != NO_CPU && caller != self.note_cpu(&self.shard_cpu)
+        caller != NO_CPU && caller != self.record_cpu(&self.shard_cpu)
     }
 
     /// The shard has polled in vain.
@@ -42,7 +42,7 @@ impl Polling {
     }
 
     /// Writes only a change, so that both threads keep the cache line.
-    fn note_cpu(&self, noted: &AtomicUsize) -> usize {
+    fn record_cpu(&self, noted: &AtomicUsize) -> usize {
         let cpu = (self.scheduler.cpu)();
         if noted.load(Relaxed) != cpu {
             noted.store(cpu, Relaxed);
@@ -63,55 +63,65 @@ mod tests {
         static NOW_NS: Cell<u64> = const { Cell::new(0) };
     }
 
-    fn pass(ns: u64) -> u64 {
+    fn advance_clock(ns: u64) -> u64 {
         NOW_NS.replace(NOW_NS.get() + ns)
     }
 
-    fn with_shard_on_cpu_0(yield_cpu: fn()) -> Polling {
+    fn with_shard_on_cpu_0(yield_cpu: fn()) -> SharedPolling {
         CPU.set(0);
-        Polling::new(Scheduler { ticks: || pass(1_000), yield_cpu, cpu: || CPU.get() })
+        SharedPolling::new(Scheduler {
+            ticks: || advance_clock(1_000),
+            yield_cpu,
+            cpu: || CPU.get(),
+        })
     }
 
-    type Waiter = fn(&Polling, &dyn Fn() -> bool);
-    const CALLER: Waiter = |polling, is_done| polling.await_response(is_done);
-    const SHARD: Waiter =
+    type WaitFn = fn(&SharedPolling, &dyn Fn() -> bool);
+    const WAIT_AS_CALLER: WaitFn = |polling, is_done| polling.await_response(is_done);
+    const WAIT_AS_SHARD: WaitFn =
         |polling, is_done| _ = polling.scheduler.poll(Expected::Response, is_done);
 
     /// How many of 10,000 waits, one per millisecond, poll for a response that takes `response_ns`.
-    fn polled_waits(waiter: Waiter, response_ns: u64, yield_cpu: fn()) -> usize {
+    fn count_polled_waits(waiter: WaitFn, response_ns: u64, yield_cpu: fn()) -> usize {
         let polling = with_shard_on_cpu_0(yield_cpu);
         CPU.set(1);
         let polls = |_: &u32| {
-            let began_ns = pass(1_000_000) + 1_000_000;
-            waiter(&polling, &|| pass(0) >= began_ns + response_ns);
-            pass(0) > began_ns + 1_000
+            let began_ns = advance_clock(1_000_000) + 1_000_000;
+            waiter(&polling, &|| advance_clock(0) >= began_ns + response_ns);
+            advance_clock(0) > began_ns + 1_000
         };
         (0..10_000).filter(polls).count()
     }
 
     #[test]
-    fn a_shard_polls_only_while_that_pays() {
-        assert_eq!(polled_waits(SHARD, 100_000, || {}), 10_000);
-        assert!(polled_waits(SHARD, 900_000, || {}) < 150, "a slow device");
-        assert!(polled_waits(SHARD, 100_000, || {}) > 7_500, "a fast one again");
-        assert!(polled_waits(SHARD, 100_000, || _ = pass(3_000_000)) < 20, "a busy CPU");
+    fn a_shard_busy_polls_only_while_it_saves_time() {
+        assert_eq!(count_polled_waits(WAIT_AS_SHARD, 100_000, || {}), 10_000);
+        assert!(count_polled_waits(WAIT_AS_SHARD, 900_000, || {}) < 150, "a slow device");
+        assert!(count_polled_waits(WAIT_AS_SHARD, 100_000, || {}) > 7_500, "a fast one again");
+        assert!(
+            count_polled_waits(WAIT_AS_SHARD, 100_000, || _ = advance_clock(3_000_000)) < 20,
+            "a busy CPU"
+        );
     }
 
     #[test]
     fn a_caller_polls_for_responses_from_memory_but_not_from_the_disk() {
-        assert_eq!(polled_waits(CALLER, 10_000, || {}), 10_000);
-        assert!(polled_waits(CALLER, 100_000, || {}) < 250, "a fast device");
-        assert!(polled_waits(CALLER, 10_000, || {}) > 7_500, "memory again");
-        assert!(polled_waits(CALLER, 10_000, || _ = pass(3_000_000)) < 20, "a busy CPU");
+        assert_eq!(count_polled_waits(WAIT_AS_CALLER, 10_000, || {}), 10_000);
+        assert!(count_polled_waits(WAIT_AS_CALLER, 100_000, || {}) < 250, "a fast device");
+        assert!(count_polled_waits(WAIT_AS_CALLER, 10_000, || {}) > 7_500, "memory again");
+        assert!(
+            count_polled_waits(WAIT_AS_CALLER, 10_000, || _ = advance_clock(3_000_000)) < 20,
+            "a busy CPU"
+        );
     }
 
     #[test]
-    fn a_chosen_time_is_always_polled_without_yielding() {
+    fn a_configured_polling_time_is_always_used_without_yielding() {
         let scheduler = with_shard_on_cpu_0(|| panic!("it yielded")).scheduler;
         for _ in 0..100 {
-            let began_ns = pass(0);
+            let began_ns = advance_clock(0);
             assert!(!scheduler.poll(Expected::Anything(Duration::from_millis(1)), || false));
-            assert_eq!(pass(0) - began_ns, 1_001_000);
+            assert_eq!(advance_clock(0) - began_ns, 1_001_000);
         }
         assert!(scheduler.begin(Expected::Response).is_some());
     }
@@ -121,10 +131,10 @@ mod tests {
         let polling = with_shard_on_cpu_0(|| {});
         for cpu in [0, 1] {
             CPU.set(cpu);
-            let before_ns = pass(0);
+            let before_ns = advance_clock(0);
             polling.await_response(|| true);
             CPU.set(0);
-            assert_eq!([pass(0) > before_ns, polling.has_remote_caller()], [cpu == 1; 2]);
+            assert_eq!([advance_clock(0) > before_ns, polling.has_remote_caller()], [cpu == 1; 2]);
         }
         polling.forget_caller();
         assert!(!polling.has_remote_caller());

@@ -129,7 +129,7 @@ impl Records {
     /// Iterates over the batches. A batch within one slice is borrowed; one that spans slices is
     /// copied.
     pub fn batches(&self) -> Batches<'_> {
-        Batches { slices: &self.slices, at: 0, position: 0 }
+        Batches { slices: &self.slices, slice_offset: 0, position: 0 }
     }
 
     /// Copies the records into one owned slice. The shard's buffers are released when `self` is
@@ -224,7 +224,7 @@ impl RecordBatch<'_> {
 pub struct Batches<'a> {
     /// What is left; the first slice from `at` on.
     slices: &'a [Bytes],
-    at: usize,
+    slice_offset: usize,
     position: u64,
 }
 
@@ -259,7 +259,7 @@ impl<'a> Batches<'a> {
     /// The next `len` bytes, borrowed where they lie in one slice.
     fn peek(&self, len: usize) -> Result<Cow<'a, [u8]>, FormatError> {
         let (first, rest) = self.slices.split_first().map_or((&[][..], &[][..]), |(f, r)| (f, r));
-        let first = &first[self.at.min(first.len())..];
+        let first = &first[self.slice_offset.min(first.len())..];
         if let Some(bytes) = first.get(..len) {
             return Ok(Cow::Borrowed(bytes));
         }
@@ -279,11 +279,11 @@ impl<'a> Batches<'a> {
 
     fn skip(&mut self, len: usize) {
         self.position += len as u64;
-        self.at += len;
+        self.slice_offset += len;
         while let Some((first, rest)) = self.slices.split_first()
-            && self.at >= first.len()
+            && self.slice_offset >= first.len()
         {
-            self.at -= first.len();
+            self.slice_offset -= first.len();
             self.slices = rest;
         }
     }

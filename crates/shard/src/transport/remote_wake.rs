@@ -18,56 +18,60 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use super::sync::{AtomicBool, Ordering, Queue, fence};
-use super::wake::Sleep;
-use crate::panics::contained;
+use super::wake::SleepState;
+use crate::panics::catch_panic;
 
 /// Where those who wait on one shard are woken. One shard looks, any number of threads answer.
-pub(crate) struct Home {
-    wakes: Queue<Waker>,
-    sleep: Arc<Sleep>,
-    ended: AtomicBool,
+pub(crate) struct RemoteWakeQueue {
+    wakers: Queue<Waker>,
+    sleep_state: Arc<SleepState>,
+    is_closed: AtomicBool,
 }
 
-impl Home {
+impl RemoteWakeQueue {
     /// Of the shard that sleeps `sleep`, with room for `depth` wakes at a time.
-    pub(crate) fn new(depth: usize, sleep: Arc<Sleep>) -> Self {
-        Home { wakes: Queue::new(depth), sleep, ended: AtomicBool::new(false) }
+    pub(crate) fn new(depth: usize, sleep_state: Arc<SleepState>) -> Self {
+        RemoteWakeQueue {
+            wakers: Queue::new(depth),
+            sleep_state,
+            is_closed: AtomicBool::new(false),
+        }
     }
 
     /// Another thread: has the shard wake `waker`. Where it cannot, this thread does.
     pub(crate) fn send(&self, waker: Waker) {
-        if let Err(waker) = self.wakes.push(waker) {
+        if let Err(waker) = self.wakers.push(waker) {
             return wake(waker);
         }
         // Begins with the fence.
-        self.sleep.notify();
-        if self.ended.load(Ordering::Relaxed) {
-            self.deliver_all();
+        self.sleep_state.notify();
+        if self.is_closed.load(Ordering::Relaxed) {
+            self.wake_until_empty();
         }
     }
 
     /// True where nobody is to be woken.
     pub(crate) fn is_empty(&self) -> bool {
-        self.wakes.is_empty()
+        self.wakers.is_empty()
     }
 
     /// The shard: wakes those who were queued when this was called.
-    pub(crate) fn deliver(&self) {
-        for _ in 0..self.wakes.len() {
-            self.wakes.pop().into_iter().for_each(wake);
+    pub(crate) fn wake_queued(&self) {
+        for _ in 0..self.wakers.len() {
+            self.wakers.pop().into_iter().for_each(wake);
         }
     }
 
     /// The shard looks no more: everybody is woken by the thread that answers him. Callable from
     /// any thread, any number of times.
-    pub(crate) fn end(&self) {
-        self.ended.store(true, Ordering::Relaxed);
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
-        self.deliver_all();
+        self.wake_until_empty();
     }
 
-    fn deliver_all(&self) {
-        while let Some(waker) = self.wakes.pop() {
+    fn wake_until_empty(&self) {
+        while let Some(waker) = self.wakers.pop() {
             wake(waker);
         }
     }
@@ -76,5 +80,5 @@ impl Home {
 /// A waker is foreign code: its panic is not that of the partition that answers.
 pub(crate) fn wake(waker: Waker) {
     // The message went to the panic hook; there is nobody else to tell.
-    let _ = contained(|| waker.wake());
+    let _ = catch_panic(|| waker.wake());
 }

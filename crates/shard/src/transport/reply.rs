@@ -24,73 +24,77 @@ use std::task::{Context, Poll};
 
 use crate::error::Unavailable;
 use crate::thread::{ShardThread, block_on};
-use crate::transport::budget::{Budget, Caller, Permit};
+use crate::transport::budget::{Budget, ClientAndShard, Permit};
 use crate::transport::current::Waiter;
-use crate::transport::polling::Polling;
+use crate::transport::polling::SharedPolling;
 use crate::transport::slab::Slab;
 
 /// The slots of one kind of request to one shard. The alignment keeps it apart from its reference count.
 #[repr(align(128))]
-pub(crate) struct Replies<V, E> {
+pub(crate) struct ReplyTable<V, E> {
     slab: Slab<Slot<V, E>>,
     /// Set if a blocking caller may poll before it sleeps.
-    pub(crate) polling: OnceLock<Arc<Polling>>,
+    pub(crate) polling: OnceLock<Arc<SharedPolling>>,
     budget: Arc<Budget>,
     closed: AtomicBool,
     /// Called with the slot when a caller drops a call whose reply is watched.
-    tell: Option<Tell>,
+    on_cancel: Option<CancelCallback>,
 }
 
 /// See `Replies::tell`.
-pub(crate) type Tell = Box<dyn Fn(u32) + Send + Sync>;
+pub(crate) type CancelCallback = Box<dyn Fn(u32) + Send + Sync>;
 
 /// The two ends of a slot: who asks and who answers.
-pub(crate) type Ends<V, E> = (Call<V, E>, Reply<V, E>);
+pub(crate) type CallAndReply<V, E> = (Call<V, E>, Reply<V, E>);
 
 struct Slot<V, E> {
-    state: Mutex<State<V, E>>,
+    state: Mutex<SlotState<V, E>>,
     /// A hint for a caller that polls, so that it does not contend for the lock.
-    is_answered: AtomicBool,
+    is_completed: AtomicBool,
 }
 
 impl<V, E> Default for Slot<V, E> {
     fn default() -> Self {
-        Slot { state: Mutex::default(), is_answered: AtomicBool::new(false) }
+        Slot { state: Mutex::default(), is_completed: AtomicBool::new(false) }
     }
 }
 
 /// Locked for a move only: no foreign code (a waker's, a value's drop) runs under the lock, so a
 /// shard never waits here for longer than a few instructions.
 #[derive(Default)]
-enum State<V, E> {
+enum SlotState<V, E> {
     #[default]
     Free,
     Waiting {
         waiter: Option<Waiter>,
         permit: Permit,
         /// The shard wants to hear of it where the caller gives up.
-        watched: bool,
+        notify_on_cancel: bool,
     },
     Abandoned {
         permit: Permit,
     },
-    Answered(Result<V, E>),
+    Completed(Result<V, E>),
 }
 
-impl<V, E: From<Unavailable>> Replies<V, E> {
+impl<V, E: From<Unavailable>> ReplyTable<V, E> {
     /// Slots for `requests` requests in flight that hold `bytes` bytes together.
     pub(crate) fn new(requests: usize, bytes: usize) -> Arc<Self> {
-        Self::telling(requests, bytes, None)
+        Self::with_cancel_callback(requests, bytes, None)
     }
 
     /// As [`Replies::new`], of replies that can be watched.
-    pub(crate) fn telling(requests: usize, bytes: usize, tell: Option<Tell>) -> Arc<Self> {
-        Arc::new(Replies {
+    pub(crate) fn with_cancel_callback(
+        requests: usize,
+        bytes: usize,
+        on_cancel: Option<CancelCallback>,
+    ) -> Arc<Self> {
+        Arc::new(ReplyTable {
             slab: Slab::new(requests),
             polling: OnceLock::new(),
             budget: Arc::new(Budget::new(requests, bytes)),
             closed: AtomicBool::new(false),
-            tell,
+            on_cancel,
         })
     }
 
@@ -100,9 +104,9 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
     }
 
     /// Room for a request of `bytes` bytes, or the reason why not.
-    pub(crate) fn permit(
+    pub(crate) fn try_permit(
         &self,
-        client: Option<Caller<'_>>,
+        client: Option<ClientAndShard<'_>>,
         bytes: usize,
     ) -> Result<Permit, Unavailable> {
         if self.closed.load(Ordering::Relaxed) {
@@ -112,8 +116,11 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
     }
 
     /// A slot, as its two ends.
-    pub(crate) fn begin(self: &Arc<Self>, permit: Permit) -> Result<Ends<V, E>, Unavailable> {
-        self.begin_in(self.take_slot().ok_or(Unavailable::Busy)?, permit)
+    pub(crate) fn start_call(
+        self: &Arc<Self>,
+        permit: Permit,
+    ) -> Result<CallAndReply<V, E>, Unavailable> {
+        self.start_call_in_slot(self.take_slot().ok_or(Unavailable::Busy)?, permit)
     }
 
     /// A slot for [`Replies::begin_in`]. There is none while callers keep too many unread responses.
@@ -121,11 +128,11 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
         self.slab.take()
     }
 
-    pub(crate) fn begin_in(
+    pub(crate) fn start_call_in_slot(
         self: &Arc<Self>,
         slot: u32,
         permit: Permit,
-    ) -> Result<Ends<V, E>, Unavailable> {
+    ) -> Result<CallAndReply<V, E>, Unavailable> {
         {
             let mut state = self.lock(slot);
             // Under the lock: either `fail_all` comes later to this slot, or this sees it.
@@ -133,12 +140,12 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
                 // The slot is not given back: nobody will ask for one again.
                 return Err(Unavailable::Closed);
             }
-            *state = State::Waiting { waiter: None, permit, watched: false };
-            self.slab.get(slot).is_answered.store(false, Ordering::Relaxed);
+            *state = SlotState::Waiting { waiter: None, permit, notify_on_cancel: false };
+            self.slab.get(slot).is_completed.store(false, Ordering::Relaxed);
         }
-        let claim = Claim { replies: Arc::clone(self), slot };
+        let claim = CallerSlot { replies: Arc::clone(self), slot };
         let reply = Reply { replies: Arc::clone(self), slot, sent: false };
-        Ok((Call { state: Stage::Waiting(claim), batch: None }, reply))
+        Ok((Call { state: CallState::Waiting(claim), batch: None }, reply))
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -156,13 +163,13 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
         for slot in self.slab.iter() {
             let mut state = slot.state.lock().unwrap_or_else(PoisonError::into_inner);
             match mem::take(&mut *state) {
-                State::Waiting { waiter, permit, .. } => {
-                    *state = State::Answered(Err(Unavailable::Closed.into()));
+                SlotState::Waiting { waiter, permit, .. } => {
+                    *state = SlotState::Completed(Err(Unavailable::Closed.into()));
                     drop(state);
                     drop(permit);
                     wake(waiter);
                 }
-                State::Abandoned { permit } => {
+                SlotState::Abandoned { permit } => {
                     drop(state);
                     drop(permit);
                 }
@@ -172,32 +179,32 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
     }
 }
 
-impl<V, E> Replies<V, E> {
-    fn lock(&self, slot: u32) -> MutexGuard<'_, State<V, E>> {
+impl<V, E> ReplyTable<V, E> {
+    fn lock(&self, slot: u32) -> MutexGuard<'_, SlotState<V, E>> {
         self.slab.get(slot).state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn free(&self, slot: u32) {
-        self.slab.give(slot);
+    fn free_slot(&self, slot: u32) {
+        self.slab.release(slot);
         self.budget.waiters.wake_first();
     }
 
-    fn answer(&self, slot: u32, result: Result<V, E>) {
+    fn complete(&self, slot: u32, result: Result<V, E>) {
         let mut state = self.lock(slot);
         match mem::take(&mut *state) {
-            State::Waiting { waiter, mut permit, .. } => {
-                *state = State::Answered(result);
+            SlotState::Waiting { waiter, mut permit, .. } => {
+                *state = SlotState::Completed(result);
                 // A caller that sees the answer must find room for its next request.
-                permit.give_back();
-                self.slab.get(slot).is_answered.store(true, Ordering::Relaxed);
+                permit.release();
+                self.slab.get(slot).is_completed.store(true, Ordering::Relaxed);
                 drop(state);
                 drop(permit);
                 wake(waiter);
             }
-            State::Abandoned { permit } => {
+            SlotState::Abandoned { permit } => {
                 drop(state);
                 drop(permit);
-                self.free(slot);
+                self.free_slot(slot);
             }
             // `fail_all` was here first; the table is closed and the slot stays out of use.
             other => *state = other,
@@ -211,7 +218,7 @@ fn wake(waiter: Option<Waiter>) {
 
 /// The answering side of a slot. Dropped unanswered, it answers `Closed`.
 pub(crate) struct Reply<V, E: From<Unavailable>> {
-    replies: Arc<Replies<V, E>>,
+    replies: Arc<ReplyTable<V, E>>,
     slot: u32,
     sent: bool,
 }
@@ -220,7 +227,7 @@ impl<V, E: From<Unavailable>> Reply<V, E> {
     /// Answers; the caller is woken.
     pub(crate) fn send(mut self, result: Result<V, E>) {
         self.sent = true;
-        self.replies.answer(self.slot, result);
+        self.replies.complete(self.slot, result);
     }
 
     /// The slot's number: of one kind of request to one shard there is one with it at a time.
@@ -230,10 +237,10 @@ impl<V, E: From<Unavailable>> Reply<V, E> {
 
     /// True where nobody waits for the answer any more. Otherwise the table tells when that comes
     /// to be (`Replies::telling`).
-    pub(crate) fn is_given_up(&self) -> bool {
+    pub(crate) fn is_cancelled(&self) -> bool {
         match &mut *self.replies.lock(self.slot) {
-            State::Waiting { watched, .. } => {
-                *watched = true;
+            SlotState::Waiting { notify_on_cancel, .. } => {
+                *notify_on_cancel = true;
                 false
             }
             _ => true,
@@ -244,7 +251,7 @@ impl<V, E: From<Unavailable>> Reply<V, E> {
 impl<V, E: From<Unavailable>> Drop for Reply<V, E> {
     fn drop(&mut self) {
         if !self.sent {
-            self.replies.answer(self.slot, Err(Unavailable::Closed.into()));
+            self.replies.complete(self.slot, Err(Unavailable::Closed.into()));
         }
     }
 }
@@ -255,28 +262,28 @@ impl<V, E: From<Unavailable>> Drop for Reply<V, E> {
 /// Dropping it discards the result but does not cancel the request: an append may still be stored.
 #[must_use = "the request is already queued; await this or call `wait` for its result"]
 pub struct Call<V, E> {
-    state: Stage<V, E>,
+    state: CallState<V, E>,
     /// A small batch, kept so that the caller frees it. The shard would contend for the allocator's lock.
     pub(crate) batch: Option<bytes::Bytes>,
 }
 
-enum Stage<V, E> {
+enum CallState<V, E> {
     /// Answered at the call.
     Refused(E),
-    Waiting(Claim<V, E>),
+    Waiting(CallerSlot<V, E>),
     Done,
 }
 
 impl<V, E> Call<V, E> {
     pub(crate) fn refused(error: E) -> Self {
-        Call { state: Stage::Refused(error), batch: None }
+        Call { state: CallState::Refused(error), batch: None }
     }
 
     /// Returns the error if the request was rejected without being queued. Awaiting the call then
     /// returns the same error immediately.
     pub fn refusal(&self) -> Option<&E> {
         match &self.state {
-            Stage::Refused(error) => Some(error),
+            CallState::Refused(error) => Some(error),
             _ => None,
         }
     }
@@ -292,10 +299,10 @@ impl<V, E: From<Unavailable>> Call<V, E> {
         if self.refusal().is_none() && ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        if let Stage::Waiting(Claim { replies, slot }) = &self.state
+        if let CallState::Waiting(CallerSlot { replies, slot }) = &self.state
             && let Some(polling) = replies.polling.get()
         {
-            let flag = &replies.slab.get(*slot).is_answered;
+            let flag = &replies.slab.get(*slot).is_completed;
             // With more requests in flight, one wake-up serves many.
             if !flag.load(Ordering::Relaxed) && replies.budget.in_flight().0 <= 1 {
                 polling.await_response(|| flag.load(Ordering::Relaxed));
@@ -314,16 +321,16 @@ impl<V, E> Future for Call<V, E> {
     /// # Panics
     /// When polled after it has answered.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<V, E>> {
-        match mem::replace(&mut self.state, Stage::Done) {
-            Stage::Refused(error) => Poll::Ready(Err(error)),
-            Stage::Waiting(claim) => match claim.poll(cx) {
+        match mem::replace(&mut self.state, CallState::Done) {
+            CallState::Refused(error) => Poll::Ready(Err(error)),
+            CallState::Waiting(claim) => match claim.poll(cx) {
                 Ok(result) => Poll::Ready(result),
                 Err(claim) => {
-                    self.state = Stage::Waiting(claim);
+                    self.state = CallState::Waiting(claim);
                     Poll::Pending
                 }
             },
-            Stage::Done => panic!("a call was polled after it had answered"),
+            CallState::Done => panic!("a call was polled after it had answered"),
         }
     }
 }
@@ -331,64 +338,66 @@ impl<V, E> Future for Call<V, E> {
 impl<V, E: fmt::Debug> fmt::Debug for Call<V, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.state {
-            Stage::Refused(error) => f.debug_tuple("Call::Refused").field(error).finish(),
-            Stage::Waiting(claim) => f.debug_tuple("Call::Waiting").field(&claim.slot).finish(),
-            Stage::Done => f.write_str("Call::Done"),
+            CallState::Refused(error) => f.debug_tuple("Call::Refused").field(error).finish(),
+            CallState::Waiting(claim) => f.debug_tuple("Call::Waiting").field(&claim.slot).finish(),
+            CallState::Done => f.write_str("Call::Done"),
         }
     }
 }
 
 /// The asking side of a slot. Dropped, it gives the slot up.
-struct Claim<V, E> {
-    replies: Arc<Replies<V, E>>,
+struct CallerSlot<V, E> {
+    replies: Arc<ReplyTable<V, E>>,
     slot: u32,
 }
 
-impl<V, E> Claim<V, E> {
+impl<V, E> CallerSlot<V, E> {
     /// The answer, or the claim back with `cx`'s waker registered.
     fn poll(self, cx: &Context<'_>) -> Result<Result<V, E>, Self> {
         let mine = Waiter::new(cx.waker().clone());
         let mut state = self.replies.lock(self.slot);
         match mem::take(&mut *state) {
-            State::Waiting { waiter: old, permit, watched } => {
-                *state = State::Waiting { waiter: Some(mine), permit, watched };
+            SlotState::Waiting { waiter: old, permit, notify_on_cancel } => {
+                *state = SlotState::Waiting { waiter: Some(mine), permit, notify_on_cancel };
                 drop(state);
                 drop(old);
                 Err(self)
             }
-            State::Answered(result) => {
+            SlotState::Completed(result) => {
                 drop(state);
                 // The slot is marked free; dropping the claim puts it back.
                 Ok(result)
             }
-            State::Free | State::Abandoned { .. } => unreachable!("the claim holds the slot"),
+            SlotState::Free | SlotState::Abandoned { .. } => {
+                unreachable!("the claim holds the slot")
+            }
         }
     }
 }
 
-impl<V, E> Drop for Claim<V, E> {
+impl<V, E> Drop for CallerSlot<V, E> {
     fn drop(&mut self) {
         let mut state = self.replies.lock(self.slot);
         match mem::take(&mut *state) {
-            State::Waiting { waiter, permit, watched } => {
-                *state = State::Abandoned { permit };
+            SlotState::Waiting { waiter, permit, notify_on_cancel } => {
+                *state = SlotState::Abandoned { permit };
                 drop(state);
                 drop(waiter);
-                if let (true, Some(tell)) = (watched, &self.replies.tell) {
-                    tell(self.slot);
+                if let (true, Some(on_cancel)) = (notify_on_cancel, &self.replies.on_cancel) {
+                    on_cancel(self.slot);
                 }
             }
-            State::Answered(unread) => {
+            SlotState::Completed(unread) => {
                 drop(state);
-                self.replies.free(self.slot);
+                self.replies.free_slot(self.slot);
                 drop(unread);
             }
             // Read by `poll`.
-            State::Free => {
+            SlotState::Free => {
                 drop(state);
-                self.replies.free(self.slot);
+                self.replies.free_slot(self.slot);
             }
-            State::Abandoned { .. } => unreachable!("only a claim abandons its slot"),
+            SlotState::Abandoned { .. } => unreachable!("only a claim abandons its slot"),
         }
     }
 }

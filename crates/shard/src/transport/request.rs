@@ -11,18 +11,18 @@ use corelog_storage::{
 
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::placement::PartitionId;
-use crate::timing::{Asked, Timed, Took};
-use crate::transport::payload::{Bell, CloseReport, Deferred, Scope, ShardStats};
+use crate::timing::{RequestTimer, SampledStart, Took};
+use crate::transport::control_types::{Bell, CloseReport, Deferred, Scope, ShardStats};
 use crate::transport::records::Records;
 use crate::transport::reply::Reply;
 
 /// One request. The batch's bytes move by reference; nothing here is longer than a few cache lines.
 pub(crate) enum Request {
     /// What a partition is asked, and the caller's epoch.
-    Ask(PartitionId, u64, Ask),
+    PartitionOp(PartitionId, u64, PartitionOp),
     /// The partition was deleted in this epoch.
     Retire(PartitionId, u64),
-    Open(Box<Opening>),
+    Open(Box<OpenRequest>),
     Close {
         partition: PartitionId,
         reply: Reply<(), ControlError>,
@@ -34,25 +34,25 @@ pub(crate) enum Request {
     },
     Stats {
         /// With each partition's.
-        partitions: bool,
+        include_partitions: bool,
         reply: Reply<ShardStats, ControlError>,
     },
-    Figures {
+    Usage {
         scope: Scope,
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
     },
-    KnownFigures {
+    KnownUsage {
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
     },
     CloseAll {
         reply: Reply<CloseReport, ControlError>,
     },
     /// Nobody waits any more for the poll with this slot.
-    GaveUp(u32),
+    PollCancelled(u32),
     Journal(Box<JournalRequest>),
     Defer(Box<(Vec<Deferred>, Bell)>, Reply<(), ControlError>),
-    Wanted(Reply<Vec<PartitionId>, ControlError>),
-    Admit(PartitionId),
+    ListRequestedPartitions(Reply<Vec<PartitionId>, ControlError>),
+    EndDeferral(PartitionId),
 }
 
 /// A call of the shard's `Journal`.
@@ -61,14 +61,14 @@ pub(crate) enum JournalRequest {
     Restore(Vec<(u64, Replay)>, Reply<(), ControlError>),
     Create(JournalConfig, Reply<(), ControlError>),
     Start(Reply<(), ControlError>),
-    Automate(Bell, Reply<(), ControlError>),
+    MakeAutomatic(Bell, Reply<(), ControlError>),
     Forget(u64),
 }
 
 /// A change for which a partition is closed and opened again.
 pub(crate) enum LogChange {
-    Cut(Cut),
-    Expect(std::ops::Range<u64>),
+    TruncateOrReset(Cut),
+    ExtendOffsetRange(std::ops::Range<u64>),
 }
 
 /// Who polls.
@@ -81,11 +81,11 @@ pub(crate) enum Reader {
 }
 
 /// What an open partition answers.
-pub(crate) enum Ask {
+pub(crate) enum PartitionOp {
     Append {
         batch: AdmittedBatch,
         ack: Ack,
-        asked: Option<Asked>,
+        sampled_start: Option<SampledStart>,
         reply: Reply<Appended, AppendError>,
     },
     Flush {
@@ -95,7 +95,7 @@ pub(crate) enum Ask {
     Poll {
         query: PollQuery,
         reader: Reader,
-        asked: Option<Asked>,
+        sampled_start: Option<SampledStart>,
         reply: Reply<Records, PollError>,
     },
     Watermarks {
@@ -103,16 +103,16 @@ pub(crate) enum Ask {
     },
     /// Stores a consumer's offset; without one, deletes what it has stored.
     StoreOffset {
-        who: ConsumerKey,
+        consumer: ConsumerKey,
         offset: Option<u64>,
         ack: Ack,
         reply: Reply<(), OffsetError>,
     },
-    Offset {
-        who: ConsumerKey,
+    GetOffset {
+        consumer: ConsumerKey,
         reply: Reply<Option<u64>, OffsetError>,
     },
-    Offsets {
+    ListOffsets {
         reply: Reply<Vec<(ConsumerKey, u64)>, OffsetError>,
     },
     DeleteSegments {
@@ -132,7 +132,7 @@ pub(crate) enum Ask {
         deletion: corelog_storage::Deletion,
         reply: Reply<Option<corelog_storage::PlannedStart>, ControlError>,
     },
-    Holders {
+    RetentionHolders {
         count: u32,
         reply: Reply<Vec<corelog_storage::RetentionHold>, ControlError>,
     },
@@ -140,8 +140,8 @@ pub(crate) enum Ask {
         end: u64,
         reply: Reply<LogBounds, ControlError>,
     },
-    Cut {
-        cut: LogChange,
+    ChangeLog {
+        change: LogChange,
         reply: Reply<LogBounds, ControlError>,
     },
     Snapshot {
@@ -161,9 +161,9 @@ pub(crate) enum Ask {
         reply: Reply<LogBounds, ControlError>,
     },
     /// Nobody waits for it.
-    Follow(Follow),
+    SetTopicSettings(Follow),
     /// Has no response either.
-    Policy(Policy),
+    SetPolicy(Policy),
 }
 
 /// What a partition is told of its topic, whenever that changes.
@@ -178,9 +178,9 @@ pub struct Follow {
 }
 
 /// A partition to open.
-pub(crate) struct Opening {
+pub(crate) struct OpenRequest {
     pub(crate) partition: PartitionId,
-    pub(crate) place: Place,
+    pub(crate) location: Place,
     pub(crate) config: LogConfig,
     /// Its directory is missing or empty.
     pub(crate) is_lost: bool,
@@ -191,15 +191,19 @@ impl Request {
     /// Bytes of the batch to append; 0 for everything else.
     pub(crate) fn batch_len(&self) -> usize {
         match self {
-            Request::Ask(_, _, Ask::Append { batch, .. }) => batch.len(),
+            Request::PartitionOp(_, _, PartitionOp::Append { batch, .. }) => batch.len(),
             _ => 0,
         }
     }
 
     /// When it was made, where it is timed.
-    pub(crate) fn asked(&self) -> Option<Asked> {
+    pub(crate) fn sampled_start(&self) -> Option<SampledStart> {
         match self {
-            Request::Ask(_, _, Ask::Append { asked, .. } | Ask::Poll { asked, .. }) => *asked,
+            Request::PartitionOp(
+                _,
+                _,
+                PartitionOp::Append { sampled_start, .. } | PartitionOp::Poll { sampled_start, .. },
+            ) => *sampled_start,
             _ => None,
         }
     }
@@ -207,12 +211,12 @@ impl Request {
     /// Answers without doing anything. A batch that was not appended comes back.
     pub(crate) fn refuse(self, why: Unavailable) -> Option<AdmittedBatch> {
         match self {
-            Request::Ask(_, _, ask) => return ask.refuse(why),
+            Request::PartitionOp(_, _, op) => return op.refuse(why),
             Request::Open(opening) => opening.reply.send(Err(why.into())),
             Request::Close { reply, .. } => reply.send(Err(why.into())),
             Request::Reopen { reply, .. } => reply.send(Err(why.into())),
             Request::Stats { reply, .. } => reply.send(Err(why.into())),
-            Request::Figures { reply, .. } | Request::KnownFigures { reply } => {
+            Request::Usage { reply, .. } | Request::KnownUsage { reply } => {
                 reply.send(Err(why.into()));
             }
             Request::CloseAll { reply } => reply.send(Err(why.into())),
@@ -220,45 +224,45 @@ impl Request {
                 JournalRequest::Read(_, reply) => reply.send(Err(why.into())),
                 JournalRequest::Restore(_, reply)
                 | JournalRequest::Create(_, reply)
-                | JournalRequest::Automate(_, reply)
+                | JournalRequest::MakeAutomatic(_, reply)
                 | JournalRequest::Start(reply) => reply.send(Err(why.into())),
                 JournalRequest::Forget(_) => {}
             },
             Request::Defer(_, reply) => reply.send(Err(why.into())),
-            Request::Wanted(reply) => reply.send(Err(why.into())),
-            Request::GaveUp(_) | Request::Retire(..) | Request::Admit(_) => {}
+            Request::ListRequestedPartitions(reply) => reply.send(Err(why.into())),
+            Request::PollCancelled(_) | Request::Retire(..) | Request::EndDeferral(_) => {}
         }
         None
     }
 }
 
-impl Ask {
+impl PartitionOp {
     /// As [`Request::refuse`].
     pub(crate) fn refuse(self, why: Unavailable) -> Option<AdmittedBatch> {
         match self {
-            Ask::Append { batch, reply, .. } => {
+            PartitionOp::Append { batch, reply, .. } => {
                 reply.send(Err(why.into()));
                 return Some(batch);
             }
-            Ask::Flush { reply, .. } => reply.send(Err(why.into())),
-            Ask::Poll { reply, .. } => reply.send(Err(why.into())),
-            Ask::Watermarks { reply } => reply.send(Err(why.into())),
-            Ask::StoreOffset { reply, .. } => reply.send(Err(why.into())),
-            Ask::Offset { reply, .. } => reply.send(Err(why.into())),
-            Ask::Offsets { reply } => reply.send(Err(why.into())),
-            Ask::DeleteSegments { reply, .. } | Ask::Trim { reply, .. } => {
+            PartitionOp::Flush { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::Poll { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::Watermarks { reply } => reply.send(Err(why.into())),
+            PartitionOp::StoreOffset { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::GetOffset { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::ListOffsets { reply } => reply.send(Err(why.into())),
+            PartitionOp::DeleteSegments { reply, .. } | PartitionOp::Trim { reply, .. } => {
                 reply.send(Err(why.into()))
             }
-            Ask::PlanStart { reply, .. } => reply.send(Err(why.into())),
-            Ask::Holders { reply, .. } => reply.send(Err(why.into())),
-            Ask::SetStart { reply, .. }
-            | Ask::SetVisible { reply, .. }
-            | Ask::Cut { reply, .. }
-            | Ask::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
-            Ask::Snapshot { reply } => reply.send(Err(why.into())),
-            Ask::Losses { reply, .. } => reply.send(Err(why.into())),
-            Ask::Scrub { reply, .. } => reply.send(Err(why.into())),
-            Ask::Follow(_) | Ask::Policy(_) => {}
+            PartitionOp::PlanStart { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::RetentionHolders { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::SetStart { reply, .. }
+            | PartitionOp::SetVisible { reply, .. }
+            | PartitionOp::ChangeLog { reply, .. }
+            | PartitionOp::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::Snapshot { reply } => reply.send(Err(why.into())),
+            PartitionOp::Losses { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::Scrub { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::SetTopicSettings(_) | PartitionOp::SetPolicy(_) => {}
         }
         None
     }
@@ -269,13 +273,13 @@ pub(crate) struct AppendReply {
     pub(crate) reply: Reply<Appended, AppendError>,
     pub(crate) ack: Ack,
     /// Where it is timed.
-    pub(crate) timed: Option<Timed>,
+    pub(crate) timer: Option<RequestTimer>,
 }
 
 impl Answer for AppendReply {
     fn answer(self, result: Result<Appended, corelog_storage::AppendError>) {
-        if let (Some(timed), true) = (self.timed, result.is_ok()) {
-            timed.took(Took::Append(self.ack));
+        if let (Some(timer), true) = (self.timer, result.is_ok()) {
+            timer.report_latency(Took::Append(self.ack));
         }
         self.reply.send(result.map_err(AppendError::from));
     }

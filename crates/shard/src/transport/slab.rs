@@ -9,21 +9,21 @@ use super::free::FreeStack;
 use super::sync::{AtomicU32, Mutex, OnceLock};
 
 /// The first chunk holds at most 2^6 slots.
-const FIRST_BITS: u32 = 6;
+const FIRST_CHUNK_BITS: u32 = 6;
 /// The capacity is at most 2^20 slots.
 const CAPACITY_BITS: u32 = 20;
 /// A slab grows to at most 2^11 times its capacity.
 const EXCESS_BITS: u32 = 11;
-const CHUNKS: usize = (1 + CAPACITY_BITS - FIRST_BITS + EXCESS_BITS) as usize;
+const CHUNKS_MAX: usize = (1 + CAPACITY_BITS - FIRST_CHUNK_BITS + EXCESS_BITS) as usize;
 
 pub(crate) struct Slab<S> {
     /// Chunk 0 holds `1 << bits` slots, chunk `k` from 1 on `1 << (bits + k - 1)`.
-    chunks: [OnceLock<Box<[Entry<S>]>>; CHUNKS],
-    bits: u32,
+    chunks: [OnceLock<Box<[Entry<S>]>>; CHUNKS_MAX],
+    first_chunk_bits: u32,
     chunks_max: usize,
     free: FreeStack,
     /// Chunks made so far.
-    made: Mutex<usize>,
+    chunk_count: Mutex<usize>,
 }
 
 /// Aligned to a cache line: neighbours are used by different threads.
@@ -37,16 +37,16 @@ impl<S: Default> Slab<S> {
     /// A slab with room for `capacity` slots, rounded up to a power of two, at most 2^20.
     pub(crate) fn new(capacity: usize) -> Self {
         let capacity_bits = capacity.clamp(1, 1 << CAPACITY_BITS).next_power_of_two().ilog2();
-        let bits = capacity_bits.min(FIRST_BITS);
+        let first_chunk_bits = capacity_bits.min(FIRST_CHUNK_BITS);
         let slab = Slab {
             chunks: std::array::from_fn(|_| OnceLock::new()),
-            bits,
-            chunks_max: (1 + capacity_bits - bits + EXCESS_BITS) as usize,
+            first_chunk_bits,
+            chunks_max: (1 + capacity_bits - first_chunk_bits + EXCESS_BITS) as usize,
             free: FreeStack::new(),
-            made: Mutex::new(0),
+            chunk_count: Mutex::new(0),
         };
         if let Some(first) = slab.grow() {
-            slab.give(first);
+            slab.release(first);
         }
         slab
     }
@@ -57,7 +57,7 @@ impl<S: Default> Slab<S> {
     }
 
     /// Gives a slot back that [`Slab::take`] gave.
-    pub(crate) fn give(&self, slot: u32) {
+    pub(crate) fn release(&self, slot: u32) {
         self.free.push(slot, |slot| &self.entry(slot).link);
     }
 
@@ -69,41 +69,45 @@ impl<S: Default> Slab<S> {
     /// All slots that there are, in use or not. A thread that takes a slot which this misses sees
     /// everything that the caller stored before.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &S> {
-        let made = *self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        self.chunks[..made].iter().filter_map(OnceLock::get).flatten().map(|entry| &entry.item)
+        let chunk_count = *self.chunk_count.lock().unwrap_or_else(PoisonError::into_inner);
+        self.chunks[..chunk_count]
+            .iter()
+            .filter_map(OnceLock::get)
+            .flatten()
+            .map(|entry| &entry.item)
     }
 
     fn entry(&self, slot: u32) -> &Entry<S> {
-        let (chunk, place) = match slot >> self.bits {
+        let (chunk, index) = match slot >> self.first_chunk_bits {
             0 => (0, slot),
             times => {
                 let chunk = times.ilog2();
-                (chunk as usize + 1, slot - (1 << (self.bits + chunk)))
+                (chunk as usize + 1, slot - (1 << (self.first_chunk_bits + chunk)))
             }
         };
         let entries = self.chunks[chunk].get().expect("slot numbers come from chunks that exist");
-        &entries[place as usize]
+        &entries[index as usize]
     }
 
     /// Makes the next chunk and gives its first slot. Rare; whoever comes meanwhile waits.
     fn grow(&self) -> Option<u32> {
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut chunk_count = self.chunk_count.lock().unwrap_or_else(PoisonError::into_inner);
         // Another thread may have grown the slab while this one waited.
         if let Some(slot) = self.free.pop(|slot| &self.entry(slot).link) {
             return Some(slot);
         }
-        let first = match *made {
+        let first = match *chunk_count {
             0 => 0,
             chunk if chunk == self.chunks_max => return None,
-            chunk => 1_u32 << (self.bits + chunk as u32 - 1),
+            chunk => 1_u32 << (self.first_chunk_bits + chunk as u32 - 1),
         };
-        let len = first.max(1 << self.bits);
+        let len = first.max(1 << self.first_chunk_bits);
         let entry = || Entry { link: AtomicU32::new(0), item: S::default() };
         let entries = (0..len).map(|_| entry()).collect();
-        assert!(self.chunks[*made].set(entries).is_ok(), "chunks are made under the lock");
-        *made += 1;
+        assert!(self.chunks[*chunk_count].set(entries).is_ok(), "chunks are made under the lock");
+        *chunk_count += 1;
         // Lowest number on top, so that few slots stay in the cache.
-        (first + 1..first + len).rev().for_each(|slot| self.give(slot));
+        (first + 1..first + len).rev().for_each(|slot| self.release(slot));
         Some(first)
     }
 }
@@ -117,19 +121,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_distinct_and_the_last_one_used_comes_first() {
+    fn slots_are_distinct_and_the_last_released_is_reused_first() {
         let slab: Slab<Mutex<u32>> = Slab::new(3);
         assert_eq!(slab.iter().count(), 4);
         let all: Vec<u32> = (0..4).map(|_| slab.take().unwrap()).collect();
         assert_eq!(all, [0, 1, 2, 3]);
-        slab.give(2);
-        slab.give(0);
+        slab.release(2);
+        slab.release(0);
         assert_eq!((slab.take(), slab.take()), (Some(0), Some(2)));
         assert_eq!(slab.iter().count(), 4, "nothing was made anew");
     }
 
     #[test]
-    fn a_slab_grows_where_slots_are_kept_and_ends_at_its_limit() {
+    fn a_slab_grows_while_slots_are_held_until_it_reaches_its_limit() {
         let slab: Slab<Mutex<u32>> = Slab::new(1);
         let mut seen = HashSet::new();
         for n in 0..1 << EXCESS_BITS {
@@ -141,7 +145,7 @@ mod tests {
         assert_eq!(slab.iter().count(), seen.len());
         let sum: u64 = slab.iter().map(|item| u64::from(*item.lock().unwrap())).sum();
         assert_eq!(sum, (0..1 << EXCESS_BITS).sum::<u64>(), "two numbers share a slot");
-        slab.give(5);
+        slab.release(5);
         assert_eq!(slab.take(), Some(5));
     }
 
@@ -153,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_share_slots_without_sharing_one() {
+    fn concurrent_threads_never_hold_the_same_slot() {
         let slab: Arc<Slab<Mutex<()>>> = Arc::new(Slab::new(2));
         std::thread::scope(|scope| {
             for _ in 0..4 {
@@ -163,7 +167,7 @@ mod tests {
                         let held = slab.get(slot).try_lock();
                         assert!(held.is_ok(), "slot {slot} has two holders");
                         drop(held);
-                        slab.give(slot);
+                        slab.release(slot);
                     }
                 });
             }

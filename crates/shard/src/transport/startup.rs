@@ -8,16 +8,16 @@ use corelog_storage::{JournalConfig, Recovered, Replay};
 
 use crate::error::{ControlError, Unavailable};
 use crate::placement::PartitionId;
-use crate::transport::payload::{Bell, Deferred};
+use crate::transport::control_types::{Bell, Deferred};
 use crate::transport::reply::{Call, Reply};
 use crate::transport::request::{JournalRequest, Request};
-use crate::transport::router::{ByMailbox, Shards};
+use crate::transport::router::{MailboxRoute, Shards};
 
 impl Shards {
     /// Has shard `index` read a journal file: see [`corelog_storage::Journal`], here and below.
     pub fn read_journal(&self, index: usize, path: PathBuf) -> Call<Recovered, ControlError> {
         let handle = self.handle(index);
-        handle.call(&handle.journals, None, &ByMailbox, |reply| {
+        handle.call(&handle.journals, None, &MailboxRoute, |reply| {
             Request::Journal(Box::new(JournalRequest::Read(path, reply)))
         })
     }
@@ -29,22 +29,22 @@ impl Shards {
         index: usize,
         replays: Vec<(u64, Replay)>,
     ) -> Call<(), ControlError> {
-        self.journal(index, |reply| JournalRequest::Restore(replays, reply))
+        self.call_journal(index, |reply| JournalRequest::Restore(replays, reply))
     }
 
     /// Makes the journal of shard `index` automatic. It rings `bell` when its file is needed.
     pub fn automate_journal(&self, index: usize, bell: Bell) -> Call<(), ControlError> {
-        self.journal(index, |reply| JournalRequest::Automate(bell, reply))
+        self.call_journal(index, |reply| JournalRequest::MakeAutomatic(bell, reply))
     }
 
     /// Creates the journal of shard `index`.
     pub fn create_journal(&self, index: usize, config: JournalConfig) -> Call<(), ControlError> {
-        self.journal(index, |reply| JournalRequest::Create(config, reply))
+        self.call_journal(index, |reply| JournalRequest::Create(config, reply))
     }
 
     /// Lets the journal of shard `index` take batches. [`Shards::close_all`] closes it.
     pub fn start_journal(&self, index: usize) -> Call<(), ControlError> {
-        self.journal(index, JournalRequest::Start)
+        self.call_journal(index, JournalRequest::Start)
     }
 
     /// Gives up the journaled batches of a partition that is closed and deleted.
@@ -65,13 +65,18 @@ impl Shards {
     ) -> Call<(), ControlError> {
         let handle = self.handle(index);
         let request = |reply| Request::Defer(Box::new((partitions, bell)), reply);
-        handle.call(&handle.closes, None, &ByMailbox, request)
+        handle.call(&handle.closes, None, &MailboxRoute, request)
     }
 
     /// The deferred partitions of shard `index` for which a request waits.
     pub fn wanted(&self, index: usize) -> Call<Vec<PartitionId>, ControlError> {
         let handle = self.handle(index);
-        handle.call(&handle.wanted, None, &ByMailbox, Request::Wanted)
+        handle.call(
+            &handle.requested_partitions,
+            None,
+            &MailboxRoute,
+            Request::ListRequestedPartitions,
+        )
     }
 
     /// Ends a deferral, after the partition was opened or failed to open.
@@ -79,16 +84,16 @@ impl Shards {
     /// # Errors
     /// `Busy` if the mailbox is full: call again.
     pub fn admit(&self, id: PartitionId) -> Result<(), Unavailable> {
-        self.notify(id, Request::Admit(id))
+        self.notify(id, Request::EndDeferral(id))
     }
 
-    fn journal(
+    fn call_journal(
         &self,
         index: usize,
         make: impl FnOnce(Reply<(), ControlError>) -> JournalRequest,
     ) -> Call<(), ControlError> {
         let handle = self.handle(index);
         let request = |reply| Request::Journal(Box::new(make(reply)));
-        handle.call(&handle.closes, None, &ByMailbox, request)
+        handle.call(&handle.closes, None, &MailboxRoute, request)
     }
 }

@@ -22,24 +22,24 @@ use std::task::Waker;
 use super::sync::{AtomicBool, Mutex, Ordering, fence};
 
 /// The receiver's sleep, seen by both sides. One receiver, any number of senders.
-pub(crate) struct Sleep {
+pub(crate) struct SleepState {
     sleeping: AtomicBool,
     /// Locked for a move of the waker only: it is cloned before, and woken or dropped after, so
     /// that no foreign code runs inside and neither side can be held up here.
     waker: Mutex<Option<Waker>>,
 }
 
-impl Sleep {
+impl SleepState {
     /// A receiver that is awake.
     pub(crate) fn new() -> Self {
-        Sleep { sleeping: AtomicBool::new(false), waker: Mutex::new(None) }
+        SleepState { sleeping: AtomicBool::new(false), waker: Mutex::new(None) }
     }
 
     /// Receiver: announces sleep. It must look into the queue once more after this call, and park
     /// only if that look finds nothing; otherwise [`Sleep::awake`] takes the announcement back.
-    pub(crate) fn announce(&self, waker: &Waker) {
+    pub(crate) fn prepare_to_sleep(&self, waker: &Waker) {
         let mine = waker.clone();
-        let old = self.swap(Some(mine));
+        let old = self.swap_waker(Some(mine));
         // Both sides change the flag by exchange only, so that each change has seen the one before.
         self.sleeping.swap(true, Ordering::AcqRel);
         fence(Ordering::SeqCst);
@@ -47,7 +47,7 @@ impl Sleep {
     }
 
     /// Receiver: takes its announcement back, so that senders do not wake a receiver that runs.
-    pub(crate) fn awake(&self) {
+    pub(crate) fn mark_awake(&self) {
         // Only the receiver turns the flag on, so it never misses that it is on.
         if self.sleeping.load(Ordering::Relaxed) {
             self.sleeping.swap(false, Ordering::AcqRel);
@@ -64,7 +64,7 @@ impl Sleep {
         if !self.sleeping.load(Ordering::Relaxed) || !self.sleeping.swap(false, Ordering::AcqRel) {
             return false;
         }
-        match self.swap(None) {
+        match self.swap_waker(None) {
             Some(waker) => {
                 waker.wake();
                 true
@@ -73,7 +73,7 @@ impl Sleep {
         }
     }
 
-    fn swap(&self, waker: Option<Waker>) -> Option<Waker> {
+    fn swap_waker(&self, waker: Option<Waker>) -> Option<Waker> {
         let mut slot = self.waker.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *slot, waker)
     }

@@ -21,19 +21,19 @@ const GRACE_TICKS_MAX: u32 = 128;
 
 /// Watches the futures that wait for one budget. For Corelog's own crates; not a stable API.
 pub struct Watchdog {
-    state: Mutex<State>,
-    start: Box<dyn Fn(Arc<Watchdog>) + Send + Sync>,
+    state: Mutex<WatchdogState>,
+    spawn_run: Box<dyn Fn(Arc<Watchdog>) + Send + Sync>,
 }
 
 #[derive(Default)]
-struct State {
-    entries: BTreeMap<u64, Entry>,
+struct WatchdogState {
+    entries: BTreeMap<u64, WatchedFuture>,
     last_id: u64,
     is_running: bool,
     is_closed: bool,
 }
 
-struct Entry {
+struct WatchedFuture {
     /// `None` from a wake-up until the next poll.
     waiter: Option<Waiter>,
     ticks_left: u32,
@@ -43,7 +43,7 @@ struct Entry {
 impl Watchdog {
     /// `start` is called, on any thread, whenever [`Watchdog::run`] must be spawned.
     pub fn new(start: impl Fn(Arc<Watchdog>) + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Watchdog { state: Mutex::default(), start: Box::new(start) })
+        Arc::new(Watchdog { state: Mutex::default(), spawn_run: Box::new(start) })
     }
 
     /// Awaits the future that `wait` returns, or gives `None` after a close. If the caller stops polling,
@@ -85,7 +85,7 @@ impl Watchdog {
         let owned = Arc::new(std::sync::Mutex::new(held));
         let held = Arc::downgrade(&owned);
         let registration =
-            self.register(Entry { waiter: None, ticks_left: grace, _held: owned })?;
+            self.register(WatchedFuture { waiter: None, ticks_left: grace, _held: owned })?;
         let waker = Waker::from(Arc::clone(&registration.0));
         poll_fn(|cx| {
             let Some(held) = held.upgrade().filter(|_| registration.renew(cx.waker(), grace))
@@ -98,7 +98,7 @@ impl Watchdog {
         .await
     }
 
-    fn register(self: &Arc<Self>, entry: Entry) -> Option<Registration> {
+    fn register(self: &Arc<Self>, entry: WatchedFuture) -> Option<Registration> {
         let mut state = self.lock();
         if state.is_closed {
             return None;
@@ -151,7 +151,7 @@ impl Watchdog {
     }
 
     /// No waker is called and no entry is dropped under this lock.
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, WatchdogState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -171,7 +171,7 @@ impl Wake for EntryWaker {
         drop(state);
         waiter.wake();
         if !was_running {
-            (self.watchdog.start)(Arc::clone(&self.watchdog));
+            (self.watchdog.spawn_run)(Arc::clone(&self.watchdog));
         }
     }
 }

@@ -9,118 +9,126 @@ use corelog_io::{Clock, Platform};
 
 use crate::error::Unavailable;
 use crate::placement::PartitionId;
-use crate::transport::payload::{Bell, Deferred, Scope};
+use crate::transport::control_types::{Bell, Deferred, Scope};
 use crate::transport::records::Lend;
-use crate::transport::request::Ask;
-use crate::worker::shard::{BytesOf, State};
+use crate::transport::request::PartitionOp;
+use crate::worker::shard::{BytesOf, ShardState};
 
 /// Partitions that one request for figures has opened at a time.
-const WANTED_AT_ONCE: usize = 64;
+const OPEN_REQUESTS_AT_ONCE: usize = 64;
 /// How often that request looks whether they are.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-struct Gate {
+struct DeferredEntry {
     /// Bounded by the limits on what is in flight.
-    waiting: Vec<Ask>,
-    is_wanted: bool,
+    waiting: Vec<PartitionOp>,
+    is_requested: bool,
     is_empty: bool,
 }
 
 #[derive(Default)]
-pub(crate) struct Gates {
-    gates: RefCell<BTreeMap<PartitionId, Gate>>,
-    wanted: RefCell<Vec<PartitionId>>,
-    bell: RefCell<Option<Bell>>,
+pub(crate) struct DeferredPartitions {
+    entries: RefCell<BTreeMap<PartitionId, DeferredEntry>>,
+    requested: RefCell<Vec<PartitionId>>,
+    on_request: RefCell<Option<Bell>>,
 }
 
-impl Gates {
+impl DeferredPartitions {
     pub(crate) fn len(&self) -> usize {
-        self.gates.borrow().len()
+        self.entries.borrow().len()
     }
 
-    pub(crate) fn holds(&self, id: PartitionId) -> bool {
-        self.gates.borrow().contains_key(&id)
+    pub(crate) fn contains(&self, id: PartitionId) -> bool {
+        self.entries.borrow().contains_key(&id)
     }
 
     pub(crate) fn defer(&self, partitions: Vec<Deferred>, bell: Bell) {
-        self.bell.replace(Some(bell));
-        let mut gates = self.gates.borrow_mut();
+        self.on_request.replace(Some(bell));
+        let mut entries = self.entries.borrow_mut();
         for Deferred { partition, is_empty } in partitions {
-            gates.entry(partition).or_insert(Gate {
+            entries.entry(partition).or_insert(DeferredEntry {
                 waiting: Vec::new(),
-                is_wanted: false,
+                is_requested: false,
                 is_empty,
             });
         }
     }
 
     /// Keeps `ask` if its partition is deferred. Notifications pass: they are repeated at the opening.
-    pub(crate) fn pass(&self, id: PartitionId, ask: Ask) -> Option<Ask> {
-        let mut gates = self.gates.borrow_mut();
-        let is_notification = matches!(ask, Ask::Follow(_) | Ask::Policy(_));
-        let Some(gate) = gates.get_mut(&id).filter(|_| !is_notification) else { return Some(ask) };
-        gate.waiting.push(ask);
-        self.want(id, gate);
+    pub(crate) fn queue_if_deferred(
+        &self,
+        id: PartitionId,
+        op: PartitionOp,
+    ) -> Option<PartitionOp> {
+        let mut entries = self.entries.borrow_mut();
+        let is_notification =
+            matches!(op, PartitionOp::SetTopicSettings(_) | PartitionOp::SetPolicy(_));
+        let Some(entry) = entries.get_mut(&id).filter(|_| !is_notification) else {
+            return Some(op);
+        };
+        entry.waiting.push(op);
+        self.request_open(id, entry);
         None
     }
 
-    fn want(&self, id: PartitionId, gate: &mut Gate) {
-        if !std::mem::replace(&mut gate.is_wanted, true) {
-            self.wanted.borrow_mut().push(id);
-            self.bell.borrow().iter().for_each(|ring| ring());
+    fn request_open(&self, id: PartitionId, entry: &mut DeferredEntry) {
+        if !std::mem::replace(&mut entry.is_requested, true) {
+            self.requested.borrow_mut().push(id);
+            self.on_request.borrow().iter().for_each(|callback| callback());
         }
     }
 
     /// The partitions that were asked for and are not yet admitted.
-    pub(crate) fn wanted(&self) -> Vec<PartitionId> {
-        let gates = self.gates.borrow();
-        let mut wanted = self.wanted.borrow_mut();
-        wanted.retain(|id| gates.get(id).is_some_and(|gate| gate.is_wanted));
-        wanted.clone()
+    pub(crate) fn requested(&self) -> Vec<PartitionId> {
+        let entries = self.entries.borrow();
+        let mut requested = self.requested.borrow_mut();
+        requested.retain(|id| entries.get(id).is_some_and(|entry| entry.is_requested));
+        requested.clone()
     }
 
     /// Ends the deferral, and returns what waited.
-    pub(crate) fn remove(&self, id: PartitionId) -> Option<Vec<Ask>> {
-        self.gates.borrow_mut().remove(&id).map(|gate| gate.waiting)
+    pub(crate) fn remove(&self, id: PartitionId) -> Option<Vec<PartitionOp>> {
+        self.entries.borrow_mut().remove(&id).map(|entry| entry.waiting)
     }
 
     /// Refuses what waits for a partition that is closed before it was opened. False if it was not deferred.
     pub(crate) fn close(&self, id: PartitionId) -> bool {
         let Some(waiting) = self.remove(id) else { return false };
-        waiting.into_iter().for_each(|ask| drop(ask.refuse(Unavailable::UnknownPartition(id))));
+        waiting.into_iter().for_each(|op| drop(op.refuse(Unavailable::UnknownPartition(id))));
         true
     }
 
     /// The deferred partitions of `scope` that are known to be empty, or those that are not, in order.
-    pub(crate) fn within(&self, scope: Scope, is_empty: bool) -> Vec<PartitionId> {
+    pub(crate) fn in_scope(&self, scope: Scope, is_empty: bool) -> Vec<PartitionId> {
         let first = match scope {
             Scope::All => PartitionId::new(0, 0, 0),
             Scope::Stream(stream) => PartitionId::new(stream, 0, 0),
             Scope::Topic { stream, topic } => PartitionId::new(stream, topic, 0),
             Scope::Partition(id) => id,
         };
-        let gates = self.gates.borrow();
-        let meant = gates.range(first..).take_while(|(id, _)| scope.holds(**id));
-        meant.filter(|(_, gate)| gate.is_empty == is_empty).map(|(id, _)| *id).collect()
+        let entries = self.entries.borrow();
+        let selected = entries.range(first..).take_while(|(id, _)| scope.holds(**id));
+        selected.filter(|(_, entry)| entry.is_empty == is_empty).map(|(id, _)| *id).collect()
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
-    pub(crate) fn admit(self: &Rc<Self>, id: PartitionId) {
-        self.gates.remove(id).into_iter().flatten().for_each(|ask| self.ask(id, ask));
+impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+    pub(crate) fn end_deferral(self: &Rc<Self>, id: PartitionId) {
+        self.deferred.remove(id).into_iter().flatten().for_each(|op| self.dispatch(id, op));
     }
 
     /// Has `ids` opened, and waits until they are admitted or the shard ends.
-    pub(crate) async fn await_admission(&self, ids: &[PartitionId]) {
-        for ids in ids.chunks(WANTED_AT_ONCE) {
+    pub(crate) async fn wait_until_opened(&self, ids: &[PartitionId]) {
+        for ids in ids.chunks(OPEN_REQUESTS_AT_ONCE) {
             for id in ids {
-                if let Some(gate) = self.gates.gates.borrow_mut().get_mut(id) {
-                    self.gates.want(*id, gate);
+                if let Some(entry) = self.deferred.entries.borrow_mut().get_mut(id) {
+                    self.deferred.request_open(*id, entry);
                 }
             }
-            let is_waiting = |id| self.gates.gates.borrow().get(id).is_some_and(|g| g.is_wanted);
-            while ids.iter().any(is_waiting) && !self.is_ending() {
-                self.platform().clock().sleep(LOOK_EVERY).await;
+            let is_waiting =
+                |id| self.deferred.entries.borrow().get(id).is_some_and(|g| g.is_requested);
+            while ids.iter().any(is_waiting) && !self.is_shutting_down() {
+                self.platform().clock().sleep(OPEN_CHECK_INTERVAL).await;
             }
         }
     }

@@ -10,19 +10,19 @@ use crate::placement::PartitionId;
 /// The epoch in which each id was last retired on one shard. Ids are reused lowest first, so this
 /// is bounded by the ids that were ever in use.
 #[derive(Default)]
-pub(crate) struct Retired {
+pub(crate) struct RetiredIds {
     epochs: HashMap<PartitionId, u64>,
     latest: u64,
 }
 
-impl Retired {
+impl RetiredIds {
     pub(crate) fn insert(&mut self, id: PartitionId, epoch: u64) {
         self.epochs.insert(id, epoch);
         self.latest = self.latest.max(epoch);
     }
 
     /// True if `id` was retired after `epoch`.
-    pub(crate) fn since(&self, id: PartitionId, epoch: u64) -> bool {
+    pub(crate) fn is_retired_since(&self, id: PartitionId, epoch: u64) -> bool {
         epoch < self.latest && self.epochs.get(&id).is_some_and(|retired| epoch < *retired)
     }
 }

@@ -9,13 +9,13 @@ use corelog_storage::{Journal, OpenError};
 use crate::error::ControlError;
 use crate::transport::records::Lend;
 use crate::transport::request::JournalRequest;
-use crate::worker::shard::{BytesOf, State};
+use crate::worker::shard::{BytesOf, ShardState};
 
-impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
+impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     fn ensure_journal(&self) -> Journal<P> {
         let new = || {
-            let watch = self.watch.clone();
-            Journal::new(self.shared.clone(), move |notice| watch.journal(notice))
+            let reporter = self.reporter.clone();
+            Journal::new(self.shared.clone(), move |notice| reporter.report_journal_event(notice))
         };
         self.journal.get_or_init(new).clone()
     }
@@ -40,7 +40,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 journal.start();
                 reply.send(Ok(()));
             }
-            JournalRequest::Automate(bell, reply) => {
+            JournalRequest::MakeAutomatic(bell, reply) => {
                 journal.automate(move || bell());
                 reply.send(Ok(()));
             }

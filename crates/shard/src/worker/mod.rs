@@ -3,19 +3,19 @@
 //! `shard` holds the state and the loop that drains the mailbox; the other modules each serve one
 //! kind of request or background work. This layer uses `transport` and does not know `api`.
 
-mod cut;
+mod busy_poll;
 mod deferred;
 mod epoch;
-mod figures;
+mod file_checks;
 mod journal;
 mod lifecycle;
-mod linger;
+mod log_change;
+mod long_polls;
 mod partitions;
 mod polls;
-mod removal;
 mod reopen;
 mod retention;
 pub(crate) mod shard;
 mod stats;
 mod tasks;
-mod waits;
+mod usage;

@@ -6,54 +6,63 @@ use rustc_hash::FxHashMap;
 
 use crate::error::{ControlError, FailureReason, PartitionFailure, Unavailable};
 use crate::placement::PartitionId;
-use crate::transport::request::{AppendReply, Ask};
+use crate::transport::request::{AppendReply, PartitionOp};
 
-pub(crate) type Open<P> = Partition<P, AppendReply>;
+pub(crate) type OpenPartition<P> = Partition<P, AppendReply>;
 
 /// What a shard knows of one partition. An id that is not in the map is unknown.
-enum Entry<P: Platform> {
+enum PartitionState<P: Platform> {
     /// Requests wait here in order, bounded by the limits on what is in flight. Returning `Busy`
     /// instead would let a later request overtake the refused one. The failure of the last attempt
     /// is reported until this one succeeds.
-    Opening(Vec<Ask>, Option<FailureReason>),
-    Open(Open<P>),
+    Opening(Vec<PartitionOp>, Option<FailureReason>),
+    Serving(OpenPartition<P>),
     /// It is being truncated, reset or recovered. Requests wait as for an opening, and the statistics
     /// and the condition remain those of the old instance.
-    Paused(Open<P>, Vec<Ask>),
+    Paused(OpenPartition<P>, Vec<PartitionOp>),
     /// It had a fault, and its I/O has to end before it is recovered. It serves polls until then.
-    Ending(Open<P>),
+    Draining(OpenPartition<P>),
     Closing,
     Failed(FailureReason),
 }
 
-impl<P: Platform> Entry<P> {
-    fn instance(&self) -> Option<&Open<P>> {
+impl<P: Platform> PartitionState<P> {
+    fn instance(&self) -> Option<&OpenPartition<P>> {
         match self {
-            Entry::Open(it) | Entry::Ending(it) | Entry::Paused(it, _) => Some(it),
-            Entry::Opening(..) | Entry::Closing | Entry::Failed(_) => None,
+            PartitionState::Serving(it)
+            | PartitionState::Draining(it)
+            | PartitionState::Paused(it, _) => Some(it),
+            PartitionState::Opening(..) | PartitionState::Closing | PartitionState::Failed(_) => {
+                None
+            }
         }
     }
 
     fn failure(&self, id: PartitionId) -> Option<PartitionFailure> {
         match self {
-            Entry::Failed(reason) => Some(failure(id, reason)),
-            Entry::Opening(_, earlier) => earlier.as_ref().map(|reason| failure(id, reason)),
-            Entry::Open(_) | Entry::Ending(_) | Entry::Paused(..) | Entry::Closing => None,
+            PartitionState::Failed(reason) => Some(failure(id, reason)),
+            PartitionState::Opening(_, earlier) => {
+                earlier.as_ref().map(|reason| failure(id, reason))
+            }
+            PartitionState::Serving(_)
+            | PartitionState::Draining(_)
+            | PartitionState::Paused(..)
+            | PartitionState::Closing => None,
         }
     }
 }
 
 /// Where a partition's request goes. Refusals are answered by the caller, outside of every borrow.
-pub(crate) enum Routed<P: Platform> {
-    To(Open<P>, Ask),
-    Refused(Ask, Unavailable),
+pub(crate) enum RouteResult<P: Platform> {
+    Ready(OpenPartition<P>, PartitionOp),
+    Refused(PartitionOp, Unavailable),
     /// It waits for the end of the opening.
-    Later,
+    Queued,
 }
 
 pub(crate) struct Partitions<P: Platform> {
     /// The catalog assigns the ids, so the hash need not resist chosen keys.
-    entries: FxHashMap<PartitionId, Entry<P>>,
+    entries: FxHashMap<PartitionId, PartitionState<P>>,
 }
 
 impl<P: Platform> Partitions<P> {
@@ -62,19 +71,21 @@ impl<P: Platform> Partitions<P> {
     }
 
     /// Where `ask` goes.
-    pub(crate) fn route(&mut self, id: PartitionId, ask: Ask) -> Routed<P> {
+    pub(crate) fn route(&mut self, id: PartitionId, op: PartitionOp) -> RouteResult<P> {
         match self.entries.get_mut(&id) {
-            Some(Entry::Open(partition) | Entry::Ending(partition)) => {
-                Routed::To(partition.clone(), ask)
+            Some(PartitionState::Serving(partition) | PartitionState::Draining(partition)) => {
+                RouteResult::Ready(partition.clone(), op)
             }
-            Some(Entry::Opening(waiting, _) | Entry::Paused(_, waiting)) => {
-                waiting.push(ask);
-                Routed::Later
+            Some(PartitionState::Opening(waiting, _) | PartitionState::Paused(_, waiting)) => {
+                waiting.push(op);
+                RouteResult::Queued
             }
-            Some(Entry::Failed(reason)) => {
-                Routed::Refused(ask, Unavailable::PartitionFailed(failure(id, reason)))
+            Some(PartitionState::Failed(reason)) => {
+                RouteResult::Refused(op, Unavailable::PartitionFailed(failure(id, reason)))
             }
-            Some(Entry::Closing) | None => Routed::Refused(ask, Unavailable::UnknownPartition(id)),
+            Some(PartitionState::Closing) | None => {
+                RouteResult::Refused(op, Unavailable::UnknownPartition(id))
+            }
         }
     }
 
@@ -82,43 +93,45 @@ impl<P: Platform> Partitions<P> {
     pub(crate) fn begin_opening(&mut self, id: PartitionId) -> Result<(), ControlError> {
         let failed = match self.entries.get(&id) {
             None => None,
-            Some(Entry::Failed(reason)) => Some(reason.clone()),
+            Some(PartitionState::Failed(reason)) => Some(reason.clone()),
             Some(_) => return Err(ControlError::InUse(id)),
         };
-        self.entries.insert(id, Entry::Opening(Vec::new(), failed));
+        self.entries.insert(id, PartitionState::Opening(Vec::new(), failed));
         Ok(())
     }
 
     /// Makes requests to an open partition wait, until [`Partitions::opened`] is called.
     pub(crate) fn pause(&mut self, id: PartitionId) -> Result<(), ControlError> {
         let partition = self.get(id).ok_or(ControlError::InUse(id))?;
-        self.entries.insert(id, Entry::Paused(partition, Vec::new()));
+        self.entries.insert(id, PartitionState::Paused(partition, Vec::new()));
         Ok(())
     }
 
     /// The opening is done, well or not. What waited for it comes back, to be routed again.
-    pub(crate) fn opened(
+    pub(crate) fn finish_open(
         &mut self,
         id: PartitionId,
-        opened: Result<Open<P>, FailureReason>,
-    ) -> Vec<Ask> {
-        let entry = opened.map_or_else(Entry::Failed, Entry::Open);
+        opened: Result<OpenPartition<P>, FailureReason>,
+    ) -> Vec<PartitionOp> {
+        let entry = opened.map_or_else(PartitionState::Failed, PartitionState::Serving);
         match self.entries.insert(id, entry) {
-            Some(Entry::Opening(waiting, _) | Entry::Paused(_, waiting)) => waiting,
+            Some(PartitionState::Opening(waiting, _) | PartitionState::Paused(_, waiting)) => {
+                waiting
+            }
             _ => panic!("{id} was opened without being reserved"),
         }
     }
 
     /// The partition, where it is open.
-    pub(crate) fn get(&self, id: PartitionId) -> Option<Open<P>> {
+    pub(crate) fn get(&self, id: PartitionId) -> Option<OpenPartition<P>> {
         match self.entries.get(&id) {
-            Some(Entry::Open(partition)) => Some(partition.clone()),
+            Some(PartitionState::Serving(partition)) => Some(partition.clone()),
             _ => None,
         }
     }
 
     /// The partition, where it is open or about to be recovered.
-    pub(crate) fn any(&self, id: PartitionId) -> Option<&Open<P>> {
+    pub(crate) fn instance(&self, id: PartitionId) -> Option<&OpenPartition<P>> {
         self.entries.get(&id)?.instance()
     }
 
@@ -128,8 +141,8 @@ impl<P: Platform> Partitions<P> {
     }
 
     /// The number of partitions that are poisoned, including those that are being reopened.
-    pub(crate) fn poisoned(&self) -> usize {
-        let open = self.entries.values().filter_map(Entry::instance);
+    pub(crate) fn poisoned_count(&self) -> usize {
+        let open = self.entries.values().filter_map(PartitionState::instance);
         open.filter(|partition| partition.fault().is_some()).count()
     }
 
@@ -143,10 +156,13 @@ impl<P: Platform> Partitions<P> {
     /// Takes an open partition out of service.
     pub(crate) fn fail(&mut self, id: PartitionId, reason: FailureReason) -> PartitionFailure {
         let failure = failure(id, &reason);
-        if let Some(entry @ (Entry::Open(_) | Entry::Ending(_) | Entry::Closing)) =
-            self.entries.get_mut(&id)
+        if let Some(
+            entry @ (PartitionState::Serving(_)
+            | PartitionState::Draining(_)
+            | PartitionState::Closing),
+        ) = self.entries.get_mut(&id)
         {
-            *entry = Entry::Failed(reason);
+            *entry = PartitionState::Failed(reason);
         }
         failure
     }
@@ -155,62 +171,75 @@ impl<P: Platform> Partitions<P> {
     pub(crate) fn begin_closing(
         &mut self,
         id: PartitionId,
-    ) -> Result<Option<Open<P>>, ControlError> {
+    ) -> Result<Option<OpenPartition<P>>, ControlError> {
         match self.entries.get_mut(&id) {
-            Some(entry @ Entry::Open(_)) => match std::mem::replace(entry, Entry::Closing) {
-                Entry::Open(partition) => Ok(Some(partition)),
-                _ => unreachable!("matched above"),
-            },
-            Some(Entry::Failed(_)) => {
+            Some(entry @ PartitionState::Serving(_)) => {
+                match std::mem::replace(entry, PartitionState::Closing) {
+                    PartitionState::Serving(partition) => Ok(Some(partition)),
+                    _ => unreachable!("matched above"),
+                }
+            }
+            Some(PartitionState::Failed(_)) => {
                 self.entries.remove(&id);
                 Ok(None)
             }
-            Some(Entry::Opening(..) | Entry::Paused(..) | Entry::Ending(_) | Entry::Closing) => {
-                Err(ControlError::InUse(id))
-            }
+            Some(
+                PartitionState::Opening(..)
+                | PartitionState::Paused(..)
+                | PartitionState::Draining(_)
+                | PartitionState::Closing,
+            ) => Err(ControlError::InUse(id)),
             None => Err(Unavailable::UnknownPartition(id).into()),
         }
     }
 
     /// Hands over a partition that had a fault, for its end and recovery.
-    pub(crate) fn begin_ending(&mut self, id: PartitionId) -> Result<Open<P>, ControlError> {
+    pub(crate) fn begin_draining(
+        &mut self,
+        id: PartitionId,
+    ) -> Result<OpenPartition<P>, ControlError> {
         match self.entries.get_mut(&id) {
-            Some(Entry::Open(partition)) if partition.fault().is_none() => {
+            Some(PartitionState::Serving(partition)) if partition.fault().is_none() => {
                 Err(ControlError::NotPoisoned(id))
             }
-            Some(entry @ Entry::Open(_)) => match std::mem::replace(entry, Entry::Closing) {
-                Entry::Open(partition) => {
-                    *entry = Entry::Ending(partition.clone());
-                    Ok(partition)
+            Some(entry @ PartitionState::Serving(_)) => {
+                match std::mem::replace(entry, PartitionState::Closing) {
+                    PartitionState::Serving(partition) => {
+                        *entry = PartitionState::Draining(partition.clone());
+                        Ok(partition)
+                    }
+                    _ => unreachable!("matched above"),
                 }
-                _ => unreachable!("matched above"),
-            },
-            Some(Entry::Failed(reason)) => {
+            }
+            Some(PartitionState::Failed(reason)) => {
                 Err(Unavailable::PartitionFailed(failure(id, reason)).into())
             }
-            Some(Entry::Opening(..) | Entry::Paused(..) | Entry::Ending(_) | Entry::Closing) => {
-                Err(ControlError::InUse(id))
-            }
+            Some(
+                PartitionState::Opening(..)
+                | PartitionState::Paused(..)
+                | PartitionState::Draining(_)
+                | PartitionState::Closing,
+            ) => Err(ControlError::InUse(id)),
             None => Err(Unavailable::UnknownPartition(id).into()),
         }
     }
 
     /// Undoes [`Partitions::begin_ending`] for a partition that has not been closed.
-    pub(crate) fn cancel_ending(&mut self, id: PartitionId) {
-        if let Some(Entry::Ending(old)) = self.entries.get(&id) {
-            self.entries.insert(id, Entry::Open(old.clone()));
+    pub(crate) fn cancel_draining(&mut self, id: PartitionId) {
+        if let Some(PartitionState::Draining(old)) = self.entries.get(&id) {
+            self.entries.insert(id, PartitionState::Serving(old.clone()));
         }
     }
 
     /// Makes requests wait for the recovery, unless a panic has taken the partition out of service.
     pub(crate) fn begin_recovery(&mut self, id: PartitionId) -> Result<(), ControlError> {
         match self.entries.get_mut(&id) {
-            Some(Entry::Ending(old)) => {
-                let paused = Entry::Paused(old.clone(), Vec::new());
+            Some(PartitionState::Draining(old)) => {
+                let paused = PartitionState::Paused(old.clone(), Vec::new());
                 self.entries.insert(id, paused);
                 Ok(())
             }
-            Some(Entry::Failed(reason)) => {
+            Some(PartitionState::Failed(reason)) => {
                 Err(Unavailable::PartitionFailed(failure(id, reason)).into())
             }
             _ => Err(ControlError::InUse(id)),
@@ -218,14 +247,14 @@ impl<P: Platform> Partitions<P> {
     }
 
     /// The close is done, well or not: the id is unknown. A failure during it stays known.
-    pub(crate) fn closed(&mut self, id: PartitionId) {
-        if matches!(self.entries.get(&id), Some(Entry::Closing)) {
+    pub(crate) fn finish_close(&mut self, id: PartitionId) {
+        if matches!(self.entries.get(&id), Some(PartitionState::Closing)) {
             self.entries.remove(&id);
         }
     }
 
     /// Open partitions, by id.
-    pub(crate) fn open(&self) -> Vec<(PartitionId, &Open<P>)> {
+    pub(crate) fn open_partitions(&self) -> Vec<(PartitionId, &OpenPartition<P>)> {
         let mut open: Vec<_> =
             self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.instance()?))).collect();
         open.sort_unstable_by_key(|(id, _)| *id);

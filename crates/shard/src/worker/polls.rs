@@ -9,90 +9,92 @@ use corelog_io::Platform;
 use corelog_storage::{From, PollQuery, Polled, Served};
 
 use crate::error::PollError;
-use crate::panics::{caught, contained};
+use crate::panics::{catch_panic, catch_panic_async};
 use crate::placement::PartitionId;
-use crate::timing::{ShardNotice, Timed, Took};
+use crate::timing::{RequestTimer, ShardNotice, Took};
 use crate::transport::records::{Lend, Records};
 use crate::transport::reply::Reply;
-use crate::transport::request::{Ask, Reader};
-use crate::worker::partitions::Open;
-use crate::worker::shard::{BytesOf, State};
+use crate::transport::request::{PartitionOp, Reader};
+use crate::worker::partitions::OpenPartition;
+use crate::worker::shard::{BytesOf, ShardState};
 
 /// Bytes that are answered at once in a row. The next poll is a task, so that a loop of polls on
 /// the shard lets others run.
-const RUN_BYTES: usize = 4 << 20;
+const INLINE_BYTES_MAX: usize = 4 << 20;
 /// What a smaller poll counts for, bytes.
-const POLL_BYTES_MIN: usize = 64 << 10;
+const CHARGED_BYTES_MIN: usize = 64 << 10;
 
 /// Whether a poll may do without a task.
 #[derive(Default)]
-pub(crate) struct AtOnce {
-    bytes: Cell<usize>,
+pub(crate) struct InlinePolls {
+    inline_bytes: Cell<usize>,
     /// Tasks of each partition whose polls read or commit a consumer's offset. No other such poll
     /// overtakes them: one may commit where the next begins.
-    ordered: RefCell<HashMap<PartitionId, usize>>,
+    offset_poll_tasks: RefCell<HashMap<PartitionId, usize>>,
 }
 
-fn is_ordered(query: &PollQuery) -> bool {
+fn uses_consumer_offset(query: &PollQuery) -> bool {
     query.commit.is_some() || matches!(query.from, From::Next(_))
 }
 
-impl AtOnce {
+impl InlinePolls {
     /// Other tasks have had their turn.
-    pub(crate) fn begin_run(&self) {
-        self.bytes.set(0);
+    pub(crate) fn reset_inline_bytes(&self) {
+        self.inline_bytes.set(0);
     }
 
     fn allows(&self, id: PartitionId, query: &PollQuery) -> bool {
-        let would_overtake = is_ordered(query) && self.ordered.borrow().contains_key(&id);
-        self.bytes.get() < RUN_BYTES && !would_overtake
+        let would_overtake =
+            uses_consumer_offset(query) && self.offset_poll_tasks.borrow().contains_key(&id);
+        self.inline_bytes.get() < INLINE_BYTES_MAX && !would_overtake
     }
 
-    fn task_begins(&self, id: PartitionId, query: &PollQuery) {
-        if is_ordered(query) {
-            *self.ordered.borrow_mut().entry(id).or_default() += 1;
+    fn on_task_start(&self, id: PartitionId, query: &PollQuery) {
+        if uses_consumer_offset(query) {
+            *self.offset_poll_tasks.borrow_mut().entry(id).or_default() += 1;
         }
     }
 
-    fn task_ends(&self, id: PartitionId, query: &PollQuery) {
-        let mut ordered = self.ordered.borrow_mut();
-        if is_ordered(query)
+    fn on_task_end(&self, id: PartitionId, query: &PollQuery) {
+        let mut ordered = self.offset_poll_tasks.borrow_mut();
+        if uses_consumer_offset(query)
             && let Some(count @ 2..) = ordered.remove(&id)
         {
             ordered.insert(id, count - 1);
         }
-        self.begin_run();
+        self.reset_inline_bytes();
     }
 
-    fn served(&self, bytes: usize) {
-        self.bytes.update(|sum| sum + bytes.max(POLL_BYTES_MIN));
+    fn record_inline_poll(&self, bytes: usize) {
+        self.inline_bytes.update(|sum| sum + bytes.max(CHARGED_BYTES_MIN));
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
+impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     pub(crate) fn poll(
         self: &Rc<Self>,
         id: PartitionId,
-        partition: Open<P>,
+        partition: OpenPartition<P>,
         mut query: PollQuery,
         reader: Reader,
-        mut timed: Option<Timed>,
+        mut timer: Option<RequestTimer>,
         reply: Reply<Records, PollError>,
     ) {
-        query.max_bytes = query.max_bytes.min(self.seat.limits.poll_bytes);
+        query.max_bytes = query.max_bytes.min(self.endpoint.limits.poll_bytes);
         if let Reader::Consumer(batch_max) = reader
-            && self.at_once.allows(id, &query)
+            && self.inline_polls.allows(id, &query)
         {
             let serve = || {
                 let polled = partition.poll_memory_within(query, batch_max as usize)?;
-                Some(self.polled(id, reader, Ok(polled), timed.take()))
+                Some(self.report_and_lend(id, reader, Ok(polled), timer.take()))
             };
-            if let Some(polled) = contained(serve).transpose() {
-                self.at_once.served(polled.iter().flatten().map(Records::len).sum());
-                return self.answer_poll(id, polled, reply);
+            if let Some(polled) = catch_panic(serve).transpose() {
+                self.inline_polls
+                    .record_inline_poll(polled.iter().flatten().map(Records::len).sum());
+                return self.reply_to_poll(id, polled, reply);
             }
         }
-        self.at_once.task_begins(id, &query);
+        self.inline_polls.on_task_start(id, &query);
         let state = Rc::clone(self);
         self.spawn(async move {
             let lent = async {
@@ -100,18 +102,23 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                     Reader::Consumer(max) => partition.poll_within(query, max as usize).await,
                     Reader::Replicator => Box::pin(partition.read_batches(query)).await,
                 };
-                state.polled(id, reader, polled, timed)
+                state.report_and_lend(id, reader, polled, timer)
             };
             let polled = match query.max_wait.is_zero() {
-                true => Some(caught(lent).await),
-                false => state.waits.unless_given_up(&reply, caught(lent)).await,
+                true => Some(catch_panic_async(lent).await),
+                false => {
+                    state.long_polls.run_unless_cancelled(&reply, catch_panic_async(lent)).await
+                }
             };
-            state.at_once.task_ends(id, &query);
+            state.inline_polls.on_task_end(id, &query);
             match polled {
                 Some(Ok(Err(corelog_storage::PollError::Closed))) if partition.is_replaced() => {
-                    state.ask(id, Ask::Poll { query, reader, asked: None, reply });
+                    state.dispatch(
+                        id,
+                        PartitionOp::Poll { query, reader, sampled_start: None, reply },
+                    );
                 }
-                Some(polled) => state.answer_poll(id, polled, reply),
+                Some(polled) => state.reply_to_poll(id, polled, reply),
                 None => {}
             }
             // The end of a task is a cheap moment to see what came in meanwhile: a shard that is
@@ -121,12 +128,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     }
 
     /// Reports how long a poll took, unless it waited for messages, or the damage that it has found.
-    fn polled(
+    fn report_and_lend(
         &self,
         id: PartitionId,
         reader: Reader,
         polled: Result<Polled<BytesOf<P>>, corelog_storage::PollError>,
-        timed: Option<Timed>,
+        timer: Option<RequestTimer>,
     ) -> Result<Records, corelog_storage::PollError> {
         use corelog_storage::PollError::{Corrupt, Unreadable};
         match &polled {
@@ -136,12 +143,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                     Served::FromFiles => Some(Took::PollOfFiles),
                     Served::Waited => None,
                 };
-                what.zip(timed).into_iter().for_each(|(what, timed)| timed.took(what));
+                what.zip(timer).into_iter().for_each(|(what, timer)| timer.report_latency(what));
             }
             // Replication reads to learn what a replica holds. Repair reports a hole that it cannot fill.
             Err(error) if error.is_hole() && matches!(reader, Reader::Replicator) => {}
             Err(error @ (Corrupt { .. } | Unreadable { .. })) => {
-                self.watch.notice(id, &ShardNotice::Damaged(error));
+                self.reporter.report_event(id, &ShardNotice::Damaged(error));
             }
             Err(_) => {}
         }
@@ -149,7 +156,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     }
 
     /// The outer error is the message of a panic.
-    fn answer_poll(
+    fn reply_to_poll(
         &self,
         id: PartitionId,
         polled: Result<Result<Records, corelog_storage::PollError>, Arc<str>>,
@@ -158,7 +165,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         reply.send(match polled {
             Ok(Err(corelog_storage::PollError::Fetching)) => Err(PollError::Busy),
             Ok(result) => result.map_err(PollError::from),
-            Err(message) => Err(PollError::PartitionFailed(self.fail(id, message))),
+            Err(message) => Err(PollError::PartitionFailed(self.fail_partition(id, message))),
         });
     }
 }

@@ -7,21 +7,21 @@ use corelog_io::Platform;
 use corelog_storage::{AppendError, Condition, OpenReport, Partition, ReopenError};
 
 use crate::error::{ControlError, FailureReason, Unavailable};
-use crate::panics::caught;
+use crate::panics::catch_panic_async;
 use crate::placement::PartitionId;
 use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
-use crate::worker::partitions::Open;
-use crate::worker::shard::{BytesOf, State};
+use crate::worker::partitions::OpenPartition;
+use crate::worker::shard::{BytesOf, ShardState};
 
-impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
+impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     /// Begins the end of the old life, if there was a fault.
     pub(crate) fn reopen(self: &Rc<Self>, id: PartitionId, reply: Reply<OpenReport, ControlError>) {
-        let begun = self.partitions.borrow_mut().begin_ending(id);
+        let begun = self.partitions.borrow_mut().begin_draining(id);
         let old = match begun {
             Ok(old) => old,
             Err(ControlError::Unavailable(Unavailable::UnknownPartition(_)))
-                if self.gates.holds(id) =>
+                if self.deferred.contains(id) =>
             {
                 return reply.send(Err(ControlError::NotPoisoned(id)));
             }
@@ -34,28 +34,28 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     async fn reopen_one(
         self: &Rc<Self>,
         id: PartitionId,
-        old: Open<P>,
+        old: OpenPartition<P>,
     ) -> Result<OpenReport, ControlError> {
         // Recovery would take whatever is at the path for the log, and could assign its offsets again.
-        let _ = caught(Partition::check_files(std::slice::from_ref(&old))).await;
+        let _ = catch_panic_async(Partition::check_files(std::slice::from_ref(&old))).await;
         if old.has_removed_files() {
-            self.partitions.borrow_mut().cancel_ending(id);
+            self.partitions.borrow_mut().cancel_draining(id);
             return Err(ControlError::Log(
                 AppendError::OutOfService(Condition::FilesRemoved).into(),
             ));
         }
         // That it is closed after a fault is no news; what matters is that its I/O has ended.
-        if let Err(message) = caught(old.close()).await {
-            return Err(Unavailable::PartitionFailed(self.fail(id, message)).into());
+        if let Err(message) = catch_panic_async(old.close()).await {
+            return Err(Unavailable::PartitionFailed(self.fail_partition(id, message)).into());
         }
         self.partitions.borrow_mut().begin_recovery(id)?;
-        let opened = match caught(old.reopen()).await {
+        let opened = match catch_panic_async(old.reopen()).await {
             Ok(Ok(opened)) => Ok(opened),
             Ok(Err(ReopenError::Open(error))) => Err(FailureReason::Open(Arc::new(error))),
             // It had a fault and is at rest: neither can be said of it.
             Ok(Err(bug)) => Err(FailureReason::Panicked(bug.to_string().into())),
             Err(message) => Err(FailureReason::Panicked(message)),
         };
-        self.opened(id, opened, true)
+        self.finish_open(id, opened, true)
     }
 }

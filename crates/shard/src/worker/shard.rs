@@ -23,24 +23,24 @@ use corelog_storage::{
 use crate::error::{
     AppendError, ControlError, FailureReason, OffsetError, PartitionFailure, Unavailable,
 };
-use crate::panics::{caught, contained};
+use crate::panics::{catch_panic, catch_panic_async};
 use crate::placement::PartitionId;
 use crate::thread::ShardThread;
-use crate::timing::{Observer, ShardNotice, Took, Watch};
-use crate::transport::current::{self, Glance};
-use crate::transport::payload::CloseReport;
+use crate::timing::{EventReporter, Observer, ShardNotice, Took};
+use crate::transport::control_types::CloseReport;
+use crate::transport::current::{self, PollMailbox};
 use crate::transport::records::Lend;
 use crate::transport::remote_wake::wake;
 use crate::transport::reply::Reply;
-use crate::transport::request::{AppendReply, Ask, Opening, Request};
-use crate::transport::router::{ByMailbox, Handle, Route, Seat};
-use crate::worker::deferred::Gates;
-use crate::worker::epoch::Retired;
-use crate::worker::partitions::{Partitions, Routed};
-use crate::worker::polls::AtOnce;
-use crate::worker::retention::Retentions;
-use crate::worker::tasks::Tasks;
-use crate::worker::waits::Waits;
+use crate::transport::request::{AppendReply, OpenRequest, PartitionOp, Request};
+use crate::transport::router::{MailboxRoute, Route, Seat, ShardHandle};
+use crate::worker::deferred::DeferredPartitions;
+use crate::worker::epoch::RetiredIds;
+use crate::worker::long_polls::LongPolls;
+use crate::worker::partitions::{Partitions, RouteResult};
+use crate::worker::polls::InlinePolls;
+use crate::worker::retention::RetentionRules;
+use crate::worker::tasks::TaskCounter;
 
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 
@@ -49,39 +49,39 @@ pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 /// Dropped without having run to its end, all who wait for it are answered `Closed`; what was
 /// appended and not written yet is then as after a crash.
 pub struct Shard<P: Platform, L: Lend<BytesOf<P>>> {
-    pub(crate) state: Rc<State<P, L>>,
+    pub(crate) state: Rc<ShardState<P, L>>,
 }
 
-pub(crate) struct State<P: Platform, L> {
-    pub(crate) seat: Seat,
+pub(crate) struct ShardState<P: Platform, L> {
+    pub(crate) endpoint: Seat,
     pub(crate) shared: Shared<P>,
     pub(crate) lender: L,
     pub(crate) partitions: RefCell<Partitions<P>>,
-    retired: RefCell<Retired>,
-    pub(crate) gates: Gates,
+    retired_ids: RefCell<RetiredIds>,
+    pub(crate) deferred: DeferredPartitions,
     pub(crate) journal: OnceCell<Journal<P>>,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: TaskCounter,
     /// The loop's, while it waits for its mailbox.
-    resting: RefCell<Option<Waker>>,
+    idle_waker: RefCell<Option<Waker>>,
     /// Polls that wait for messages.
-    pub(crate) waits: Rc<Waits>,
-    pub(crate) at_once: AtOnce,
+    pub(crate) long_polls: Rc<LongPolls>,
+    pub(crate) inline_polls: InlinePolls,
     /// Openings that wait for one of `limits.openings` places, and how many have one.
-    pub(crate) openings: RefCell<VecDeque<Opening>>,
-    pub(crate) opening: Cell<usize>,
+    pub(crate) queued_opens: RefCell<VecDeque<OpenRequest>>,
+    pub(crate) running_opens: Cell<usize>,
     /// Set by the first request to close the shard.
-    end: RefCell<Option<Reply<CloseReport, ControlError>>>,
-    pub(crate) requests: Cell<u64>,
-    pub(crate) runs: Cell<u64>,
-    pub(crate) retentions: Retentions,
+    shutdown_reply: RefCell<Option<Reply<CloseReport, ControlError>>>,
+    pub(crate) request_count: Cell<u64>,
+    pub(crate) drain_count: Cell<u64>,
+    pub(crate) retention_rules: RetentionRules,
     /// A task is measuring sealed segments.
     pub(crate) is_measuring: Cell<bool>,
-    pub(crate) watch: Watch,
+    pub(crate) reporter: EventReporter,
 }
 
 /// What a run over the mailbox came to.
 #[derive(Default)]
-pub(crate) struct Drained {
+pub(crate) struct DrainStats {
     pub(crate) requests: usize,
     /// Bytes of appended batches.
     pub(crate) bytes: usize,
@@ -90,7 +90,7 @@ pub(crate) struct Drained {
 impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     /// The shard of `seat`, on the calling thread. `limits` are what its partitions share.
     pub fn new(seat: Seat, platform: P, lender: L, limits: SharedLimits) -> Self {
-        Self::with(seat, platform, lender, limits, None)
+        Self::with_observer(seat, platform, lender, limits, None)
     }
 
     /// As [`Shard::new`], with somebody who is told what happens.
@@ -101,35 +101,35 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         limits: SharedLimits,
         observer: Rc<dyn Observer>,
     ) -> Self {
-        Self::with(seat, platform, lender, limits, Some(observer))
+        Self::with_observer(seat, platform, lender, limits, Some(observer))
     }
 
-    fn with(
-        seat: Seat,
+    fn with_observer(
+        endpoint: Seat,
         platform: P,
         lender: L,
         limits: SharedLimits,
         observer: Option<Rc<dyn Observer>>,
     ) -> Self {
-        let state = State {
-            watch: Watch::new(seat.handle.ticks, observer),
-            shared: Shared::with_devices(platform, limits, seat.shards.devices.clone()),
-            seat,
+        let state = ShardState {
+            reporter: EventReporter::new(endpoint.handle.ticks, observer),
+            shared: Shared::with_devices(platform, limits, endpoint.shards.devices.clone()),
+            endpoint,
             lender,
             partitions: RefCell::new(Partitions::new()),
-            retired: RefCell::default(),
-            gates: Gates::default(),
+            retired_ids: RefCell::default(),
+            deferred: DeferredPartitions::default(),
             journal: OnceCell::new(),
-            tasks: Tasks::default(),
-            resting: RefCell::default(),
-            waits: Rc::default(),
-            at_once: AtOnce::default(),
-            openings: RefCell::default(),
-            opening: Cell::new(0),
-            end: RefCell::default(),
-            requests: Cell::new(0),
-            runs: Cell::new(0),
-            retentions: Retentions::default(),
+            tasks: TaskCounter::default(),
+            idle_waker: RefCell::default(),
+            long_polls: Rc::default(),
+            inline_polls: InlinePolls::default(),
+            queued_opens: RefCell::default(),
+            running_opens: Cell::new(0),
+            shutdown_reply: RefCell::default(),
+            request_count: Cell::new(0),
+            drain_count: Cell::new(0),
+            retention_rules: RetentionRules::default(),
             is_measuring: Cell::new(false),
         };
         Shard { state: Rc::new(state) }
@@ -185,35 +185,35 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     pub async fn run(self) {
         let _mark = ShardThread::enter();
         let state = &self.state;
-        let entered = current::enter(&state.seat.handle.home, Rc::new(Rc::clone(state)));
-        while !state.is_ending() {
-            state.linger().await;
-            state.rest().await;
+        let entered = current::enter(&state.endpoint.handle.wake_queue, Rc::new(Rc::clone(state)));
+        while !state.is_shutting_down() {
+            state.busy_poll().await;
+            state.wait_for_work().await;
             state.start_watchdog_if_due();
-            state.at_once.begin_run();
+            state.inline_polls.reset_inline_bytes();
             // Under load the mailbox is never empty: others get their turn between two runs. After
             // one that copied much the device may have run dry: it gets what is ready for it.
-            if state.drain().bytes >= state.seat.limits.run_bytes {
+            if state.drain().bytes >= state.endpoint.limits.run_bytes {
                 state.platform().spawn().turn_to_io().await;
             } else {
                 state.yield_now().await;
             }
         }
         drop(entered);
-        state.end().await;
+        state.shut_down().await;
     }
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Drop for Shard<P, L> {
     /// Contexts and tasks may keep the state alive; nobody waits for them.
     fn drop(&mut self) {
-        self.state.seat.close();
+        self.state.endpoint.close();
     }
 }
 
-impl<P: Platform, L> State<P, L> {
+impl<P: Platform, L> ShardState<P, L> {
     pub(crate) fn index(&self) -> usize {
-        self.seat.handle.index
+        self.endpoint.handle.index
     }
 
     pub(crate) fn platform(&self) -> &P {
@@ -221,16 +221,17 @@ impl<P: Platform, L> State<P, L> {
     }
 
     /// Ends when something has come in from other threads, or the shard is to end.
-    async fn rest(&self) {
-        let Handle { home, is_watchdog_due, .. } = &*self.seat.handle;
-        let has_work = || !home.is_empty() || is_watchdog_due.load(Ordering::Relaxed);
+    async fn wait_for_work(&self) {
+        let ShardHandle { wake_queue, is_watchdog_due, .. } = &*self.endpoint.handle;
+        let has_work = || !wake_queue.is_empty() || is_watchdog_due.load(Ordering::Relaxed);
         // A task that looks into the mailbox may have met the end: its push woke this loop, which
         // finds the mailbox empty.
-        let mut ready = pin!(self.seat.inbox.ready_or(|| self.is_ending() || has_work()));
+        let mut ready =
+            pin!(self.endpoint.inbox.ready_or(|| self.is_shutting_down() || has_work()));
         poll_fn(|cx| {
             let ready = ready.as_mut().poll(cx);
             let mine = ready.is_pending().then(|| cx.waker().clone());
-            let old = self.resting.replace(mine);
+            let old = self.idle_waker.replace(mine);
             drop(old);
             ready
         })
@@ -238,7 +239,7 @@ impl<P: Platform, L> State<P, L> {
     }
 
     fn start_watchdog_if_due(&self) {
-        let Handle { watchdog, is_watchdog_due, .. } = &*self.seat.handle;
+        let ShardHandle { watchdog, is_watchdog_due, .. } = &*self.endpoint.handle;
         if is_watchdog_due.load(Ordering::Relaxed) {
             // It is not set again until this run has ended.
             is_watchdog_due.store(false, Ordering::Relaxed);
@@ -259,47 +260,47 @@ impl<P: Platform, L> State<P, L> {
     }
 
     /// Takes a partition that panicked out of service.
-    pub(crate) fn fail(&self, id: PartitionId, message: Arc<str>) -> PartitionFailure {
+    pub(crate) fn fail_partition(&self, id: PartitionId, message: Arc<str>) -> PartitionFailure {
         let failure = self.partitions.borrow_mut().fail(id, FailureReason::Panicked(message));
-        self.watch.notice(id, &ShardNotice::Failed(&failure));
+        self.reporter.report_event(id, &ShardNotice::Failed(&failure));
         failure
     }
 
-    pub(crate) fn is_ending(&self) -> bool {
-        self.end.borrow().is_some()
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.shutdown_reply.borrow().is_some()
     }
 
-    pub(crate) fn take_end(&self) -> Option<Reply<CloseReport, ControlError>> {
-        self.end.borrow_mut().take()
+    pub(crate) fn take_shutdown_reply(&self) -> Option<Reply<CloseReport, ControlError>> {
+        self.shutdown_reply.borrow_mut().take()
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
+impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     /// Serves what waits in the mailbox, until `ShardLimits::run_requests` or `run_bytes` are
     /// reached.
-    pub(crate) fn drain(self: &Rc<Self>) -> Drained {
-        self.seat.handle.home.deliver();
-        let mut drained = Drained::default();
+    pub(crate) fn drain(self: &Rc<Self>) -> DrainStats {
+        self.endpoint.handle.wake_queue.wake_queued();
+        let mut drained = DrainStats::default();
         while let Some(request) = self.next_request(&mut drained) {
-            if let Some(asked) = request.asked() {
-                self.watch.took(Took::Crossing, asked);
+            if let Some(sampled_start) = request.sampled_start() {
+                self.reporter.report_latency(Took::Crossing, sampled_start);
             }
             self.serve(request);
         }
-        self.waits.look(&self.seat.handle.missed);
+        self.long_polls.check_missed_cancellations(&self.endpoint.handle.has_missed_cancellation);
         if drained.requests > 0 {
-            self.runs.set(self.runs.get() + 1);
-            self.seat.handle.appends.budget().waiters.wake_first();
+            self.drain_count.set(self.drain_count.get() + 1);
+            self.endpoint.handle.appends.budget().waiters.wake_first();
         }
         drained
     }
 
     /// The next request of a run that has taken `drained` so far.
-    fn next_request(&self, drained: &mut Drained) -> Option<Request> {
-        let limits = &self.seat.limits;
+    fn next_request(&self, drained: &mut DrainStats) -> Option<Request> {
+        let limits = &self.endpoint.limits;
         let is_over = drained.requests >= limits.run_requests.max(1)
             || drained.bytes >= limits.run_bytes.max(1);
-        let request = if is_over { None } else { self.seat.inbox.pop() }?;
+        let request = if is_over { None } else { self.endpoint.inbox.pop() }?;
         drained.requests += 1;
         drained.bytes += request.batch_len();
         Some(request)
@@ -307,105 +308,120 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
 
     /// Serves one request: hands it over, or begins a task for it.
     pub(crate) fn serve(self: &Rc<Self>, request: Request) {
-        self.requests.set(self.requests.get() + 1);
+        self.request_count.set(self.request_count.get() + 1);
         match request {
-            Request::Ask(id, epoch, ask) if self.retired.borrow().since(id, epoch) => {
-                ask.refuse(Unavailable::UnknownPartition(id));
+            Request::PartitionOp(id, epoch, op)
+                if self.retired_ids.borrow().is_retired_since(id, epoch) =>
+            {
+                op.refuse(Unavailable::UnknownPartition(id));
             }
-            Request::Ask(partition, _, ask) => self.ask(partition, ask),
-            Request::Retire(id, epoch) => self.retired.borrow_mut().insert(id, epoch),
+            Request::PartitionOp(partition, _, op) => self.dispatch(partition, op),
+            Request::Retire(id, epoch) => self.retired_ids.borrow_mut().insert(id, epoch),
             Request::Open(opening) => self.open(*opening),
             Request::Close { partition, reply } => self.close(partition, reply),
             Request::Reopen { partition, reply } => self.reopen(partition, reply),
-            Request::Stats { partitions, reply } => self.stats(partitions, reply),
-            Request::Figures { scope, reply } => self.figures(scope, reply),
-            Request::KnownFigures { reply } => self.known_figures(reply),
+            Request::Stats { include_partitions, reply } => {
+                self.serve_stats(include_partitions, reply)
+            }
+            Request::Usage { scope, reply } => self.serve_usage(scope, reply),
+            Request::KnownUsage { reply } => self.serve_known_usage(reply),
             Request::Journal(request) => self.serve_journal(*request),
             Request::Defer(deferral, reply) => {
-                self.gates.defer(deferral.0, deferral.1);
+                self.deferred.defer(deferral.0, deferral.1);
                 reply.send(Ok(()));
             }
-            Request::Wanted(reply) => reply.send(Ok(self.gates.wanted())),
-            Request::Admit(partition) => self.admit(partition),
-            Request::GaveUp(slot) => self.waits.gave_up(slot),
+            Request::ListRequestedPartitions(reply) => reply.send(Ok(self.deferred.requested())),
+            Request::EndDeferral(partition) => self.end_deferral(partition),
+            Request::PollCancelled(slot) => self.long_polls.wake_cancelled(slot),
             Request::CloseAll { reply } => {
-                self.seat.handle.stop_intake();
+                self.endpoint.handle.refuse_new_calls();
                 // Two that crossed: the later one is dropped, which answers `Closed`.
-                self.end.borrow_mut().get_or_insert(reply);
+                self.shutdown_reply.borrow_mut().get_or_insert(reply);
             }
         }
     }
 
     /// Hands what a partition is asked to it, if it is open.
-    pub(crate) fn ask(self: &Rc<Self>, id: PartitionId, ask: Ask) {
-        let Some(ask) = self.gates.pass(id, ask) else { return };
-        let routed = self.partitions.borrow_mut().route(id, ask);
-        let (partition, ask) = match routed {
-            Routed::To(partition, ask) => (partition, ask),
-            Routed::Refused(ask, why) => {
-                ask.refuse(why);
+    pub(crate) fn dispatch(self: &Rc<Self>, id: PartitionId, op: PartitionOp) {
+        let Some(op) = self.deferred.queue_if_deferred(id, op) else { return };
+        let routed = self.partitions.borrow_mut().route(id, op);
+        let (partition, op) = match routed {
+            RouteResult::Ready(partition, op) => (partition, op),
+            RouteResult::Refused(op, why) => {
+                op.refuse(why);
                 return;
             }
-            Routed::Later => return,
+            RouteResult::Queued => return,
         };
-        let done = match ask {
+        let done = match op {
             // A panic drops the reply, which answers `Closed`: stored or not, who knows.
-            Ask::Append { batch, ack, asked, reply } => contained(|| {
-                let reply = AppendReply { reply, ack, timed: self.watch.timed(asked) };
+            PartitionOp::Append { batch, ack, sampled_start, reply } => catch_panic(|| {
+                let reply = AppendReply { reply, ack, timer: self.reporter.timer(sampled_start) };
                 partition.append(batch, ack, reply);
             }),
             // Takes its place behind the appends that came before, here and now.
-            Ask::Flush { ack, reply } => {
-                contained(|| partition.flush(ack)).map(|flushed| self.flush(id, flushed, reply))
-            }
-            Ask::Poll { query, reader, asked, reply } => {
-                self.poll(id, partition, query, reader, self.watch.timed(asked), reply);
+            PartitionOp::Flush { ack, reply } => catch_panic(|| partition.flush(ack))
+                .map(|flushed| self.spawn_flush(id, flushed, reply)),
+            PartitionOp::Poll { query, reader, sampled_start, reply } => {
+                self.poll(id, partition, query, reader, self.reporter.timer(sampled_start), reply);
                 Ok(())
             }
-            Ask::StoreOffset { who, offset, ack, reply } => contained(|| match offset {
-                Some(offset) => self.stored(id, partition.store_offset(who, offset, ack), reply),
-                None => self.stored(id, partition.delete_offset(who, ack), reply),
-            }),
-            Ask::Offset { who, reply } => contained(|| partition.consumer_offset(who))
-                .map(|stored| reply.send(stored.map_err(OffsetError::Storage))),
-            Ask::Offsets { reply } => contained(|| partition.known_consumer_offsets())
-                .map(|stored| reply.send(stored.map_err(OffsetError::Storage))),
-            Ask::DeleteSegments { count, reply } => {
+            PartitionOp::StoreOffset { consumer, offset, ack, reply } => {
+                catch_panic(|| match offset {
+                    Some(offset) => self.spawn_offset_update(
+                        id,
+                        partition.store_offset(consumer, offset, ack),
+                        reply,
+                    ),
+                    None => {
+                        self.spawn_offset_update(id, partition.delete_offset(consumer, ack), reply)
+                    }
+                })
+            }
+            PartitionOp::GetOffset { consumer, reply } => {
+                catch_panic(|| partition.consumer_offset(consumer))
+                    .map(|stored| reply.send(stored.map_err(OffsetError::Storage)))
+            }
+            PartitionOp::ListOffsets { reply } => {
+                catch_panic(|| partition.known_consumer_offsets())
+                    .map(|stored| reply.send(stored.map_err(OffsetError::Storage)))
+            }
+            PartitionOp::DeleteSegments { count, reply } => {
                 let deleted = async move { partition.delete_segments(count).await };
-                self.control(id, deleted, ControlError::Trim, reply);
+                self.spawn_control_op(id, deleted, ControlError::Trim, reply);
                 Ok(())
             }
-            Ask::Trim { up_to, reply } => contained(|| partition.trim(up_to))
-                .map(|trimmed| self.control(id, trimmed, ControlError::Trim, reply)),
-            Ask::SetStart { start, reply } => contained(|| {
+            PartitionOp::Trim { up_to, reply } => catch_panic(|| partition.trim(up_to))
+                .map(|trimmed| self.spawn_control_op(id, trimmed, ControlError::Trim, reply)),
+            PartitionOp::SetStart { start, reply } => catch_panic(|| {
                 partition.set_start(start);
                 reply.send(Ok(partition.bounds()));
             }),
-            Ask::PlanStart { deletion, reply } => {
-                let rule = self.retentions.rule(id);
+            PartitionOp::PlanStart { deletion, reply } => {
+                let rule = self.retention_rules.rule(id);
                 let planned = async move { Ok(partition.plan_start(rule, deletion).await) };
-                self.control(id, planned, ControlError::Trim, reply);
+                self.spawn_control_op(id, planned, ControlError::Trim, reply);
                 Ok(())
             }
-            Ask::Holders { count, reply } => {
+            PartitionOp::RetentionHolders { count, reply } => {
                 let holders = async move { Ok(partition.holders(count).await) };
-                self.control(id, holders, ControlError::Trim, reply);
+                self.spawn_control_op(id, holders, ControlError::Trim, reply);
                 Ok(())
             }
-            Ask::SetVisible { end, reply } => contained(|| {
+            PartitionOp::SetVisible { end, reply } => catch_panic(|| {
                 partition.set_visible(end);
                 reply.send(Ok(partition.bounds()));
             }),
-            Ask::Cut { cut, reply } => {
-                self.cut(id, partition, cut, reply);
+            PartitionOp::ChangeLog { change, reply } => {
+                self.change_log(id, partition, change, reply);
                 Ok(())
             }
-            Ask::Snapshot { reply } => contained(|| partition.snapshot()).map(|taken| {
+            PartitionOp::Snapshot { reply } => catch_panic(|| partition.snapshot()).map(|taken| {
                 let taken = async move { taken.await.map(Box::new) };
-                self.control(id, taken, ControlError::Log, reply);
+                self.spawn_control_op(id, taken, ControlError::Log, reply);
             }),
-            Ask::Losses { query, reply } => {
-                self.control(
+            PartitionOp::Losses { query, reply } => {
+                self.spawn_control_op(
                     id,
                     async move { partition.losses(query).await },
                     ControlError::Log,
@@ -413,30 +429,30 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 );
                 Ok(())
             }
-            Ask::Scrub { offset, bytes_per_second, reply } => {
+            PartitionOp::Scrub { offset, bytes_per_second, reply } => {
                 let scrubbed = async move { partition.scrub(offset, bytes_per_second).await };
-                self.control(id, scrubbed, ControlError::Log, reply);
+                self.spawn_control_op(id, scrubbed, ControlError::Log, reply);
                 Ok(())
             }
-            Ask::SetRepairSource { source, reply } => contained(|| {
+            PartitionOp::SetRepairSource { source, reply } => catch_panic(|| {
                 partition.set_repair_source(source);
                 reply.send(Ok(partition.bounds()));
             }),
-            Ask::Follow(follow) => {
-                contained(|| partition.keep_groups(&follow.groups, follow.next_group))
+            PartitionOp::SetTopicSettings(follow) => {
+                catch_panic(|| partition.keep_groups(&follow.groups, follow.next_group))
                     .map(|()| self.set_retention(id, follow.retention))
             }
-            Ask::Policy(policy) => contained(|| partition.set_policy(policy)),
-            Ask::Watermarks { reply } => {
-                contained(|| partition.watermarks()).map(|marks| reply.send(Ok(marks)))
+            PartitionOp::SetPolicy(policy) => catch_panic(|| partition.set_policy(policy)),
+            PartitionOp::Watermarks { reply } => {
+                catch_panic(|| partition.watermarks()).map(|marks| reply.send(Ok(marks)))
             }
         };
         if let Err(message) = done {
-            self.fail(id, message);
+            self.fail_partition(id, message);
         }
     }
 
-    fn flush(
+    fn spawn_flush(
         self: &Rc<Self>,
         id: PartitionId,
         flushed: impl Future<Output = Result<(), corelog_storage::AppendError>> + 'static,
@@ -444,47 +460,49 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     ) {
         let state = Rc::clone(self);
         self.spawn(async move {
-            reply.send(match caught(flushed).await {
+            reply.send(match catch_panic_async(flushed).await {
                 Ok(result) => result.map_err(AppendError::from),
-                Err(message) => Err(AppendError::PartitionFailed(state.fail(id, message))),
+                Err(message) => {
+                    Err(AppendError::PartitionFailed(state.fail_partition(id, message)))
+                }
             });
         });
     }
 }
 
-impl<P: Platform, L: Lend<BytesOf<P>>> Glance for Rc<State<P, L>> {
-    fn glance(&self) {
-        self.seat.handle.home.deliver();
+impl<P: Platform, L: Lend<BytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
+    fn poll_mailbox(&self) {
+        self.endpoint.handle.wake_queue.wake_queued();
         // A loop that does not rest has its turn soon, and looks itself.
-        if self.seat.inbox.is_empty() || self.resting.borrow().is_none() {
+        if self.endpoint.inbox.is_empty() || self.idle_waker.borrow().is_none() {
             return;
         }
         // Served here and now: behind all other tasks the loop would come late. One run only, what
         // is more is the loop's.
-        self.at_once.begin_run();
-        let is_long = self.drain().bytes >= self.seat.limits.run_bytes;
-        if is_long || !self.seat.inbox.is_empty() {
-            let resting = self.resting.take();
-            resting.into_iter().for_each(wake);
+        self.inline_polls.reset_inline_bytes();
+        let is_long = self.drain().bytes >= self.endpoint.limits.run_bytes;
+        if is_long || !self.endpoint.inbox.is_empty() {
+            let idle_waker = self.idle_waker.take();
+            idle_waker.into_iter().for_each(wake);
         }
     }
 }
 
 /// Code on the shard: own partitions directly, others through their mailbox.
-impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<State<P, L>> {
-    fn deliver(&self, to: &Handle, request: Request) -> Option<(Request, Unavailable)> {
+impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<ShardState<P, L>> {
+    fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
         if self.is_direct(to) {
             self.serve(request);
             return None;
         }
-        ByMailbox.deliver(to, request)
+        MailboxRoute.deliver(to, request)
     }
 
-    fn is_full(&self, to: &Handle, reserved: usize) -> bool {
-        !self.is_direct(to) && ByMailbox.is_full(to, reserved)
+    fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool {
+        !self.is_direct(to) && MailboxRoute.is_full(to, reserved)
     }
 
-    fn is_direct(&self, to: &Handle) -> bool {
+    fn is_direct(&self, to: &ShardHandle) -> bool {
         to.index == self.index()
     }
 }

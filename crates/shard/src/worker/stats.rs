@@ -8,21 +8,25 @@ use corelog_io::Platform;
 use corelog_storage::Journal;
 
 use crate::error::{ControlError, PartitionFailure};
-use crate::transport::payload::{ConsumerLag, ShardStats};
+use crate::transport::control_types::{ConsumerLag, ShardStats};
 use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
-use crate::worker::shard::{BytesOf, State};
+use crate::worker::shard::{BytesOf, ShardState};
 
 /// Partitions between two looks of the shard at what else there is to do.
-const RUN: usize = 64;
+const PARTITIONS_PER_YIELD: usize = 64;
 
 /// Consumers whose lag a shard reports.
 const LAGS_MAX: usize = 1024;
 
-impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
+impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     /// Answers `reply` with the shard's counters, and with those of each partition where these are
     /// asked for, too: of a run of them at a time, so that ten thousand keep nobody waiting.
-    pub(crate) fn stats(self: &Rc<Self>, partitions: bool, reply: Reply<ShardStats, ControlError>) {
+    pub(crate) fn serve_stats(
+        self: &Rc<Self>,
+        partitions: bool,
+        reply: Reply<ShardStats, ControlError>,
+    ) {
         if !partitions {
             let failed = self.partitions.borrow().failures();
             return reply.send(Ok(self.totals(failed)));
@@ -33,12 +37,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             state.yield_now().await;
             let mut all = Vec::with_capacity(ids.len());
             let (mut consumers, mut groups, mut failed) = (Vec::new(), Vec::new(), Vec::new());
-            for run in ids.chunks(RUN) {
+            for run in ids.chunks(PARTITIONS_PER_YIELD) {
                 {
                     let partitions = state.partitions.borrow();
                     // At the same moment, so that a partition cannot be missing from both lists.
                     failed.extend(run.iter().filter_map(|id| partitions.failure(*id)));
-                    let known = run.iter().filter_map(|id| Some((*id, partitions.any(*id)?)));
+                    let known = run.iter().filter_map(|id| Some((*id, partitions.instance(*id)?)));
                     for (id, partition) in known {
                         all.push((id, partition.stats()));
                         let (start, end) =
@@ -66,26 +70,26 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     }
 
     fn totals(&self, failed: Vec<PartitionFailure>) -> ShardStats {
-        let (handle, shared) = (&self.seat.handle, &self.shared);
+        let (handle, shared) = (&self.endpoint.handle, &self.shared);
         let (appends_in_flight, append_bytes_in_flight) = handle.appends.budget().in_flight();
         ShardStats {
             shard: self.index(),
             counts: shared.counts(),
             open: shared.open_partitions(),
-            poisoned: self.partitions.borrow().poisoned(),
+            poisoned: self.partitions.borrow().poisoned_count(),
             damaged_segments: shared.damaged_segments(),
             partitions: Vec::new(),
             consumers: Vec::new(),
             groups: Vec::new(),
             failed,
-            requests: self.requests.get(),
-            runs: self.runs.get(),
-            mailbox: handle.waiting(),
+            requests: self.request_count.get(),
+            runs: self.drain_count.get(),
+            mailbox: handle.mailbox_len(),
             appends_in_flight,
             append_bytes_in_flight,
             polls_in_flight: handle.polls.budget().in_flight().0,
             refused: handle.appends.budget().refused() + handle.polls.budget().refused(),
-            mailbox_full: handle.found_full(),
+            mailbox_full: handle.mailbox_full_count(),
             tasks: self.tasks.running(),
             write_bytes_in_flight: shared.bytes_in_flight(),
             unsynced_age_us: shared.unsynced_age_us(),
@@ -93,7 +97,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             cached_bytes: shared.cached_bytes(),
             open_handles: shared.open_handles(),
             active_handles: shared.active_handles(),
-            deferred: self.gates.len(),
+            deferred: self.deferred.len(),
             journal: self.journal.get().map(Journal::stats).filter(|stats| !stats.is_on_standby),
             tier: shared.tier_stats(),
         }

@@ -7,7 +7,7 @@ use std::task::{Poll, Waker};
 
 /// How many tasks run.
 #[derive(Clone, Default)]
-pub(crate) struct Tasks {
+pub(crate) struct TaskCounter {
     inner: Rc<Inner>,
 }
 
@@ -18,13 +18,13 @@ struct Inner {
 }
 
 /// One running task; dropped when it ends, also by a panic or when its executor drops it.
-pub(crate) struct Running(Rc<Inner>);
+pub(crate) struct TaskGuard(Rc<Inner>);
 
-impl Tasks {
+impl TaskCounter {
     /// Counts a task that begins.
-    pub(crate) fn enter(&self) -> Running {
+    pub(crate) fn enter(&self) -> TaskGuard {
         self.inner.running.set(self.inner.running.get() + 1);
-        Running(Rc::clone(&self.inner))
+        TaskGuard(Rc::clone(&self.inner))
     }
 
     /// Tasks that run now.
@@ -33,7 +33,7 @@ impl Tasks {
     }
 
     /// Ends when no task runs. For one waiter at a time.
-    pub(crate) async fn idle(&self) {
+    pub(crate) async fn wait_until_idle(&self) {
         poll_fn(|cx| {
             if self.running() == 0 {
                 return Poll::Ready(());
@@ -46,7 +46,7 @@ impl Tasks {
     }
 }
 
-impl Drop for Running {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         self.0.running.set(self.0.running.get() - 1);
         if self.0.running.get() == 0 {

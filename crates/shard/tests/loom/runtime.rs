@@ -14,7 +14,7 @@ include!(env!("CORELOG_LOOM_MODULES"));
 
 loom::lazy_static! {
     static ref EVENT: Notify = Notify::new();
-    static ref LINKS: [remote::Link; 2] = Default::default();
+    static ref LINKS: [remote::StackLink; 2] = Default::default();
     /// Plain memory that a stack hands over. Loom reports any access that is not ordered.
     static ref MEMORY: [Cell<bool>; 2] = Default::default();
 }
@@ -25,7 +25,7 @@ mod buffer {
     pub(super) struct RealBytes(pub(super) std::rc::Rc<[u8; 2]>);
 
     impl RealBytes {
-        pub(super) fn charged(&self) -> usize {
+        pub(super) fn charged_bytes(&self) -> usize {
             0
         }
     }
@@ -50,18 +50,18 @@ mod tasks {
     use std::ptr::NonNull;
 
     /// A task, by its index.
-    pub(super) struct Ready(pub(super) usize);
+    pub(super) struct ReadyTask(pub(super) usize);
 
-    impl Ready {
+    impl ReadyTask {
         pub(super) fn into_raw(self) -> NonNull<()> {
             NonNull::without_provenance(NonZero::<usize>::MIN.saturating_add(self.0))
         }
 
-        pub(super) fn from_raw(raw: NonNull<()>) -> Ready {
-            Ready(raw.addr().get() - 1)
+        pub(super) fn from_raw(raw: NonNull<()>) -> ReadyTask {
+            ReadyTask(raw.addr().get() - 1)
         }
 
-        pub(super) fn metadata(&self) -> &super::remote::Link {
+        pub(super) fn metadata(&self) -> &super::remote::StackLink {
             &super::LINKS[self.0]
         }
     }
@@ -85,7 +85,7 @@ fn model(run: fn()) {
 }
 
 #[test]
-fn a_buffer_is_reused_only_after_its_readers() {
+fn a_buffer_is_reused_only_after_all_its_leases_are_dropped() {
     model(|| {
         let (leases, buffer) = (lease::Leases::new(2, 2), buffer::RealBytes::default());
         let readers = [0..1, 1..2].map(|range| {
@@ -108,21 +108,21 @@ fn a_buffer_is_reused_only_after_its_readers() {
 fn woken_tasks_reach_an_executor_that_falls_asleep() {
     model(|| {
         let event = std::fs::File::open("/dev/null").unwrap().into();
-        let remote = Arc::new(remote::Remote::new(event));
+        let remote = Arc::new(remote::RemoteQueue::new(event));
         let wakers = [0, 1].map(|task| {
             let remote = Arc::clone(&remote);
             thread::spawn(move || {
                 MEMORY[task].set(true);
-                remote.push(tasks::Ready(task));
+                remote.push(tasks::ReadyTask(task));
             })
         });
         let mut ran = 0;
         while ran < wakers.len() {
-            remote.fall_asleep();
+            remote.prepare_to_sleep();
             if remote.is_empty() {
                 EVENT.wait();
             }
-            remote.awake();
+            remote.mark_awake();
             remote.take(|task| {
                 assert!(MEMORY[task.0].replace(false), "a task ran twice");
                 ran += 1;

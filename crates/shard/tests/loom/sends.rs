@@ -56,19 +56,21 @@ fn exactly_one_of_two_racing_requests_gets_the_last_capacity() {
 }
 
 #[test]
-fn a_cancelled_send_passes_its_turn_on() {
+fn a_cancelled_send_does_not_block_the_next_waiter() {
     check(|| {
         let shard = Arc::new(Budget::new(1, 10));
         let (held, other) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&shard));
         let threads = [spawn(move || drop(held)), spawn(move || drop(other.waiters.join(1)))];
-        drop(block_on(shard.waiters.join(10).until(|| Permit::in_turn(&shard, &mut None, 10))));
+        drop(block_on(
+            shard.waiters.join(10).until(|| Permit::take_ignoring_waiters(&shard, &mut None, 10)),
+        ));
         threads.into_iter().for_each(|thread| thread.join().unwrap());
         assert_eq!((shard.in_flight(), shard.waiters.is_empty()), ((0, 0), true));
     });
 }
 
 #[test]
-fn a_request_that_loses_a_race_leaves_no_send_asleep() {
+fn a_request_that_loses_a_race_does_not_leave_a_waiting_send_unwoken() {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(4);
     builder.check(|| {
@@ -76,7 +78,9 @@ fn a_request_that_loses_a_race_leaves_no_send_asleep() {
         let other = Arc::clone(&shard);
         let thread = spawn(move || drop(Permit::take(&other, None, 6)));
         drop(Permit::take(&shard, None, 6));
-        drop(block_on(shard.waiters.join(6).until(|| Permit::in_turn(&shard, &mut None, 6))));
+        drop(block_on(
+            shard.waiters.join(6).until(|| Permit::take_ignoring_waiters(&shard, &mut None, 6)),
+        ));
         thread.join().unwrap();
     });
 }
@@ -85,13 +89,19 @@ fn a_request_that_loses_a_race_leaves_no_send_asleep() {
 async fn send(watchdog: &Arc<Watchdog>, shard: &Arc<Budget>) -> bool {
     let wait = || {
         let shard = Arc::clone(shard);
-        async move { shard.waiters.join(10).until(|| Permit::in_turn(&shard, &mut None, 10)).await }
+        async move {
+            shard
+                .waiters
+                .join(10)
+                .until(|| Permit::take_ignoring_waiters(&shard, &mut None, 10))
+                .await
+        }
     };
     watchdog.acquire(wait).await.is_some()
 }
 
 #[test]
-fn an_unpolled_send_passes_its_turn_on() {
+fn an_unpolled_send_does_not_block_the_next_waiter() {
     check(|| {
         // Time passes arbitrarily fast, so the polled send can lose its position too.
         let watchdog = Watchdog::new(|watchdog| {
@@ -109,7 +119,7 @@ fn an_unpolled_send_passes_its_turn_on() {
 }
 
 #[test]
-fn a_close_wakes_a_send_behind_an_unpolled_one() {
+fn closing_wakes_a_send_that_is_queued_after_an_unpolled_send() {
     check(|| {
         let (watchdog, shard) = (Watchdog::new(drop), Arc::new(Budget::new(1, 10)));
         let (_held, closing) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&watchdog));

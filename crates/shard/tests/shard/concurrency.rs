@@ -21,12 +21,12 @@ fn many_appenders_share_one_partition_without_a_gap() {
     for seed in 0..10 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let shards = opened(&sim, 1, 1).await;
-            let told = Rc::new(RefCell::new(Vec::new()));
+            let shards = start_with_partitions(&sim, 1, 1).await;
+            let acknowledged = Rc::new(RefCell::new(Vec::new()));
             let spawn = sim.platform().spawn().clone();
             for task in 0..TASKS {
                 let client = shards.client(&ClientLimits::default());
-                let (told, spawner) = (Rc::clone(&told), spawn.clone());
+                let (acknowledged, spawner) = (Rc::clone(&acknowledged), spawn.clone());
                 spawn.spawn(async move {
                     let mut calls = Vec::new();
                     for n in 0..EACH {
@@ -41,21 +41,21 @@ fn many_appenders_share_one_partition_without_a_gap() {
                         if n % 5 == 4 {
                             while let Some((number, call)) = calls.pop() {
                                 let offset = call.await.unwrap().base_offset;
-                                told.borrow_mut().push((offset, number));
+                                acknowledged.borrow_mut().push((offset, number));
                             }
                         }
                     }
                 });
             }
-            while told.borrow().len() < (TASKS * EACH) as usize {
+            while acknowledged.borrow().len() < (TASKS * EACH) as usize {
                 spawn.yield_now().await;
             }
-            let mut told = told.take();
-            told.sort_unstable();
+            let mut acknowledged = acknowledged.take();
+            acknowledged.sort_unstable();
             let client = shards.client(&ClientLimits::default());
-            let stored = numbers(&client.poll(id(0), from(0)).await.unwrap());
+            let stored = message_numbers(&client.poll(id(0), query_from(0)).await.unwrap());
             let expected: Vec<_> = (0..).zip(stored.iter().copied()).collect();
-            assert_eq!(told, expected, "seed {seed}");
+            assert_eq!(acknowledged, expected, "seed {seed}");
             let mut next = [0; TASKS as usize];
             for number in stored {
                 let task = (number / EACH) as usize;
@@ -63,7 +63,7 @@ fn many_appenders_share_one_partition_without_a_gap() {
                 next[task] += 1;
             }
             assert_eq!(next, [EACH; TASKS as usize]);
-            close(&shards).await;
+            close_shards(&shards).await;
         });
     }
 }
@@ -72,10 +72,10 @@ fn many_appenders_share_one_partition_without_a_gap() {
 /// neighbour on the same shard and polls of the slow one do not feel it, and the waiting appends
 /// share syncs.
 #[test]
-fn a_slow_sync_holds_up_only_those_who_wait_for_it() {
+fn a_slow_sync_delays_only_the_appends_that_wait_for_it() {
     let sim = Sim::new(3);
     sim.run(async {
-        let shards = opened(&sim, 1, 2).await;
+        let shards = start_with_partitions(&sim, 1, 2).await;
         let client = shards.client(&ClientLimits::default());
         // The first append waits for space, which is another matter.
         client.append(id(0), batch([99]), Ack::Written).await.unwrap();
@@ -88,7 +88,7 @@ fn a_slow_sync_holds_up_only_those_who_wait_for_it() {
             let begun = sim.clock().now_us();
             slow.push(client.append(id(0), batch([n]), Ack::Durable));
             client.append(id(1), batch([n]), Ack::Durable).await.unwrap();
-            let records = client.poll(id(0), from(0)).await.unwrap();
+            let records = client.poll(id(0), query_from(0)).await.unwrap();
             assert!(records.messages() as u64 >= n, "appended is readable");
             let took = sim.clock().now_us() - begun;
             assert!(took < 20_000, "{took} us");
@@ -109,7 +109,7 @@ fn flushes_from_many_tasks_store_everything_once() {
     for seed in 0..10 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let shards = opened(&sim, 1, 1).await;
+            let shards = start_with_partitions(&sim, 1, 1).await;
             let client = shards.client(&ClientLimits::default());
             let spawn = sim.platform().spawn().clone();
             let done = Rc::new(RefCell::new(0));
@@ -133,10 +133,10 @@ fn flushes_from_many_tasks_store_everything_once() {
             while *done.borrow() < 8 {
                 spawn.yield_now().await;
             }
-            close(&shards).await;
-            let shards = opened(&sim, 1, 1).await;
+            close_shards(&shards).await;
+            let shards = start_with_partitions(&sim, 1, 1).await;
             let client = shards.client(&ClientLimits::default());
-            let mut stored = numbers(&client.poll(id(0), from(0)).await.unwrap());
+            let mut stored = message_numbers(&client.poll(id(0), query_from(0)).await.unwrap());
             stored.sort_unstable();
             assert_eq!(stored, (0..80).collect::<Vec<_>>(), "seed {seed}");
         });
@@ -146,24 +146,24 @@ fn flushes_from_many_tasks_store_everything_once() {
 /// CON-2, a reader that holds up writers: records are held while the log rolls through segments
 /// and closes. Neither waits for them, and they stay readable.
 #[test]
-fn records_that_are_held_stop_neither_roll_nor_close() {
+fn held_records_block_neither_segment_rollover_nor_close() {
     let sim = Sim::new(4);
     sim.run(async {
-        let shards = running(&sim, 1, &corelog_shard::ShardLimits::default());
+        let shards = start_shards(&sim, 1, &corelog_shard::ShardLimits::default());
         let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
-        shards.open(id(0), place(id(0)), config).await.unwrap();
+        shards.open(id(0), location_of(id(0)), config).await.unwrap();
         let client = shards.client(&ClientLimits::default());
         client.append(id(0), batch(0..100), Ack::Durable).await.unwrap();
-        let held = client.poll(id(0), from(0)).await.unwrap();
+        let held = client.poll(id(0), query_from(0)).await.unwrap();
         let start = sim.clock().now_us();
         let mut segments = 1;
         while segments < 3 {
             client.append(id(0), batch(0..2000), Ack::Written).await.unwrap();
             segments = shards.stats(0).await.unwrap().partitions[0].1.segments;
         }
-        close(&shards).await;
+        close_shards(&shards).await;
         let took = sim.clock().now_us() - start;
         assert!(took < 1_000_000, "{took} us");
-        assert_eq!(numbers(&held), (0..100).collect::<Vec<_>>());
+        assert_eq!(message_numbers(&held), (0..100).collect::<Vec<_>>());
     });
 }

@@ -2,15 +2,15 @@
 
 mod common;
 mod concurrency;
-mod glance;
-mod gone;
+mod inline_polls;
+mod long_polls;
+mod mailbox_polling;
 mod on_shard;
 mod overload;
-mod polls_at_once;
 mod reopening;
 mod retention;
 mod sending;
 mod serving;
+mod shard_failures;
 mod statistics;
 mod threads;
-mod waits;

@@ -26,7 +26,7 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
         let (own, other) = (of(0), of(1));
         let mut both: Vec<_> = seats.into_iter().map(|seat| shard(seat, &sim)).collect();
         for (shard, partition) in both.iter().zip([own, other]) {
-            let opened = shard.open_all(vec![(partition, place(partition), config())]).await;
+            let opened = shard.open_all(vec![(partition, location_of(partition), config())]).await;
             assert!(opened[0].1.is_ok());
         }
         let context = both[0].context(&ClientLimits::default());
@@ -38,7 +38,7 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
         let first = context.append(own, batch([1]), Ack::Appended).await.unwrap();
         let second = context.append(own, batch([2]), Ack::Durable).await.unwrap();
         assert_eq!((first.base_offset, second.base_offset), (0, 1));
-        assert_eq!(numbers(&context.poll(own, from(0)).await.unwrap()), [1, 2]);
+        assert_eq!(message_numbers(&context.poll(own, query_from(0)).await.unwrap()), [1, 2]);
         assert_eq!(context.watermarks(own).await.unwrap().durable(), 2);
         context.flush(own, Ack::Durable).await.unwrap();
 
@@ -53,16 +53,16 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
         assert_eq!(queued.await.unwrap().base_offset, 3);
 
         let crossing = context.append(other, batch([3]), Ack::Durable);
-        let full = context.poll(other, from(0));
+        let full = context.poll(other, query_from(0));
         assert!(matches!(full.refusal(), Some(PollError::Busy)));
         sim.platform().spawn().spawn(both.pop().unwrap().run());
         assert_eq!(crossing.await.unwrap().base_offset, 0);
-        assert_eq!(numbers(&context.poll(other, from(0)).await.unwrap()), [3]);
+        assert_eq!(message_numbers(&context.poll(other, query_from(0)).await.unwrap()), [3]);
 
         let unknown = context.append(PartitionId::new(9, 9, 9), batch([1]), Ack::Appended).await;
         assert!(matches!(unknown, Err(AppendError::UnknownPartition(_) | AppendError::Busy)));
         sim.platform().spawn().spawn(both.pop().unwrap().run());
-        close(&shards).await;
+        close_shards(&shards).await;
         // What is left of the shard refuses; nothing hangs.
         let late = context.append(own, batch([4]), Ack::Appended);
         assert!(matches!(late.refusal(), Some(AppendError::Closed)));
@@ -71,7 +71,7 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
 
 /// The end may be met by a task that looks into the mailbox while the shard's loop sleeps.
 #[test]
-fn a_look_that_meets_the_end_wakes_the_loop() {
+fn a_shutdown_request_drained_by_a_task_still_stops_the_main_loop() {
     for seed in 0..20 {
         let sim = Sim::new(seed);
         sim.run(async {
@@ -95,7 +95,7 @@ fn a_context_runs_tasks_on_its_shard() {
     sim.run(async {
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
         let shard = shard(seats.into_iter().next().unwrap(), &sim);
-        shard.open_all(vec![(id(0), place(id(0)), config())]).await;
+        shard.open_all(vec![(id(0), location_of(id(0)), config())]).await;
         let context = shard.context(&ClientLimits::default());
         sim.platform().spawn().spawn(shard.run());
         let offset = Rc::new(Cell::new(None));
@@ -113,11 +113,11 @@ fn a_context_runs_tasks_on_its_shard() {
 }
 
 /// Lends with a count of what is out, as a runtime with leases does.
-struct Leases(Arc<AtomicUsize>);
+struct CountingLender(Arc<AtomicUsize>);
 
 struct Lease(Vec<u8>, Arc<AtomicUsize>);
 
-impl<B: AsRef<[u8]>> Lend<B> for Leases {
+impl<B: AsRef<[u8]>> Lend<B> for CountingLender {
     fn lend(&self, bytes: B, range: Range<usize>) -> Bytes {
         self.0.fetch_add(1, Ordering::Relaxed);
         Bytes::from_owner(Lease(bytes.as_ref()[range].to_vec(), Arc::clone(&self.0)))
@@ -137,31 +137,31 @@ impl Drop for Lease {
 }
 
 #[test]
-fn leases_go_home_with_their_records_wherever_those_end() {
+fn leases_are_returned_wherever_their_records_are_dropped() {
     let sim = Sim::new(3);
     sim.run(async {
         let out = Arc::new(AtomicUsize::new(0));
         let lent = || out.load(Ordering::Relaxed);
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
         let seat = seats.into_iter().next().unwrap();
-        let lender = Leases(Arc::clone(&out));
+        let lender = CountingLender(Arc::clone(&out));
         let shard = Shard::new(seat, sim.platform().clone(), lender, SharedLimits::default());
-        shard.open_all(vec![(id(0), place(id(0)), config())]).await;
+        shard.open_all(vec![(id(0), location_of(id(0)), config())]).await;
         sim.platform().spawn().spawn(shard.run());
         let client = shards.client(&ClientLimits::default());
         for n in 0..8 {
             client.append(id(0), batch([n]), Ack::Durable).await.unwrap();
         }
-        let poll = || client.poll(id(0), from(0));
+        let poll = || client.poll(id(0), query_from(0));
 
         let records = poll().await.unwrap();
         let one = lent();
         assert!(one > 0, "what is dispatched is lent");
         let owned = records.to_owned();
-        let elsewhere = std::thread::spawn(move || numbers(&records).len());
+        let elsewhere = std::thread::spawn(move || message_numbers(&records).len());
         assert_eq!(elsewhere.join().unwrap(), 8);
         assert_eq!(lent(), 0, "dropped on another thread");
-        assert_eq!(numbers(&owned), (0..8).collect::<Vec<_>>());
+        assert_eq!(message_numbers(&owned), (0..8).collect::<Vec<_>>());
 
         let kept = poll().await.unwrap().into_slices();
         assert_eq!(lent(), one, "slices keep their leases");
@@ -183,8 +183,12 @@ fn leases_go_home_with_their_records_wherever_those_end() {
         }
         assert_eq!(lent(), 0);
         let held = poll().await.unwrap();
-        close(&shards).await;
-        assert_eq!(numbers(&held), (0..8).collect::<Vec<_>>(), "records outlive their shard");
+        close_shards(&shards).await;
+        assert_eq!(
+            message_numbers(&held),
+            (0..8).collect::<Vec<_>>(),
+            "records outlive their shard"
+        );
         drop(held);
         assert_eq!(lent(), 0);
     });

@@ -8,26 +8,26 @@ use corelog_shard::{AppendError, ClientLimits, PollError, ShardLimits, Shards};
 use corelog_storage::Ack;
 
 /// A shard that does not run yet, so that its mailbox fills.
-fn small(requests: usize) -> (Shards, corelog_shard::Seat) {
+fn shard_with_mailbox_capacity(requests: usize) -> (Shards, corelog_shard::Seat) {
     let limits = ShardLimits { mailbox_requests: requests, ..ShardLimits::default() };
     let (shards, seats) = Shards::new(1, &limits);
     (shards, seats.into_iter().next().unwrap())
 }
 
 #[test]
-fn a_full_mailbox_answers_busy_at_once_and_stores_nothing() {
+fn a_full_mailbox_returns_busy_immediately_and_stores_nothing() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (shards, seat) = small(3);
+        let (shards, seat) = shard_with_mailbox_capacity(3);
         let client = shards.client(&ClientLimits::default());
-        let open = shards.open(id(0), place(id(0)), config());
+        let open = shards.open(id(0), location_of(id(0)), config());
         let first = client.append(id(0), batch([1]), Ack::Durable);
         let second = client.append(id(0), batch([2]), Ack::Durable);
         for _ in 0..3 {
             let third = client.append(id(0), batch([3]), Ack::Durable);
             assert!(matches!(third.refusal(), Some(AppendError::Busy)));
             assert!(matches!(third.await, Err(AppendError::Busy)));
-            assert!(matches!(client.poll(id(0), from(0)).refusal(), Some(PollError::Busy)));
+            assert!(matches!(client.poll(id(0), query_from(0)).refusal(), Some(PollError::Busy)));
             assert!(matches!(client.flush(id(0), Ack::Durable).await, Err(AppendError::Busy)));
         }
         assert_eq!(client.in_flight().0, 2, "what was refused is not in flight");
@@ -38,7 +38,7 @@ fn a_full_mailbox_answers_busy_at_once_and_stores_nothing() {
         for (call, offset) in [(first, 0), (second, 1), (last, 2)] {
             assert_eq!(call.await.unwrap().base_offset, offset);
         }
-        assert_eq!(numbers(&client.poll(id(0), from(0)).await.unwrap()), [1, 2, 4]);
+        assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [1, 2, 4]);
     });
 }
 
@@ -51,9 +51,9 @@ fn a_producer_keeps_its_order_across_busy() {
         let sim = Sim::new(seed);
         let mut rng = Rng::new(seed);
         sim.run(async {
-            let (shards, seat) = small(2);
+            let (shards, seat) = shard_with_mailbox_capacity(2);
             sim.platform().spawn().spawn(shard(seat, &sim).run());
-            shards.open(id(0), place(id(0)), config()).await.unwrap();
+            shards.open(id(0), location_of(id(0)), config()).await.unwrap();
             let client = shards.client(&ClientLimits::default());
             let mut producer = client.producer(id(0));
             let mut calls = Vec::new();
@@ -80,16 +80,16 @@ fn a_producer_keeps_its_order_across_busy() {
             for (n, call) in calls.into_iter().enumerate() {
                 assert_eq!(call.await.unwrap().base_offset, n as u64);
             }
-            let records = client.poll(id(0), from(0)).await.unwrap();
-            assert_eq!(numbers(&records), (0..30).collect::<Vec<_>>(), "seed {seed}");
+            let records = client.poll(id(0), query_from(0)).await.unwrap();
+            assert_eq!(message_numbers(&records), (0..30).collect::<Vec<_>>(), "seed {seed}");
         });
     }
     assert!(busy > 100, "refused {busy} times only: the test tests nothing");
 }
 
 #[test]
-fn a_producer_may_skip_what_was_refused() {
-    let (shards, _seat) = small(1);
+fn a_producer_can_skip_a_refused_batch() {
+    let (shards, _seat) = shard_with_mailbox_capacity(1);
     let client = shards.client(&ClientLimits::default());
     let mut producer = client.producer(id(0));
     let bad = producer.append(batch([1]).slice(..99), Ack::Appended);
@@ -104,7 +104,7 @@ fn a_producer_may_skip_what_was_refused() {
 }
 
 #[test]
-fn requests_and_bytes_in_flight_are_limited_a_client_and_a_shard() {
+fn requests_and_bytes_in_flight_are_limited_per_client_and_per_shard() {
     let len = batch([0]).len();
     let limits = ShardLimits {
         appends_in_flight: 4,
@@ -116,17 +116,17 @@ fn requests_and_bytes_in_flight_are_limited_a_client_and_a_shard() {
     let append = |client: &corelog_shard::Client| client.append(id(0), batch([1]), Ack::Appended);
     let busy = |call: &corelog_shard::AppendCall| matches!(call.refusal(), Some(AppendError::Busy));
 
-    let one = shards.client(&limits_of(1, usize::MAX));
+    let one = shards.client(&client_limits(1, usize::MAX));
     let (first, second) = (append(&one), append(&one));
     assert!(!busy(&first) && busy(&second), "the client's requests");
-    let two = shards.client(&limits_of(9, len + 1));
+    let two = shards.client(&client_limits(9, len + 1));
     let (third, fourth) = (append(&two), append(&two));
     assert!(!busy(&third) && busy(&fourth), "the client's bytes");
     assert_eq!(two.in_flight(), (1, len));
-    let free = shards.client(&limits_of(9, usize::MAX));
+    let free = shards.client(&client_limits(9, usize::MAX));
     let (fifth, sixth) = (append(&free), append(&free));
     assert!(!busy(&fifth) && busy(&sixth), "the shard's bytes, of all clients");
-    let polls = [0, 1, 2].map(|_| free.poll(id(0), from(0)));
+    let polls = [0, 1, 2].map(|_| free.poll(id(0), query_from(0)));
     assert!(polls[1].refusal().is_none());
     assert!(matches!(polls[2].refusal(), Some(PollError::Busy)), "the shard's polls");
 
@@ -138,14 +138,14 @@ fn requests_and_bytes_in_flight_are_limited_a_client_and_a_shard() {
     assert!(matches!(first.wait(), Err(AppendError::Closed)));
 }
 
-fn limits_of(requests: usize, bytes: usize) -> ClientLimits {
+fn client_limits(requests: usize, bytes: usize) -> ClientLimits {
     limits(requests, bytes)
 }
 
 /// An overloaded shard refuses before the bytes are walked: even unsound ones get `Busy`.
 #[test]
-fn busy_comes_before_admission() {
-    let (shards, _seat) = small(1);
+fn busy_is_returned_before_the_batch_is_verified() {
+    let (shards, _seat) = shard_with_mailbox_capacity(1);
     let client = shards.client(&ClientLimits::default());
     let _first = client.append(id(0), batch([1]), Ack::Appended);
     let unsound = client.append(id(0), batch([1]).slice(..99), Ack::Appended);

@@ -13,42 +13,42 @@ use corelog_storage::Ack;
 
 use crate::common::*;
 
-async fn running(sim: &Sim, limits: ShardLimits) -> Shards {
+async fn start_shard(sim: &Sim, limits: ShardLimits) -> Shards {
     let (shards, seats) = Shards::new(1, &limits);
     seats.into_iter().for_each(|seat| sim.platform().spawn().spawn(shard(seat, sim).run()));
-    shards.open(id(0), place(id(0)), config()).await.unwrap();
+    shards.open(id(0), location_of(id(0)), config()).await.unwrap();
     shards
 }
 
-struct Wakes(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Wakes {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// Polls a send that must wait. The result counts its wake-ups.
-fn waits(send: Pin<&mut impl Future>) -> Arc<Wakes> {
-    let wakes = Arc::new(Wakes(0.into()));
+fn assert_pending(send: Pin<&mut impl Future>) -> Arc<WakeCounter> {
+    let wakes = Arc::new(WakeCounter(0.into()));
     assert!(send.poll(&mut Context::from_waker(&Waker::from(Arc::clone(&wakes)))).is_pending());
     wakes
 }
 
 #[test]
 fn small_appends_do_not_overtake_a_large_send() {
-    let room = 3 * batch([0]).len();
-    for (of_shard, of_client) in [(room, 1 << 20), (1 << 20, room)] {
+    let capacity = 3 * batch([0]).len();
+    for (shard_limit, client_limit) in [(capacity, 1 << 20), (1 << 20, capacity)] {
         let sim = Sim::new(1);
         sim.run(async {
-            let shards = running(
+            let shards = start_shard(
                 &sim,
-                ShardLimits { append_bytes_in_flight: of_shard, ..ShardLimits::default() },
+                ShardLimits { append_bytes_in_flight: shard_limit, ..ShardLimits::default() },
             )
             .await;
-            let client = shards.client(&limits(9, of_client));
-            let other = if of_shard == room {
-                shards.client(&limits(9, of_client))
+            let client = shards.client(&limits(9, client_limit));
+            let other = if shard_limit == capacity {
+                shards.client(&limits(9, client_limit))
             } else {
                 client.clone()
             };
@@ -56,15 +56,15 @@ fn small_appends_do_not_overtake_a_large_send() {
             let (mut large, mut small) = (client.producer(id(0)), other.producer(id(0)));
             let mut large = pin!(large.send(batch(1..100), Ack::Written));
             let mut small = pin!(small.send(batch([100]), Ack::Written));
-            waits(large.as_mut());
-            waits(small.as_mut());
+            assert_pending(large.as_mut());
+            assert_pending(small.as_mut());
             assert!(matches!(
                 other.append(id(0), batch([0]), Ack::Written).await,
                 Err(AppendError::Busy)
             ));
-            assert!(other.poll(id(0), from(0)).await.is_ok(), "polls are not held up");
+            assert!(other.poll(id(0), query_from(0)).await.is_ok(), "polls are not held up");
             first.await.unwrap();
-            waits(small.as_mut());
+            assert_pending(small.as_mut());
             assert_eq!(large.await.unwrap().await.unwrap().base_offset, 1);
             assert_eq!(small.await.unwrap().await.unwrap().base_offset, 100);
         });
@@ -76,7 +76,7 @@ fn a_send_sleeps_until_an_unread_call_is_dropped() {
     let sim = Sim::new(1);
     sim.run(async {
         let shards =
-            running(&sim, ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }).await;
+            start_shard(&sim, ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }).await;
         let client = shards.client(&ClientLimits::default());
         let (mut producer, mut unread) = (client.producer(id(0)), Vec::new());
         for number in 0..2048 {
@@ -84,7 +84,7 @@ fn a_send_sleeps_until_an_unread_call_is_dropped() {
         }
         client.flush(id(0), Ack::Durable).await.unwrap();
         let mut send = pin!(producer.send(batch([2048]), Ack::Appended));
-        let wakes = waits(send.as_mut());
+        let wakes = assert_pending(send.as_mut());
         assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
         drop(unread.pop());
         assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
@@ -100,7 +100,7 @@ fn a_send_that_waits_for_its_client_fails_when_its_shard_ends() {
     let _stalled = client.append(on(0), batch([0]), Ack::Written);
     let mut producer = client.producer(on(1));
     let mut send = pin!(producer.send(batch([0]), Ack::Written));
-    let wakes = waits(send.as_mut());
+    let wakes = assert_pending(send.as_mut());
     drop(seats.pop());
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     assert!(matches!(Sim::new(1).run(send), Err(AppendError::Closed)));
@@ -112,18 +112,18 @@ async fn pause(sim: &Sim, millis: u64) {
 
 #[test]
 fn unpolled_sends_release_every_limit_and_complete_later() {
-    let (roomy, one) = (ClientLimits::default, batch([0]).len());
-    for (of_shard, of_client) in [
-        (ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }, roomy()),
-        (ShardLimits { append_bytes_in_flight: one, ..ShardLimits::default() }, roomy()),
-        (ShardLimits { mailbox_requests: 1, ..ShardLimits::default() }, roomy()),
+    let (default_limits, one) = (ClientLimits::default, batch([0]).len());
+    for (shard_limit, client_limit) in [
+        (ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }, default_limits()),
+        (ShardLimits { append_bytes_in_flight: one, ..ShardLimits::default() }, default_limits()),
+        (ShardLimits { mailbox_requests: 1, ..ShardLimits::default() }, default_limits()),
         (ShardLimits::default(), limits(1, 1 << 20)),
         (ShardLimits::default(), limits(9, one)),
     ] {
         let sim = Sim::new(1);
         sim.run(async {
-            let shards = running(&sim, of_shard).await;
-            let client = shards.client(&of_client);
+            let shards = start_shard(&sim, shard_limit).await;
+            let client = shards.client(&client_limit);
             let send = || {
                 Box::pin(async {
                     client.producer(id(0)).send(batch([0]), Ack::Written).await?.await
@@ -132,12 +132,12 @@ fn unpolled_sends_release_every_limit_and_complete_later() {
             let first = client.append(id(0), batch([0]), Ack::Written);
             let mut parked = [(); 50].map(|()| send());
             for send in &mut parked {
-                waits(send.as_mut());
+                assert_pending(send.as_mut());
             }
             first.await.unwrap();
             // Too short for one grace period per send.
             pause(&sim, 100).await;
-            for client in [&client, &shards.client(&of_client)] {
+            for client in [&client, &shards.client(&client_limit)] {
                 client.append(id(0), batch([0]), Ack::Written).await.unwrap();
             }
             assert_eq!(send().await.unwrap().base_offset, 3);
@@ -154,14 +154,15 @@ fn a_large_send_on_a_slow_executor_is_not_starved() {
     sim.run(async {
         let append_bytes_in_flight = 3 * batch([0]).len();
         let shards =
-            running(&sim, ShardLimits { append_bytes_in_flight, ..ShardLimits::default() }).await;
+            start_shard(&sim, ShardLimits { append_bytes_in_flight, ..ShardLimits::default() })
+                .await;
         let client = shards.client(&ClientLimits::default());
         let mut producer = client.producer(id(0));
         let mut large = pin!(producer.send(batch(1..100), Ack::Written));
         let mut rounds = 0;
         // Unless the send's reservation has lasted, a small append is in flight whenever it is polled.
         while client.append(id(0), batch([0]), Ack::Written).refusal().is_none() {
-            waits(large.as_mut());
+            assert_pending(large.as_mut());
             pause(&sim, 100).await;
             rounds += 1;
             assert!(rounds <= 5, "the grace period must have grown to 160 ms");
@@ -181,14 +182,14 @@ fn an_unpolled_send_of_a_context_keeps_its_order_only_within_its_partition() {
         let context = shard.context(&ClientLimits::default());
         sim.platform().spawn().spawn(shard.run());
         for id in [id(0), id(1)] {
-            shards.open(id, place(id), config()).await.unwrap();
+            shards.open(id, location_of(id), config()).await.unwrap();
         }
         let send = |partition| Box::pin(context.send(id(partition), batch([0]), Ack::Written));
         let (first, mut parked, mut later) = (send(0).await.unwrap(), send(0), send(0));
-        waits(parked.as_mut());
+        assert_pending(parked.as_mut());
         first.await.unwrap();
         send(1).await.unwrap().await.unwrap();
-        waits(later.as_mut());
+        assert_pending(later.as_mut());
         assert_eq!(parked.await.unwrap().await.unwrap().base_offset, 1);
         assert_eq!(later.await.unwrap().await.unwrap().base_offset, 2);
     });
@@ -202,7 +203,7 @@ fn a_close_wakes_every_send_and_releases_its_capacity() {
     let _stalled = clients[0].append(id(0), batch([0]), Ack::Written);
     let mut producers = [0, 0, 1, 1].map(|client| clients[client].producer(id(0)));
     let mut sends = producers.each_mut().map(|it| Box::pin(it.send(batch([0]), Ack::Written)));
-    let wakes = sends.each_mut().map(|send| waits(send.as_mut()));
+    let wakes = sends.each_mut().map(|send| assert_pending(send.as_mut()));
     drop(seats);
     assert_eq!(wakes.map(|wakes| wakes.0.load(Ordering::Relaxed)), [1; 4]);
     assert_eq!(clients[1].in_flight(), (0, 0));

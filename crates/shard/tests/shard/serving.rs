@@ -13,10 +13,10 @@ use corelog_shard::{
 use corelog_storage::{Ack, OpenError};
 
 #[test]
-fn what_is_appended_is_polled_back_and_partitions_are_independent() {
+fn appended_messages_are_polled_back_and_partitions_are_independent() {
     let sim = Sim::new(1);
     sim.run(async {
-        let shards = opened(&sim, 2, 4).await;
+        let shards = start_with_partitions(&sim, 2, 4).await;
         let client = shards.client(&ClientLimits::default());
         for partition in 0..4_u32 {
             for n in 0..=u64::from(partition) {
@@ -28,18 +28,18 @@ fn what_is_appended_is_polled_back_and_partitions_are_independent() {
         }
         for partition in 0..4_u32 {
             let end = (u64::from(partition) + 1) * 2;
-            let records = client.poll(id(partition), from(0)).await.unwrap();
+            let records = client.poll(id(partition), query_from(0)).await.unwrap();
             let expected: Vec<u64> = (0..end).map(|n| n / 2 * 10 + n % 2).collect();
-            assert_eq!(numbers(&records), expected);
+            assert_eq!(message_numbers(&records), expected);
             assert_eq!((records.first_offset(), records.next_offset()), (Some(0), end));
             assert_eq!((records.messages(), records.end_offset()), (end as u32, end));
             let marks = client.watermarks(id(partition)).await.unwrap();
             assert_eq!((marks.start(), marks.durable(), marks.appended()), (0, end, end));
         }
         // From the middle of a batch: the first one is cut.
-        let records = client.poll(id(1), from(1)).await.unwrap();
-        assert_eq!(numbers(&records), [1, 10, 11]);
-        close(&shards).await;
+        let records = client.poll(id(1), query_from(1)).await.unwrap();
+        assert_eq!(message_numbers(&records), [1, 10, 11]);
+        close_shards(&shards).await;
     });
 }
 
@@ -47,7 +47,7 @@ fn what_is_appended_is_polled_back_and_partitions_are_independent() {
 fn bad_bytes_are_refused_at_the_call_with_field_and_position() {
     let sim = Sim::new(2);
     sim.run(async {
-        let shards = opened(&sim, 1, 1).await;
+        let shards = start_with_partitions(&sim, 1, 1).await;
         let client = shards.client(&ClientLimits::default());
         let good = batch([1, 2]);
         let mut flipped = good.to_vec();
@@ -64,10 +64,10 @@ fn bad_bytes_are_refused_at_the_call_with_field_and_position() {
 }
 
 #[test]
-fn unknown_partitions_are_named() {
+fn errors_for_an_unknown_partition_contain_its_id() {
     let sim = Sim::new(3);
     sim.run(async {
-        let shards = opened(&sim, 2, 1).await;
+        let shards = start_with_partitions(&sim, 2, 1).await;
         let client = shards.client(&ClientLimits::default());
         let unknown = PartitionId::new(7, 8, 9);
         let named = |found: PartitionId| assert_eq!(found, unknown);
@@ -79,7 +79,7 @@ fn unknown_partitions_are_named() {
             AppendError::UnknownPartition(found) => named(found),
             other => panic!("{other}"),
         }
-        match client.poll(unknown, from(0)).await.unwrap_err() {
+        match client.poll(unknown, query_from(0)).await.unwrap_err() {
             PollError::UnknownPartition(found) => named(found),
             other => panic!("{other}"),
         }
@@ -95,14 +95,14 @@ fn unknown_partitions_are_named() {
 }
 
 #[test]
-fn one_partition_that_does_not_open_stops_no_other() {
+fn a_partition_that_fails_to_open_does_not_affect_others() {
     let sim = Sim::new(4);
     sim.run(async {
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
         let shard = shard(seats.into_iter().next().unwrap(), &sim);
         let broken =
             sim.disk().inject(Fault::fail(errno::EACCES).of(IoOp::Open).on("/2-1/").for_ever());
-        let all = (0..3).map(|n| (id(n), place(id(n)), config())).collect();
+        let all = (0..3).map(|n| (id(n), location_of(id(n)), config())).collect();
         let results = shard.open_all(all).await;
         let went: Vec<_> = results.iter().map(|(id, result)| (*id, result.is_ok())).collect();
         assert_eq!(went, [(id(0), true), (id(1), false), (id(2), true)]);
@@ -115,7 +115,10 @@ fn one_partition_that_does_not_open_stops_no_other() {
         assert!(error.to_string().contains("/2-1/"), "{error}");
         let AppendError::PartitionFailed(failure) = error else { panic!("{error}") };
         assert_eq!(failure.partition, id(1));
-        assert!(matches!(client.poll(id(1), from(0)).await, Err(PollError::PartitionFailed(_))));
+        assert!(matches!(
+            client.poll(id(1), query_from(0)).await,
+            Err(PollError::PartitionFailed(_))
+        ));
         let stats = shards.stats(0).await.unwrap();
         assert_eq!(stats.partitions.iter().map(|p| p.0).collect::<Vec<_>>(), [id(0), id(2)]);
         assert_eq!(stats.failed.len(), 1);
@@ -123,12 +126,12 @@ fn one_partition_that_does_not_open_stops_no_other() {
             if matches!(**error, OpenError::Io(_))));
 
         sim.disk().lift(broken);
-        shards.open(id(1), place(id(1)), config()).await.unwrap();
+        shards.open(id(1), location_of(id(1)), config()).await.unwrap();
         client.append(id(1), batch([6]), Ack::Durable).await.unwrap();
         assert!(shards.stats(0).await.unwrap().failed.is_empty());
-        let again = shards.open(id(1), place(id(1)), config()).await.unwrap_err();
+        let again = shards.open(id(1), location_of(id(1)), config()).await.unwrap_err();
         assert!(matches!(again, ControlError::InUse(found) if found == id(1)));
-        close(&shards).await;
+        close_shards(&shards).await;
     });
 }
 
@@ -136,7 +139,7 @@ fn one_partition_that_does_not_open_stops_no_other() {
 fn a_closed_partition_is_unknown_and_opens_again_with_its_data() {
     let sim = Sim::new(5);
     sim.run(async {
-        let shards = opened(&sim, 1, 2).await;
+        let shards = start_with_partitions(&sim, 1, 2).await;
         let client = shards.client(&ClientLimits::default());
         let kept = client.append(id(0), batch([1, 2, 3]), Ack::Appended);
         shards.close(id(0)).await.unwrap();
@@ -146,26 +149,26 @@ fn a_closed_partition_is_unknown_and_opens_again_with_its_data() {
             Err(AppendError::UnknownPartition(_))
         ));
         client.append(id(1), batch([9]), Ack::Durable).await.unwrap();
-        let report = shards.open(id(0), place(id(0)), config()).await.unwrap();
+        let report = shards.open(id(0), location_of(id(0)), config()).await.unwrap();
         assert_eq!((report.created, report.cut_bytes), (false, 0));
-        assert_eq!(numbers(&client.poll(id(0), from(0)).await.unwrap()), [1, 2, 3]);
+        assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [1, 2, 3]);
     });
 }
 
 /// Everything that came in before the end is served, stored and answered, whatever its ack.
 #[test]
-fn closing_a_shard_flushes_and_answers_everything() {
+fn closing_a_shard_flushes_and_completes_all_earlier_requests() {
     for seed in 0..20 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let shards = opened(&sim, 1, 3).await;
+            let shards = start_with_partitions(&sim, 1, 3).await;
             let client = shards.client(&ClientLimits::default());
             let mut calls = Vec::new();
             for n in 0..30 {
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][n as usize % 3];
                 calls.push(client.append(id(n % 3), batch([n.into()]), ack));
             }
-            let poll = client.poll(id(0), from(0));
+            let poll = client.poll(id(0), query_from(0));
             let end = shards.close_all(0);
             let late = client.append(id(0), batch([99]), Ack::Appended);
             let report = end.await.unwrap();
@@ -182,23 +185,23 @@ fn closing_a_shard_flushes_and_answers_everything() {
                 client.append(id(0), batch([1]), Ack::Appended).await,
                 Err(AppendError::Closed)
             ));
-            assert!(matches!(client.poll(id(0), from(0)).await, Err(PollError::Closed)));
+            assert!(matches!(client.poll(id(0), query_from(0)).await, Err(PollError::Closed)));
             assert!(matches!(
                 shards.close_all(0).await,
                 Err(ControlError::Unavailable(Unavailable::Closed))
             ));
 
-            let shards = opened(&sim, 2, 3).await;
+            let shards = start_with_partitions(&sim, 2, 3).await;
             let client = shards.client(&ClientLimits::default());
             for partition in 0..3_u64 {
                 let mut expected: Vec<u64> = (0..10).map(|n| n * 3 + partition).collect();
                 if partition == 0 && late_stored {
                     expected.push(99);
                 }
-                let records = client.poll(id(partition as u32), from(0)).await.unwrap();
-                assert_eq!(numbers(&records), expected, "seed {seed}");
+                let records = client.poll(id(partition as u32), query_from(0)).await.unwrap();
+                assert_eq!(message_numbers(&records), expected, "seed {seed}");
             }
-            close(&shards).await;
+            close_shards(&shards).await;
         });
     }
 }
@@ -206,13 +209,13 @@ fn closing_a_shard_flushes_and_answers_everything() {
 /// What is on its way when the shard ends is waited for: an opening that came later than the list
 /// of what to close would stay open for ever.
 #[test]
-fn an_opening_in_flight_is_closed_with_the_shard() {
+fn a_partition_that_is_still_opening_is_closed_with_the_shard() {
     for seed in 0..10 {
         let sim = Sim::new(seed);
         sim.run(async {
             let limits = ShardLimits { openings: 2, ..ShardLimits::default() };
-            let shards = running(&sim, 1, &limits);
-            let calls = [0, 1, 2, 3].map(|n| shards.open(id(n), place(id(n)), config()));
+            let shards = start_shards(&sim, 1, &limits);
+            let calls = [0, 1, 2, 3].map(|n| shards.open(id(n), location_of(id(n)), config()));
             let client = shards.client(&ClientLimits::default());
             let waiting = client.append(id(3), batch([1]), Ack::Appended);
             let report = shards.close_all(0).await.unwrap();
@@ -221,24 +224,24 @@ fn an_opening_in_flight_is_closed_with_the_shard() {
                 assert!(call.await.unwrap().created);
             }
             assert_eq!(waiting.await.unwrap().base_offset, 0);
-            let shards = opened(&sim, 1, 4).await;
+            let shards = start_with_partitions(&sim, 1, 4).await;
             let client = shards.client(&ClientLimits::default());
-            assert_eq!(numbers(&client.poll(id(3), from(0)).await.unwrap()), [1]);
+            assert_eq!(message_numbers(&client.poll(id(3), query_from(0)).await.unwrap()), [1]);
         });
     }
 }
 
 /// Each opening needs memory and descriptors: ten thousand partitions are not opened at once.
 #[test]
-fn openings_run_a_few_at_a_time() {
+fn concurrent_partition_opens_are_limited() {
     let sim = Sim::new(9);
     sim.run(async {
         let limits = ShardLimits { openings: 2, ..ShardLimits::default() };
-        let begun = || (0..6).filter(|n| sim.disk().exists(place(id(*n)).dir)).count();
+        let begun = || (0..6).filter(|n| sim.disk().exists(location_of(id(*n)).dir)).count();
         let slow = Fault::delay(Duration::from_secs(1)).of(IoOp::Open).for_ever();
         sim.disk().inject(slow);
-        let shards = running(&sim, 1, &limits);
-        let calls = [0, 1, 2].map(|n| shards.open(id(n), place(id(n)), config()));
+        let shards = start_shards(&sim, 1, &limits);
+        let calls = [0, 1, 2].map(|n| shards.open(id(n), location_of(id(n)), config()));
         sim.clock().sleep(Duration::from_millis(500)).await;
         assert_eq!(begun(), 2);
         for call in calls {
@@ -247,7 +250,7 @@ fn openings_run_a_few_at_a_time() {
         let (_others, seats) = Shards::new(1, &limits);
         let other = shard(seats.into_iter().next().unwrap(), &sim);
         sim.platform().spawn().spawn(async move {
-            other.open_all((3..6).map(|n| (id(n), place(id(n)), config())).collect()).await;
+            other.open_all((3..6).map(|n| (id(n), location_of(id(n)), config())).collect()).await;
         });
         sim.clock().sleep(Duration::from_millis(500)).await;
         assert_eq!(begun(), 5);
@@ -259,29 +262,29 @@ fn a_poll_gets_no_more_than_the_shards_limit() {
     let sim = Sim::new(6);
     sim.run(async {
         let limits = ShardLimits { poll_bytes: 1000, ..ShardLimits::default() };
-        let shards = running(&sim, 1, &limits);
-        shards.open(id(0), place(id(0)), config()).await.unwrap();
+        let shards = start_shards(&sim, 1, &limits);
+        shards.open(id(0), location_of(id(0)), config()).await.unwrap();
         let client = shards.client(&ClientLimits::default());
         for n in 0..10 {
             client.append(id(0), batch([n]), Ack::Durable).await.unwrap();
         }
         let len = batch([0]).len();
-        let records = client.poll(id(0), from(0)).await.unwrap();
-        assert_eq!(numbers(&records), (0..(1000 / len) as u64).collect::<Vec<_>>());
+        let records = client.poll(id(0), query_from(0)).await.unwrap();
+        assert_eq!(message_numbers(&records), (0..(1000 / len) as u64).collect::<Vec<_>>());
         assert_eq!((records.next_offset(), records.end_offset()), ((1000 / len) as u64, 10));
     });
 }
 
 #[test]
-fn stats_count() {
+fn statistics_count_requests_batches_and_polls() {
     let sim = Sim::new(7);
     sim.run(async {
-        let shards = opened(&sim, 1, 2).await;
+        let shards = start_with_partitions(&sim, 1, 2).await;
         let client = shards.client(&ClientLimits::default());
         for n in 0..5 {
             client.append(id(1), batch([n]), Ack::Durable).await.unwrap();
         }
-        let _ = client.poll(id(1), from(0)).await.unwrap();
+        let _ = client.poll(id(1), query_from(0)).await.unwrap();
         let stats = shards.stats(0).await.unwrap();
         assert_eq!((stats.shard, stats.partitions.len(), stats.failed.len()), (0, 2, 0));
         let (found, partition) = &stats.partitions[1];
@@ -300,12 +303,12 @@ fn stats_count() {
 
 /// A mailbox that is never empty does not keep other tasks and I/O from running.
 #[test]
-fn a_loaded_mailbox_lets_others_run() {
+fn a_shard_with_a_busy_mailbox_yields_to_other_tasks() {
     let sim = Sim::new(8);
     sim.run(async {
         let limits = ShardLimits { run_requests: 10, ..ShardLimits::default() };
-        let shards = running(&sim, 1, &limits);
-        shards.open(id(0), place(id(0)), config()).await.unwrap();
+        let shards = start_shards(&sim, 1, &limits);
+        shards.open(id(0), location_of(id(0)), config()).await.unwrap();
         let client = shards.client(&ClientLimits::default());
         let calls: Vec<_> = (0..1000).map(|_| client.watermarks(id(0))).collect();
         let (clock, spawn) = (sim.clock().clone(), sim.platform().spawn().clone());
@@ -324,18 +327,18 @@ fn a_loaded_mailbox_lets_others_run() {
 }
 
 #[test]
-fn what_crosses_threads_may() {
-    fn send<T: Send>() {}
-    fn sync<T: Send + Sync + Clone>() {}
-    sync::<Client>();
-    sync::<Shards>();
-    send::<Seat>();
-    send::<Producer>();
-    send::<Records>();
-    send::<corelog_shard::AppendCall>();
-    send::<corelog_shard::PollCall>();
-    fn error<T: std::error::Error + Send + Sync>() {}
-    error::<AppendError>();
-    error::<PollError>();
-    error::<ControlError>();
+fn types_that_cross_threads_are_send_or_sync() {
+    fn assert_send<T: Send>() {}
+    fn assert_send_sync_clone<T: Send + Sync + Clone>() {}
+    assert_send_sync_clone::<Client>();
+    assert_send_sync_clone::<Shards>();
+    assert_send::<Seat>();
+    assert_send::<Producer>();
+    assert_send::<Records>();
+    assert_send::<corelog_shard::AppendCall>();
+    assert_send::<corelog_shard::PollCall>();
+    fn assert_thread_safe_error<T: std::error::Error + Send + Sync>() {}
+    assert_thread_safe_error::<AppendError>();
+    assert_thread_safe_error::<PollError>();
+    assert_thread_safe_error::<ControlError>();
 }

@@ -27,20 +27,20 @@ fn start_with(
     count: usize,
     partitions: u32,
     limits: &ShardLimits,
-    guests: impl Fn(ShardContext<SimPlatform, CopyOut>) + Clone + Send + 'static,
+    spawn_tasks: impl Fn(ShardContext<SimPlatform, CopyOut>) + Clone + Send + 'static,
 ) -> (Shards, Vec<JoinHandle<()>>) {
     let (shards, seats) = Shards::new(count, limits);
     let threads = seats
         .into_iter()
         .map(|seat| {
-            let (shards, guests) = (shards.clone(), guests.clone());
+            let (shards, spawn_tasks) = (shards.clone(), spawn_tasks.clone());
             thread::spawn(move || {
                 let sim = Sim::new(7);
                 sim.run(async {
                     let shard = shard(seat, &sim);
                     let own =
                         (0..partitions).map(id).filter(|id| shards.owner(*id) == shard.index());
-                    let own = own.map(|id| (id, place(id), config())).collect();
+                    let own = own.map(|id| (id, location_of(id), config())).collect();
                     let opened = shard.open_all(own).await;
                     assert!(opened.iter().all(|(_, result)| result.is_ok()));
                     let spawn = sim.platform().spawn().clone();
@@ -54,7 +54,7 @@ fn start_with(
                             keeper.yield_now().await;
                         }
                     });
-                    guests(shard.context(&ClientLimits::default()));
+                    spawn_tasks(shard.context(&ClientLimits::default()));
                     shard.run().await;
                 });
             })
@@ -119,13 +119,13 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
     for partition in 0..2 {
         let mut offset = 0;
         loop {
-            let records = client.poll_blocking(id(partition), from(offset)).unwrap();
+            let records = client.poll_blocking(id(partition), query_from(offset)).unwrap();
             if records.is_empty() {
                 break;
             }
             assert_eq!(records.first_offset(), Some(offset), "a gap");
             offset = records.next_offset();
-            for number in numbers(&records) {
+            for number in message_numbers(&records) {
                 let (who, n) = ((number >> 32) as usize, number & 0xFFFF_FFFF);
                 assert_eq!(n, next[who], "producer {who}");
                 next[who] += 1;
@@ -141,15 +141,15 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
 /// Threads call while the shard ends: each call is answered, stored or `Closed`, and what was
 /// answered with an offset has one of its own.
 #[test]
-fn calls_that_race_with_the_end_are_all_answered() {
+fn calls_that_race_with_shutdown_all_complete() {
     for round in 0..20 {
         let (shards, threads) = start(1, 1, &ShardLimits::default());
-        let (answered, answers) = mpsc::channel();
+        let (completed, completions) = mpsc::channel();
         thread::scope(|scope| {
             let callers: Vec<_> = (0..3)
                 .map(|who| {
-                    let (client, answered) =
-                        (shards.client(&ClientLimits::default()), answered.clone());
+                    let (client, completed) =
+                        (shards.client(&ClientLimits::default()), completed.clone());
                     scope.spawn(move || {
                         let mut offsets = Vec::new();
                         loop {
@@ -158,8 +158,8 @@ fn calls_that_race_with_the_end_are_all_answered() {
                                 Err(AppendError::Closed) => break,
                                 Err(error) => panic!("{error}"),
                             }
-                            answered.send(()).unwrap();
-                            match client.poll_blocking(id(0), from(offsets.len() as u64)) {
+                            completed.send(()).unwrap();
+                            match client.poll_blocking(id(0), query_from(offsets.len() as u64)) {
                                 Ok(_) | Err(PollError::Closed) => {}
                                 Err(error) => panic!("{error}"),
                             }
@@ -170,8 +170,8 @@ fn calls_that_race_with_the_end_are_all_answered() {
                 })
                 .collect();
             // The end comes at another point in each round.
-            drop(answered);
-            answers.iter().take(3 + round).for_each(drop);
+            drop(completed);
+            completions.iter().take(3 + round).for_each(drop);
             stop(&shards, threads);
             let mut offsets: Vec<u64> =
                 callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect();
@@ -186,7 +186,7 @@ fn calls_that_race_with_the_end_are_all_answered() {
 /// Tasks on two shards ask each other's, one question at a time, while a thread asks as well: every
 /// answer comes home to a shard that is about to sleep, or to one that runs. A lost one hangs this.
 #[test]
-fn tasks_of_shards_ask_each_other_and_no_answer_is_lost() {
+fn requests_between_two_shards_lose_no_response() {
     const TASKS: usize = 3;
     let each = campaign_size(400, 3_000);
     // Fewer places for wakes than tasks that wait: some come by the answering thread.
@@ -197,10 +197,10 @@ fn tasks_of_shards_ask_each_other_and_no_answer_is_lost() {
             let (task, done) = (here.clone(), done.clone());
             here.spawn(async move {
                 let other = (0..2).map(id).find(|id| !task.owns(*id)).unwrap();
-                let mut answered = 0;
-                while answered < each {
+                let mut completed = 0;
+                while completed < each {
                     match task.watermarks(other).await {
-                        Ok(_) => answered += 1,
+                        Ok(_) => completed += 1,
                         // Its mailbox is full, or it is still opening.
                         Err(PollError::Busy | PollError::UnknownPartition(_)) => {
                             task.yield_now().await;

@@ -10,14 +10,14 @@ use corelog_io::{Clock, Platform};
 use corelog_storage::{Ack, ConsumerKey, From, PollQuery, Watermarks};
 
 use super::reader::poll;
-use crate::door::Door;
-use crate::oracle::{Bounds, Value};
+use crate::handle::PartitionHandle;
+use crate::offset_calls::OffsetOutcome;
+use crate::oracle::{OffsetValue, PollBounds};
 use crate::probes::Probe;
-use crate::stored::Told;
 use crate::world::World;
 
 /// The name of a partition's consumer of this number: consumers and groups by turns.
-pub(crate) fn key(number: usize) -> ConsumerKey {
+pub(crate) fn consumer_key(number: usize) -> ConsumerKey {
     let kind = [ConsumerKind::Consumer, ConsumerKind::ConsumerGroup][number % 2];
     ConsumerKey { kind, id: number as u32 }
 }
@@ -25,46 +25,60 @@ pub(crate) fn key(number: usize) -> ConsumerKey {
 /// Consumes until the life winds down.
 pub(super) async fn consume(world: Rc<World>, partition: usize, number: usize, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
-    let who = key(number);
+    let consumer = consumer_key(number);
     while !world.winding_down.get() {
         world.sleep_us(1 + rng.below(params.pause_us * 2 + 100)).await;
-        let Some(door) = world.door(partition) else { continue };
+        let Some(handle) = world.handle(partition) else { continue };
         match rng.below(8) {
-            0..4 => go_on(&world, partition, &door, who, &mut rng).await,
-            4 | 5 => store(&world, partition, &door, who, &mut rng).await,
-            6 if params.rewinds => delete(&world, partition, &door, who, &mut rng).await,
-            _ => ask(&world, partition, &door, who).await,
+            0..4 => poll_next(&world, partition, &handle, consumer, &mut rng).await,
+            4 | 5 => store_offset(&world, partition, &handle, consumer, &mut rng).await,
+            6 if params.rewinds => {
+                delete_offset(&world, partition, &handle, consumer, &mut rng).await
+            }
+            _ => check_stored_offset(&world, partition, &handle, consumer).await,
         }
     }
 }
 
-async fn go_on(world: &World, partition: usize, door: &Door, who: ConsumerKey, rng: &mut Rng) {
+async fn poll_next(
+    world: &World,
+    partition: usize,
+    handle: &PartitionHandle,
+    consumer: ConsumerKey,
+    rng: &mut Rng,
+) {
     let from = match rng.below(4) {
-        0 => From::Offset(rng.below(world.parts[partition].oracle.borrow().known_end() + 2)),
-        _ => From::Next(who),
+        0 => From::Offset(rng.below(world.partitions[partition].oracle.borrow().known_end() + 2)),
+        _ => From::Next(consumer),
     };
     let max_messages = [1, 3, 1_000][rng.index(3)];
     let query = PollQuery {
-        commit: rng.chance(3, 4).then_some(who),
+        commit: rng.chance(3, 4).then_some(consumer),
         max_wait: Duration::from_millis([0, 0, 20, 10_000][rng.index(4)]),
         ..PollQuery::new(from, max_messages, [1_000, 100_000][rng.index(2)])
     };
-    poll(world, partition, door, query).await;
+    poll(world, partition, handle, query).await;
 }
 
-async fn store(world: &World, partition: usize, door: &Door, who: ConsumerKey, rng: &mut Rng) {
+async fn store_offset(
+    world: &World,
+    partition: usize,
+    handle: &PartitionHandle,
+    consumer: ConsumerKey,
+    rng: &mut Rng,
+) {
     let params = world.params.partition(partition);
-    let Some(marks) = door.watermarks().await else { return };
-    let before = bounds(world, partition, door, marks);
-    let (next, life) = {
-        let oracle = world.parts[partition].oracle.borrow();
-        (oracle.next_of(who), oracle.incarnation())
+    let Some(marks) = handle.watermarks().await else { return };
+    let before = poll_bounds(world, partition, handle, marks);
+    let (next, incarnation) = {
+        let oracle = world.partitions[partition].oracle.borrow();
+        (oracle.known_offset(consumer), oracle.incarnation())
     };
     let (least, end) = match (params.rewinds, next) {
         (true, _) | (false, Some(None)) => (0, before.may + 1),
         (false, Some(Some(stored))) => (stored, before.may + 1),
         // It could go back without knowing it.
-        (false, None) => return ask(world, partition, door, who).await,
+        (false, None) => return check_stored_offset(world, partition, handle, consumer).await,
     };
     let offset = match rng.below(6) {
         0 => [before.may, before.may + 1, u64::MAX][rng.index(3)].max(least),
@@ -72,148 +86,175 @@ async fn store(world: &World, partition: usize, door: &Door, who: ConsumerKey, r
     };
     let ack = [Ack::Appended, Ack::Durable][rng.index(2)];
     let now_us = world.platform().clock().now_us();
-    let value = Value::At(offset);
-    let (attempt, many) = {
-        let mut oracle = world.parts[partition].oracle.borrow_mut();
-        let many = oracle.others_stored(who) >= world.params.limits.consumers;
-        (oracle.offset_called(who, value, now_us), many)
+    let value = OffsetValue::At(offset);
+    let (attempt, is_at_limit) = {
+        let mut oracle = world.partitions[partition].oracle.borrow_mut();
+        let is_at_limit = oracle.other_consumer_count(consumer) >= world.params.limits.consumers;
+        (oracle.record_offset_attempt(consumer, value, now_us), is_at_limit)
     };
-    let called = world.parts[partition].oracle.borrow().offsets_called();
-    let told = door.store(who, Some(offset), ack).await;
-    world.note(&format!("p{partition} {who:?} stores {offset} for {ack:?}: {told:?}"));
-    let after = door.watermarks().await.map(|marks| bounds(world, partition, door, marks));
+    let attempts_before = world.partitions[partition].oracle.borrow().offset_attempts();
+    let outcome = handle.store_offset(consumer, Some(offset), ack).await;
+    world.log_event(&format!("p{partition} {consumer:?} stores {offset} for {ack:?}: {outcome:?}"));
+    let after = handle.watermarks().await.map(|marks| poll_bounds(world, partition, handle, marks));
     // A fault that came meanwhile has taken what was not written.
-    let must = match world.allowed.borrow().has_errors() {
-        true => bounds(world, partition, door, marks).must,
+    let must = match world.injected_faults.borrow().has_errors() {
+        true => poll_bounds(world, partition, handle, marks).must,
         false => before.must,
     };
-    if world.parts[partition].oracle.borrow().incarnation() != life {
+    if world.partitions[partition].oracle.borrow().incarnation() != incarnation {
         return;
     }
-    match &told {
-        Told::OutOfRange if offset < must => {
+    match &outcome {
+        OffsetOutcome::OutOfRange if offset < must => {
             world.fail(format!("partition {partition}: offset {offset} is there, and refused"));
         }
-        Told::Ok(()) if after.is_some_and(|after| offset >= after.may) => {
+        OffsetOutcome::Ok(()) if after.is_some_and(|after| offset >= after.may) => {
             world.fail(format!("partition {partition}: offset {offset} is not there, and stored"));
         }
         // One that others had stored may be gone when this is answered.
-        Told::TooMany
-            if !many && world.parts[partition].oracle.borrow().offsets_called() == called =>
+        OffsetOutcome::TooMany
+            if !is_at_limit
+                && world.partitions[partition].oracle.borrow().offset_attempts()
+                    == attempts_before =>
         {
             world.fail(format!("partition {partition}: there are not too many who store"));
         }
-        _ => settle(world, partition, who, attempt, ack, &told),
+        _ => record_offset_outcome(world, partition, consumer, attempt, ack, &outcome),
     }
 }
 
-async fn delete(world: &World, partition: usize, door: &Door, who: ConsumerKey, rng: &mut Rng) {
+async fn delete_offset(
+    world: &World,
+    partition: usize,
+    handle: &PartitionHandle,
+    consumer: ConsumerKey,
+    rng: &mut Rng,
+) {
     let ack = [Ack::Appended, Ack::Durable][rng.index(2)];
     let now_us = world.platform().clock().now_us();
-    let (life, loosened) = life_of(world, partition);
-    let (attempt, fine) = {
-        let mut oracle = world.parts[partition].oracle.borrow_mut();
-        let fine = oracle.may_have_nothing(who);
-        (oracle.offset_called(who, Value::Nothing, now_us), fine)
+    let (incarnation, external_changes) = offset_versions(world, partition);
+    let (attempt, may_have_no_offset) = {
+        let mut oracle = world.partitions[partition].oracle.borrow_mut();
+        let may_have_no_offset = oracle.may_have_no_offset(consumer);
+        (oracle.record_offset_attempt(consumer, OffsetValue::Nothing, now_us), may_have_no_offset)
     };
-    let told = door.store(who, None, ack).await;
-    world.note(&format!("p{partition} {who:?} deletes what it stored for {ack:?}: {told:?}"));
-    let now = life_of(world, partition);
-    if now.0 != life {
+    let outcome = handle.store_offset(consumer, None, ack).await;
+    world.log_event(&format!(
+        "p{partition} {consumer:?} deletes what it stored for {ack:?}: {outcome:?}"
+    ));
+    let now = offset_versions(world, partition);
+    if now.0 != incarnation {
         return;
     }
     // The group may have gone meanwhile, in front of this.
-    if matches!(told, Told::NothingStored) && !fine && now.1 == loosened {
-        return world.fail(format!("partition {partition}: {who:?} has stored something"));
+    if matches!(outcome, OffsetOutcome::NothingStored)
+        && !may_have_no_offset
+        && now.1 == external_changes
+    {
+        return world.fail(format!("partition {partition}: {consumer:?} has stored something"));
     }
-    settle(world, partition, who, attempt, ack, &told);
+    record_offset_outcome(world, partition, consumer, attempt, ack, &outcome);
 }
 
-async fn ask(world: &World, partition: usize, door: &Door, who: ConsumerKey) {
-    let (life, loosened) = life_of(world, partition);
-    let told = door.stored(who).await;
-    world.note(&format!("p{partition} {who:?} asks what it stored: {told:?}"));
-    let mut oracle = world.parts[partition].oracle.borrow_mut();
-    if oracle.incarnation() != life {
+async fn check_stored_offset(
+    world: &World,
+    partition: usize,
+    handle: &PartitionHandle,
+    consumer: ConsumerKey,
+) {
+    let (incarnation, external_changes) = offset_versions(world, partition);
+    let outcome = handle.stored_offset(consumer).await;
+    world.log_event(&format!("p{partition} {consumer:?} asks what it stored: {outcome:?}"));
+    let mut oracle = world.partitions[partition].oracle.borrow_mut();
+    if oracle.incarnation() != incarnation {
         return;
     }
-    let broken = match told {
-        Told::Ok(told) => match oracle.offset_told(who, told, loosened) {
-            Ok(true) => {
-                world.hit(Probe::OffsetLost);
-                None
+    let violation = match outcome {
+        OffsetOutcome::Ok(outcome) => {
+            match oracle.check_stored_offset(consumer, outcome, external_changes) {
+                Ok(true) => {
+                    world.hit(Probe::OffsetLost);
+                    None
+                }
+                Ok(false) => None,
+                Err(violation) => Some(violation),
             }
-            Ok(false) => None,
-            Err(broken) => Some(broken),
-        },
-        other => (!is_allowed(world, &other)).then(|| format!("{other:?} without a cause")),
+        }
+        other => (!is_explained(world, &other)).then(|| format!("{other:?} without a cause")),
     };
     drop(oracle);
-    if let Some(broken) = broken {
-        world.fail(format!("partition {partition}: {broken}"));
+    if let Some(violation) = violation {
+        world.fail(format!("partition {partition}: {violation}"));
     }
 }
 
 /// Which life of the partition this is, and how often others have changed what is stored in it.
-fn life_of(world: &World, partition: usize) -> (u64, u64) {
-    let oracle = world.parts[partition].oracle.borrow();
-    (oracle.incarnation(), oracle.loosened())
+fn offset_versions(world: &World, partition: usize) -> (u64, u64) {
+    let oracle = world.partitions[partition].oracle.borrow();
+    (oracle.incarnation(), oracle.external_offset_changes())
 }
 
 /// Where polls end now: an offset at or above it is not there.
-fn bounds(world: &World, partition: usize, door: &Door, marks: Watermarks) -> Bounds {
+fn poll_bounds(
+    world: &World,
+    partition: usize,
+    handle: &PartitionHandle,
+    marks: Watermarks,
+) -> PollBounds {
     let fsync = world.params.partition(partition).config.enforce_fsync;
-    door.bounds(marks, fsync, world.allowed.borrow().has_errors())
+    handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors())
 }
 
 /// Tells the oracle how a store or a deletion was answered.
-fn settle(
+fn record_offset_outcome(
     world: &World,
     partition: usize,
-    who: ConsumerKey,
+    consumer: ConsumerKey,
     attempt: usize,
     ack: Ack,
-    told: &Told<()>,
+    outcome: &OffsetOutcome<()>,
 ) {
-    let part = &world.parts[partition];
+    let part = &world.partitions[partition];
     let mut oracle = part.oracle.borrow_mut();
     let durable = ack == Ack::Durable || world.params.partition(partition).config.enforce_fsync;
-    let fine = is_allowed(world, told);
-    match told {
-        Told::Ok(()) => {
+    let is_valid = is_explained(world, outcome);
+    match outcome {
+        OffsetOutcome::Ok(()) => {
             if durable {
                 world.hit(Probe::OffsetStored);
             }
-            oracle.offset_stored(who, attempt, durable);
+            oracle.record_offset_stored(consumer, attempt, durable);
         }
-        Told::NotDurable(_) => {
+        OffsetOutcome::NotDurable(_) => {
             world.hit(Probe::OffsetFailed);
-            oracle.offset_stored(who, attempt, false);
+            oracle.record_offset_stored(consumer, attempt, false);
         }
-        Told::TooMany => {
+        OffsetOutcome::TooMany => {
             world.hit(Probe::OffsetsMany);
-            oracle.offset_refused(who, attempt);
+            oracle.record_offset_refusal(consumer, attempt);
         }
-        Told::OutOfRange | Told::NothingStored => {
+        OffsetOutcome::OutOfRange | OffsetOutcome::NothingStored => {
             world.hit(Probe::OffsetRefused);
-            oracle.offset_refused(who, attempt);
+            oracle.record_offset_refusal(consumer, attempt);
         }
-        Told::Busy | Told::Away | Told::Unreadable(_) => oracle.offset_refused(who, attempt),
-        Told::Closed | Told::Unopened(_) | Told::Bug(_) => {}
+        OffsetOutcome::Busy | OffsetOutcome::Away | OffsetOutcome::Unreadable(_) => {
+            oracle.record_offset_refusal(consumer, attempt)
+        }
+        OffsetOutcome::Closed | OffsetOutcome::Unopened(_) | OffsetOutcome::Bug(_) => {}
     }
     drop(oracle);
-    if !fine {
-        world.fail(format!("partition {partition}: {told:?} without a cause"));
+    if !is_valid {
+        world.fail(format!("partition {partition}: {outcome:?} without a cause"));
     }
 }
 
 /// Whether the world has given cause for this answer.
-fn is_allowed<T>(world: &World, told: &Told<T>) -> bool {
-    match told {
-        Told::NotDurable(cause) | Told::Unreadable(cause) | Told::Unopened(cause) => {
-            world.allowed.borrow().error(*cause)
-        }
-        Told::Bug(_) => false,
+fn is_explained<T>(world: &World, outcome: &OffsetOutcome<T>) -> bool {
+    match outcome {
+        OffsetOutcome::NotDurable(cause)
+        | OffsetOutcome::Unreadable(cause)
+        | OffsetOutcome::Unopened(cause) => world.injected_faults.borrow().explains_error(*cause),
+        OffsetOutcome::Bug(_) => false,
         _ => true,
     }
 }

@@ -8,11 +8,11 @@ use corelog_io::sim::Rng;
 use corelog_shard::Producer;
 use corelog_storage::{Ack, Appended};
 
-use super::Cast;
+use super::ActorSet;
 use crate::batches::ProducerBatch;
-use crate::door::{Door, Outcome, crossed};
-use crate::opening::{incarnation, now_us};
-use crate::params::Way;
+use crate::engine::{incarnation, now_us};
+use crate::handle::{AppendOutcome, PartitionHandle, classify_shard_append};
+use crate::params::AccessPath;
 use crate::probes::Probe;
 use crate::world::World;
 
@@ -21,7 +21,7 @@ pub(super) async fn produce(
     world: Rc<World>,
     partition: usize,
     number: usize,
-    cast: Cast,
+    actors: ActorSet,
     mut rng: Rng,
 ) {
     let params = world.params.partition(partition).clone();
@@ -31,75 +31,78 @@ pub(super) async fn produce(
         if world.winding_down.get() {
             break;
         }
-        let Some(door) = world.door(partition) else {
+        let Some(handle) = world.handle(partition) else {
             world.sleep_us(1_000).await;
             continue;
         };
-        if params.way == Way::Producer {
-            let of = Rc::clone(&world);
-            let kept = producer.get_or_insert_with(|| door.producer().expect("it has a client"));
-            in_turn(&of, partition, kept, &cast, &mut rng).await;
+        if params.way == AccessPath::Producer {
+            let task_world = Rc::clone(&world);
+            let kept = producer.get_or_insert_with(|| handle.producer().expect("it has a client"));
+            append_with_retries(&task_world, partition, kept, &actors, &mut rng).await;
             continue;
         }
-        let batch = draw(&world, partition, &mut rng);
+        let batch = next_batch(&world, partition, &mut rng);
         let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
-        let (call, answer) = append(&world, partition, number, &door, batch, ack);
-        let of = Rc::clone(&world);
-        let waits = async move {
-            let outcome = answer.await;
-            settle(&of, partition, call, outcome);
+        let (call, response) = append(&world, partition, number, &handle, batch, ack);
+        let task_world = Rc::clone(&world);
+        let check_response = async move {
+            let outcome = response.await;
+            record_append_outcome(&task_world, partition, call, outcome);
         };
         // Mostly the next append does not wait for the answer of this one.
-        if rng.chance(1, 4) { waits.await } else { cast.act(&world, waits) }
+        if rng.chance(1, 4) { check_response.await } else { actors.spawn(&world, check_response) }
     }
 }
 
-fn draw(world: &World, partition: usize, rng: &mut Rng) -> ProducerBatch {
-    let number = world.parts[partition].oracle.borrow().next_number() as u64;
-    ProducerBatch::draw(number, world.params.partition(partition).sizes, rng)
+fn next_batch(world: &World, partition: usize, rng: &mut Rng) -> ProducerBatch {
+    let number = world.partitions[partition].oracle.borrow().next_batch_number() as u64;
+    ProducerBatch::random(number, world.params.partition(partition).sizes, rng)
 }
 
 fn append(
     world: &World,
     partition: usize,
     number: usize,
-    door: &Door,
+    handle: &PartitionHandle,
     batch: ProducerBatch,
     ack: Ack,
-) -> (usize, impl Future<Output = Outcome<Appended>> + use<>) {
+) -> (usize, impl Future<Output = AppendOutcome<Appended>> + use<>) {
     let bytes = batch.bytes.clone();
-    world.note(&format!(
+    world.log_event(&format!(
         "p{partition} producer {number} appends batch {} ({} messages, {} bytes) for {ack:?}",
-        world.parts[partition].oracle.borrow().next_number(),
-        batch.messages(),
+        world.partitions[partition].oracle.borrow().next_batch_number(),
+        batch.message_count(),
         bytes.len()
     ));
-    let call = world.parts[partition].oracle.borrow_mut().called(batch, ack);
-    (call, door.append(bytes, ack))
+    let call = world.partitions[partition].oracle.borrow_mut().record_append(batch, ack);
+    (call, handle.append(bytes, ack))
 }
 
 /// One append of a `Producer`, tried until it is on its way.
-async fn in_turn(
+async fn append_with_retries(
     world: &Rc<World>,
     partition: usize,
     producer: &mut Producer,
-    cast: &Cast,
+    actors: &ActorSet,
     rng: &mut Rng,
 ) {
-    let batch = draw(world, partition, rng);
+    let batch = next_batch(world, partition, rng);
     let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
     let bytes = batch.bytes.clone();
-    let call = world.parts[partition].oracle.borrow_mut().called(batch, ack);
-    world.note(&format!("p{partition} batch {call} ({} bytes) in turn for {ack:?}", bytes.len()));
-    let answer = producer.append(bytes.clone(), ack);
+    let call = world.partitions[partition].oracle.borrow_mut().record_append(batch, ack);
+    world.log_event(&format!(
+        "p{partition} batch {call} ({} bytes) in turn for {ack:?}",
+        bytes.len()
+    ));
+    let response = producer.append(bytes.clone(), ack);
     if !producer.is_behind() {
-        return wait_apart(world, partition, call, answer, cast);
+        return spawn_response_check(world, partition, call, response, actors);
     }
-    settle(world, partition, call, crossed(answer.await));
+    record_append_outcome(world, partition, call, classify_shard_append(response.await));
     // Whoever appends now is out of turn.
     let late = producer.append(bytes, ack).await;
-    match crossed(late) {
-        Outcome::OutOfTurn => world.hit(Probe::OutOfTurn),
+    match classify_shard_append(late) {
+        AppendOutcome::OutOfTurn => world.hit(Probe::OutOfTurn),
         other => world.fail(format!("a producer that is behind took an append: {other:?}")),
     }
     let mut pause_us = 200;
@@ -108,97 +111,103 @@ async fn in_turn(
         pause_us = (pause_us * 2).min(10_000);
         // What waits for the end of an opening may be answered before the oracle hears of it, and
         // would count as recovered.
-        if world.parts[partition].opening.get() {
+        if world.partitions[partition].is_opening.get() {
             continue;
         }
         // Each try takes its place anew: other producers' appends may stand before it by now.
-        world.parts[partition].oracle.borrow_mut().called_again(call);
-        let Some(answer) = producer.retry() else { break };
+        world.partitions[partition].oracle.borrow_mut().record_retry(call);
+        let Some(response) = producer.retry() else { break };
         if !producer.is_behind() {
-            return wait_apart(world, partition, call, answer, cast);
+            return spawn_response_check(world, partition, call, response, actors);
         }
-        settle(world, partition, call, crossed(answer.await));
+        record_append_outcome(world, partition, call, classify_shard_append(response.await));
     }
     producer.skip();
 }
 
-fn wait_apart(
+fn spawn_response_check(
     world: &Rc<World>,
     partition: usize,
     call: usize,
-    answer: corelog_shard::AppendCall,
-    cast: &Cast,
+    response: corelog_shard::AppendCall,
+    actors: &ActorSet,
 ) {
-    let of = Rc::clone(world);
-    cast.act(world, async move {
-        let outcome = crossed(answer.await);
-        settle(&of, partition, call, outcome);
+    let task_world = Rc::clone(world);
+    actors.spawn(world, async move {
+        let outcome = classify_shard_append(response.await);
+        record_append_outcome(&task_world, partition, call, outcome);
     });
 }
 
 /// Tells the oracle how an append was answered.
-pub(crate) fn settle(world: &World, partition: usize, call: usize, outcome: Outcome<Appended>) {
-    world.note(&format!("p{partition} batch {call}: {outcome:?}"));
-    let part = &world.parts[partition];
-    let allowed = world.allowed.borrow();
+pub(crate) fn record_append_outcome(
+    world: &World,
+    partition: usize,
+    call: usize,
+    outcome: AppendOutcome<Appended>,
+) {
+    world.log_event(&format!("p{partition} batch {call}: {outcome:?}"));
+    let part = &world.partitions[partition];
+    let injected_faults = world.injected_faults.borrow();
     let mut oracle = part.oracle.borrow_mut();
-    let (settled, fine) = match outcome {
-        Outcome::Ok(appended) => {
+    let (checked, is_valid) = match outcome {
+        AppendOutcome::Ok(appended) => {
             if part.full.get() {
                 world.hit(Probe::FullRecovered);
             }
             let ceiling = corelog_io::Clock::ceiling_us(world.sim.clock());
             if appended.base_timestamp > ceiling {
                 let time = appended.base_timestamp;
-                drop((oracle, allowed));
+                drop((oracle, injected_faults));
                 world.fail(format!("stamped {time}, above the ceiling {ceiling}"));
                 return;
             }
-            (oracle.answered(call, appended), true)
+            (oracle.record_ack(call, appended), true)
         }
-        Outcome::Full(cause) => {
+        AppendOutcome::Full(cause) => {
             world.hit(Probe::StorageFull);
             part.full.set(true);
-            (oracle.refused(call), allowed.full(cause))
+            (oracle.record_refusal(call), injected_faults.may_be_full(cause))
         }
-        Outcome::NoSegment(cause) => {
+        AppendOutcome::NoSegment(cause) => {
             world.hit(Probe::NoSegment);
-            (oracle.refused(call), allowed.error(cause))
+            (oracle.record_refusal(call), injected_faults.explains_error(cause))
         }
-        Outcome::NoFile(cause) => {
+        AppendOutcome::NoFile(cause) => {
             world.hit(Probe::NoFile);
-            (oracle.refused(call), allowed.error(cause))
+            (oracle.record_refusal(call), injected_faults.explains_error(cause))
         }
-        Outcome::NoOffsets(cause) => {
+        AppendOutcome::NoOffsets(cause) => {
             world.hit(Probe::NoOffsets);
-            (oracle.refused(call), allowed.error(cause))
+            (oracle.record_refusal(call), injected_faults.explains_error(cause))
         }
-        Outcome::Closed => {
+        AppendOutcome::Closed => {
             world.hit(Probe::ClosedMidway);
-            (oracle.refused(call), true)
+            (oracle.record_refusal(call), true)
         }
-        Outcome::Busy => {
+        AppendOutcome::Busy => {
             world.hit(Probe::Busy);
-            (oracle.refused(call), true)
+            (oracle.record_refusal(call), true)
         }
-        Outcome::OutOfTurn => (oracle.refused(call), false),
-        Outcome::Poisoned(cause) => {
+        AppendOutcome::OutOfTurn => (oracle.record_refusal(call), false),
+        AppendOutcome::Poisoned(cause) => {
             world.hit(Probe::Poisoned);
             part.poisoned.set(true);
             (Ok(()), world.may_poison(partition, cause))
         }
-        Outcome::Unopened(cause) => (Ok(()), allowed.error(cause)),
+        AppendOutcome::Unopened(cause) => (Ok(()), injected_faults.explains_error(cause)),
         // An injected fault has kept a purge from moving the old directory away.
-        Outcome::OtherIncarnation(found) => {
-            (oracle.refused(call), found < incarnation(world, partition) && allowed.has_causes())
-        }
-        Outcome::Gone => (Ok(()), true),
-        Outcome::Bug(text) => (Err(text), true),
+        AppendOutcome::OtherIncarnation(found) => (
+            oracle.record_refusal(call),
+            found < incarnation(world, partition) && injected_faults.has_faults(),
+        ),
+        AppendOutcome::Gone => (Ok(()), true),
+        AppendOutcome::Bug(text) => (Err(text), true),
     };
-    drop((oracle, allowed));
-    if let Err(broken) = settled {
-        world.fail(format!("partition {partition}, at {} us: {broken}", now_us(world)));
-    } else if !fine {
+    drop((oracle, injected_faults));
+    if let Err(violation) = checked {
+        world.fail(format!("partition {partition}, at {} us: {violation}", now_us(world)));
+    } else if !is_valid {
         world.fail(format!("partition {partition}: batch {call} was refused without a cause"));
     }
 }

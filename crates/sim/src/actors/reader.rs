@@ -10,14 +10,14 @@ use corelog_io::sim::Rng;
 use corelog_io::{Clock, IoOp, Platform};
 use corelog_storage::{ConsumerKey, From, PollQuery, Watermarks};
 
-use crate::door::{Door, Read};
-use crate::mischief;
-use crate::oracle::{Asked, Bounds, Broken, Got, Seen, Value};
+use crate::file_damage;
+use crate::handle::{PartitionHandle, PollOutcome};
+use crate::oracle::{OffsetValue, PollBounds, PollRequest, PollResponse, PollSummary, Violation};
 use crate::probes::Probe;
 use crate::world::World;
 
 /// So long a wait is longer than anything that holds up a read.
-const LONG: Duration = Duration::from_secs(10);
+const LONG_WAIT: Duration = Duration::from_secs(10);
 
 /// Polls until the life winds down.
 pub(super) async fn read(world: Rc<World>, partition: usize, mut rng: Rng) {
@@ -25,9 +25,9 @@ pub(super) async fn read(world: Rc<World>, partition: usize, mut rng: Rng) {
     let mut next = 0;
     while !world.winding_down.get() {
         world.sleep_us(1 + rng.below(params.pause_us * 2 + 100)).await;
-        let Some(door) = world.door(partition) else { continue };
-        let times = world.parts[partition].oracle.borrow().times();
-        let end = world.parts[partition].oracle.borrow().known_end();
+        let Some(handle) = world.handle(partition) else { continue };
+        let times = world.partitions[partition].oracle.borrow().timestamps();
+        let end = world.partitions[partition].oracle.borrow().known_end();
         let from = match rng.below(8) {
             0 => From::First,
             1 => From::Last([0, 1, 5, 100, u32::MAX][rng.index(5)]),
@@ -41,7 +41,7 @@ pub(super) async fn read(world: Rc<World>, partition: usize, mut rng: Rng) {
         let max_bytes = [0, 1_000, 100_000, 8 << 20][rng.index(4)];
         let max_wait = Duration::from_millis([0, 0, 0, 5][rng.index(4)]);
         let query = PollQuery { max_wait, ..PollQuery::new(from, max_messages, max_bytes) };
-        if let Some(after) = poll(&world, partition, &door, query).await {
+        if let Some(after) = poll(&world, partition, &handle, query).await {
             next = after;
         }
     }
@@ -51,203 +51,222 @@ pub(super) async fn read(world: Rc<World>, partition: usize, mut rng: Rng) {
 pub(super) async fn poll(
     world: &World,
     partition: usize,
-    door: &Door,
+    handle: &PartitionHandle,
     query: PollQuery,
 ) -> Option<u64> {
-    let part = &world.parts[partition];
+    let part = &world.partitions[partition];
     let fsync = world.params.partition(partition).config.enforce_fsync;
-    let known = part.oracle.borrow().observed();
-    let life = part.oracle.borrow().incarnation();
-    let marks = door.watermarks().await?;
-    if part.oracle.borrow().incarnation() != life || !world.judge_marks(partition, marks, known) {
+    let known = part.oracle.borrow().observed_bounds();
+    let incarnation = part.oracle.borrow().incarnation();
+    let marks = handle.watermarks().await?;
+    if part.oracle.borrow().incarnation() != incarnation
+        || !world.check_watermarks(partition, marks, known)
+    {
         return None;
     }
-    let before = door.bounds(marks, fsync, world.allowed.borrow().has_errors());
+    let before = handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors());
     let read = world.sim.disk().count(IoOp::Read);
     let PollQuery { from, max_messages, max_bytes, .. } = query;
     let next = match from {
-        From::Next(who) => part.oracle.borrow().next_of(who),
+        From::Next(consumer) => part.oracle.borrow().known_offset(consumer),
         _ => None,
     };
-    let loosened = part.oracle.borrow().loosened();
-    let commit = Commit::begin(world, partition, query.commit);
-    let begun = Waiting::begin(world, partition);
-    let (answer, middle) = begun.answer(world, door, query).await;
+    let external_changes = part.oracle.borrow().external_offset_changes();
+    let commit = AutoCommit::begin(world, partition, query.commit);
+    let long_poll = LongPoll::begin(world, partition);
+    let (outcome, middle) = long_poll.run(world, handle, query).await;
     if world.sim.disk().count(IoOp::Read) > read {
         world.hit(Probe::FromDisk);
     }
     // Of a life that is over: nobody knows any more what it held.
-    if part.oracle.borrow().incarnation() != life {
+    if part.oracle.borrow().incarnation() != incarnation {
         return None;
     }
     // A fault that came meanwhile has taken what was not written.
-    let faults = world.allowed.borrow().has_errors();
-    let before = if faults { door.bounds(marks, fsync, true) } else { before };
-    let next = next.filter(|_| part.oracle.borrow().loosened() == loosened);
-    let asked = Asked { from, max_messages, max_bytes, next, before };
-    commit.settle(world, partition, &answer, begun.is_disturbed(world, partition));
-    let Read::Ok(got) = &answer else {
+    let faults = world.injected_faults.borrow().has_errors();
+    let before = if faults { handle.poll_bounds(marks, fsync, true) } else { before };
+    let next = next.filter(|_| part.oracle.borrow().external_offset_changes() == external_changes);
+    let request = PollRequest { from, max_messages, max_bytes, next, before };
+    commit.record_outcome(world, partition, &outcome, long_poll.is_interrupted(world, partition));
+    let PollOutcome::Ok(response) = &outcome else {
         // What was asked for may have been trimmed meanwhile: it begins at the new start.
-        let start = door.watermarks().await.map_or(marks.start(), |marks| marks.start());
+        let start = handle.watermarks().await.map_or(marks.start(), |marks| marks.start());
         let from = match from {
             From::Offset(offset) => From::Offset(offset.max(start)),
             other => other,
         };
-        return judge(world, partition, from, &answer);
+        return check_poll_error(world, partition, from, &outcome);
     };
     // Busy, or the partition is closed meanwhile: what it may serve is not known any more.
-    let after = door.bounds(door.watermarks().await?, fsync, true);
-    if part.oracle.borrow().incarnation() != life {
+    let after = handle.poll_bounds(handle.watermarks().await?, fsync, true);
+    if part.oracle.borrow().incarnation() != incarnation {
         return None;
     }
-    world.note(&format!(
+    world.log_event(&format!(
         "p{partition} poll {from:?} ({max_messages}, {max_bytes}): {} messages from {:?} to {}",
-        got.messages, got.first, got.next
+        response.messages, response.first, response.next
     ));
-    let middle = middle.map(|marks| door.bounds(marks, fsync, faults).without_trimmed(after));
-    let waited = begun.judge(world, partition, &query, next, got, middle);
-    let seen = waited.and_then(|()| part.oracle.borrow_mut().served(&asked, got, after));
-    match seen {
-        Ok(seen) => {
-            probe(world, seen, next.flatten().is_some() && got.messages > 0);
-            Some(got.next)
+    let middle =
+        middle.map(|marks| handle.poll_bounds(marks, fsync, faults).without_trimmed(after));
+    let waited = long_poll.check_wait(world, partition, &query, next, response, middle);
+    let summary =
+        waited.and_then(|()| part.oracle.borrow_mut().check_poll(&request, response, after));
+    match summary {
+        Ok(summary) => {
+            hit_poll_probes(world, summary, next.flatten().is_some() && response.messages > 0);
+            Some(response.next)
         }
-        Err(broken) => {
-            world.fail(format!("partition {partition}: {broken}"));
+        Err(violation) => {
+            world.fail(format!("partition {partition}: {violation}"));
             None
         }
     }
 }
 
-fn probe(world: &World, seen: Seen, is_next: bool) {
+fn hit_poll_probes(world: &World, summary: PollSummary, is_next: bool) {
     if is_next {
         world.hit(Probe::NextServed);
     }
-    if seen.sliced {
+    if summary.has_partial_batch {
         world.hit(Probe::Sliced);
     }
-    if seen.unanswered {
+    if summary.has_unacknowledged_batch {
         world.hit(Probe::UnansweredKept);
     }
-    if seen.by_time {
+    if summary.is_timestamp_checked {
         world.hit(Probe::TimePoll);
     }
 }
 
 /// What a poll is to commit, if anything.
-struct Commit(Option<Attempt>);
+struct AutoCommit(Option<CommitAttempt>);
 
-struct Attempt {
-    who: ConsumerKey,
+struct CommitAttempt {
+    consumer: ConsumerKey,
     number: usize,
     /// As many others as may had stored something by then.
-    was_full: bool,
+    was_at_limit: bool,
     /// How often something was to be stored by then.
-    called: u64,
+    attempts_before: u64,
 }
 
-impl Commit {
-    fn begin(world: &World, partition: usize, who: Option<ConsumerKey>) -> Self {
+impl AutoCommit {
+    fn begin(world: &World, partition: usize, consumer: Option<ConsumerKey>) -> Self {
         let now_us = world.platform().clock().now_us();
-        let was_full = who.is_some_and(|who| is_full(world, partition, who));
-        let mut oracle = world.parts[partition].oracle.borrow_mut();
-        Commit(who.map(|who| {
+        let was_at_limit =
+            consumer.is_some_and(|consumer| is_at_consumer_limit(world, partition, consumer));
+        let mut oracle = world.partitions[partition].oracle.borrow_mut();
+        AutoCommit(consumer.map(|consumer| {
             // How far it will get nobody knows before its answer.
-            let number = oracle.offset_called(who, Value::Anything, now_us);
-            Attempt { who, number, was_full, called: oracle.offsets_called() }
+            let number = oracle.record_offset_attempt(consumer, OffsetValue::Anything, now_us);
+            CommitAttempt {
+                consumer,
+                number,
+                was_at_limit,
+                attempts_before: oracle.offset_attempts(),
+            }
         }))
     }
 
-    fn settle(self, world: &World, partition: usize, answer: &Read, disturbed: bool) {
-        let Some(Attempt { who, number, was_full, called }) = self.0 else { return };
-        let is_full = was_full || is_full(world, partition, who);
-        let mut oracle = world.parts[partition].oracle.borrow_mut();
-        match answer {
-            Read::Ok(got) if got.messages > 0 => {
+    fn record_outcome(
+        self,
+        world: &World,
+        partition: usize,
+        outcome: &PollOutcome,
+        is_interrupted: bool,
+    ) {
+        let Some(CommitAttempt { consumer, number, was_at_limit, attempts_before }) = self.0 else {
+            return;
+        };
+        let is_full = was_at_limit || is_at_consumer_limit(world, partition, consumer);
+        let mut oracle = world.partitions[partition].oracle.borrow_mut();
+        match outcome {
+            PollOutcome::Ok(response) if response.messages > 0 => {
                 world.hit(Probe::AutoStored);
                 // Another one may have come in between, and gone again.
                 let too_many = world.params.partition(partition).consumers
                     > world.params.limits.consumers
-                    && (is_full || oracle.offsets_called() != called);
-                let may_fail = too_many || disturbed || world.allowed.borrow().has_causes();
-                oracle.auto_stored(who, number, got.next - 1, may_fail);
+                    && (is_full || oracle.offset_attempts() != attempts_before);
+                let may_fail =
+                    too_many || is_interrupted || world.injected_faults.borrow().has_faults();
+                oracle.record_auto_commit(consumer, number, response.next - 1, may_fail);
             }
-            Read::Closed | Read::Unopened(_) | Read::Bug(_) => {}
-            _ => oracle.offset_refused(who, number),
+            PollOutcome::Closed | PollOutcome::Unopened(_) | PollOutcome::Bug(_) => {}
+            _ => oracle.record_offset_refusal(consumer, number),
         }
     }
 }
 
-fn is_full(world: &World, partition: usize, who: ConsumerKey) -> bool {
-    let others = world.parts[partition].oracle.borrow().others_stored(who);
+fn is_at_consumer_limit(world: &World, partition: usize, consumer: ConsumerKey) -> bool {
+    let others = world.partitions[partition].oracle.borrow().other_consumer_count(consumer);
     others >= world.params.limits.consumers
 }
 
 /// A poll that may wait: since when, and what had been closed by then.
 #[derive(Clone, Copy)]
-struct Waiting {
-    begun: Duration,
-    endings: u64,
+struct LongPoll {
+    started_at: Duration,
+    close_attempts: u64,
 }
 
-impl Waiting {
+impl LongPoll {
     fn begin(world: &World, partition: usize) -> Self {
-        let endings = world.parts[partition].endings.get();
-        Waiting { begun: world.sim.clock().elapsed(), endings }
+        let close_attempts = world.partitions[partition].close_attempts.get();
+        LongPoll { started_at: world.sim.clock().elapsed(), close_attempts }
     }
 
     /// Somebody has begun to close the partition: it need not wait then.
-    fn is_disturbed(self, world: &World, partition: usize) -> bool {
-        let part = &world.parts[partition];
-        part.endings.get() != self.endings || part.changing.get()
+    fn is_interrupted(self, world: &World, partition: usize) -> bool {
+        let part = &world.partitions[partition];
+        part.close_attempts.get() != self.close_attempts || part.is_reopening.get()
     }
 
     /// The answer, and where the log stood when half of the time was over.
-    async fn answer(
+    async fn run(
         self,
         world: &World,
-        door: &Door,
+        handle: &PartitionHandle,
         query: PollQuery,
-    ) -> (Read, Option<Watermarks>) {
-        let mut answer = pin!(door.poll(query));
+    ) -> (PollOutcome, Option<Watermarks>) {
+        let mut outcome = pin!(handle.poll(query));
         let half = query.max_wait / 2;
-        let mut look = pin!(async {
+        let mut halfway_marks = pin!(async {
             world.platform().clock().sleep(half).await;
-            door.watermarks().await
+            handle.watermarks().await
         });
         let mut middle = None;
-        let answer = poll_fn(|cx| {
-            if let Poll::Ready(answer) = answer.as_mut().poll(cx) {
-                return Poll::Ready(answer);
+        let outcome = poll_fn(|cx| {
+            if let Poll::Ready(outcome) = outcome.as_mut().poll(cx) {
+                return Poll::Ready(outcome);
             }
             if !half.is_zero()
                 && middle.is_none()
-                && let Poll::Ready(marks) = look.as_mut().poll(cx)
+                && let Poll::Ready(marks) = halfway_marks.as_mut().poll(cx)
             {
                 middle = Some(marks);
             }
             Poll::Pending
         })
         .await;
-        (answer, middle.flatten())
+        (outcome, middle.flatten())
     }
 
     /// It waited as long as it was asked to, and no longer than it had to.
-    fn judge(
+    fn check_wait(
         self,
         world: &World,
         partition: usize,
         query: &PollQuery,
         next: Option<Option<u64>>,
-        got: &Got,
-        middle: Option<Bounds>,
-    ) -> Result<(), Broken> {
+        response: &PollResponse,
+        middle: Option<PollBounds>,
+    ) -> Result<(), Violation> {
         let PollQuery { from, max_wait, max_messages, .. } = *query;
-        if max_wait.is_zero() || max_messages == 0 || self.is_disturbed(world, partition) {
+        if max_wait.is_zero() || max_messages == 0 || self.is_interrupted(world, partition) {
             return Ok(());
         }
-        let waited = world.sim.clock().elapsed() - self.begun;
-        if got.messages == 0 && waited < max_wait {
+        let waited = world.sim.clock().elapsed() - self.started_at;
+        if response.messages == 0 && waited < max_wait {
             return Err(format!("nothing after {waited:?} of {max_wait:?}"));
         }
         let first = match (from, next) {
@@ -257,7 +276,7 @@ impl Waiting {
         };
         let was_there = middle.is_some_and(|middle| first < middle.must && middle.start <= first);
         if !was_there {
-            if got.messages == 0 {
+            if response.messages == 0 {
                 world.hit(Probe::WaitedInVain);
             } else if middle.is_some() {
                 world.hit(Probe::Woken);
@@ -265,10 +284,10 @@ impl Waiting {
             return Ok(());
         }
         // What is read may be slow; only where half of the time is long that cannot be the reason.
-        if got.messages == 0 || (max_wait >= LONG && waited >= max_wait) {
+        if response.messages == 0 || (max_wait >= LONG_WAIT && waited >= max_wait) {
             return Err(format!(
                 "{from:?} was there after half of {max_wait:?}; {} messages after {waited:?}",
-                got.messages
+                response.messages
             ));
         }
         Ok(())
@@ -276,30 +295,39 @@ impl Waiting {
 }
 
 /// Judges an answer that served nothing.
-fn judge(world: &World, partition: usize, from: From, answer: &Read) -> Option<u64> {
-    world.note(&format!("p{partition} poll: {answer:?}"));
-    let allowed = world.allowed.borrow();
-    let fine = match answer {
-        Read::Ok(_) | Read::Closed | Read::Busy => true,
-        Read::Io(cause) | Read::Unopened(cause) => {
+fn check_poll_error(
+    world: &World,
+    partition: usize,
+    from: From,
+    outcome: &PollOutcome,
+) -> Option<u64> {
+    world.log_event(&format!("p{partition} poll: {outcome:?}"));
+    let injected_faults = world.injected_faults.borrow();
+    let is_valid = match outcome {
+        PollOutcome::Ok(_) | PollOutcome::Closed | PollOutcome::Busy => true,
+        PollOutcome::Io(cause) | PollOutcome::Unopened(cause) => {
             world.hit(Probe::ReadError);
-            allowed.error(*cause)
+            injected_faults.explains_error(*cause)
         }
-        Read::Corrupt(reported, _) => {
-            drop(allowed);
-            mischief::look(world);
+        PollOutcome::Corrupt(reported, _) => {
+            drop(injected_faults);
+            file_damage::update_oracles(world);
             world.hit(Probe::CorruptRead);
-            let told = world.parts[partition].oracle.borrow().may_report(from, *reported);
-            if let Err(broken) = told {
-                world.fail(format!("partition {partition}, {from:?}: {answer:?}, but {broken}"));
+            let checked = world.partitions[partition]
+                .oracle
+                .borrow()
+                .check_corruption_report(from, *reported);
+            if let Err(violation) = checked {
+                world
+                    .fail(format!("partition {partition}, {from:?}: {outcome:?}, but {violation}"));
             }
             return reported.resume;
         }
-        Read::Bug(_) => false,
+        PollOutcome::Bug(_) => false,
     };
-    drop(allowed);
-    if !fine {
-        world.fail(format!("partition {partition}: a poll without a cause: {answer:?}"));
+    drop(injected_faults);
+    if !is_valid {
+        world.fail(format!("partition {partition}: a poll without a cause: {outcome:?}"));
     }
     None
 }
@@ -307,19 +335,19 @@ fn judge(world: &World, partition: usize, from: From, answer: &Read) -> Option<u
 /// Polls everything from the first retained offset to the end, in steps of random size, and holds
 /// the whole against the oracle.
 pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
-    let Some(door) = world.door(partition) else { return };
+    let Some(handle) = world.handle(partition) else { return };
     let fsync = world.params.partition(partition).config.enforce_fsync;
-    let known = world.parts[partition].oracle.borrow().observed();
+    let known = world.partitions[partition].oracle.borrow().observed_bounds();
     let marks = loop {
-        match door.watermarks().await {
+        match handle.watermarks().await {
             Some(marks) => break marks,
             None => world.sleep_us(500).await,
         }
     };
-    if !world.judge_marks(partition, marks, known) {
+    if !world.check_watermarks(partition, marks, known) {
         return;
     }
-    let end = door.bounds(marks, fsync, world.allowed.borrow().has_errors()).must;
+    let end = handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors()).must;
     let mut next = marks.start();
     let mut tries = 0;
     while next < end && !world.has_failed() {
@@ -327,13 +355,14 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
         let max_messages = [u32::MAX, u32::MAX, 7][rng.index(3)];
         let query = PollQuery::new(From::Offset(next), max_messages, max_bytes);
         let corrupt = world.probes().count(Probe::CorruptRead);
-        let after = poll(world, partition, &door, query).await;
+        let after = poll(world, partition, &handle, query).await;
         if world.probes().count(Probe::CorruptRead) > corrupt {
             // Over the damage, or it hides all that follows.
             let resume = after.unwrap_or(end);
-            let told = world.parts[partition].oracle.borrow().may_skip(next..resume);
-            if let Err(broken) = told {
-                return world.fail(format!("partition {partition}: {broken}"));
+            let checked =
+                world.partitions[partition].oracle.borrow().check_skipped_offsets(next..resume);
+            if let Err(violation) = checked {
+                return world.fail(format!("partition {partition}: {violation}"));
             }
             world.hit(Probe::SteppedOver);
             next = resume;
@@ -345,7 +374,7 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
             _ if tries < 1_000 => {
                 tries += 1;
                 if tries == 100 {
-                    super::right_again(world);
+                    super::lift_faults(world);
                 }
                 world.sleep_us(1_000).await;
             }
@@ -353,9 +382,10 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
         }
     }
     if !world.has_failed() {
-        let whole = world.parts[partition].oracle.borrow_mut().read_whole(marks.start(), end);
-        if let Err(broken) = whole {
-            world.fail(format!("partition {partition}: {broken}"));
+        let whole =
+            world.partitions[partition].oracle.borrow_mut().record_full_read(marks.start(), end);
+        if let Err(violation) = whole {
+            world.fail(format!("partition {partition}: {violation}"));
         }
     }
 }

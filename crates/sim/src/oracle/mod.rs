@@ -16,9 +16,9 @@
 
 mod consumers;
 mod damage;
-mod lives;
-mod retained;
-mod served;
+mod polls;
+mod recovery;
+mod retention;
 #[cfg(test)]
 mod tests;
 
@@ -28,36 +28,36 @@ use corelog_storage::{Ack, Appended, Watermarks};
 
 use crate::batches::ProducerBatch;
 
-pub(crate) use consumers::Value;
-pub(crate) use damage::Reported;
-pub(crate) use lives::Crash;
-pub(crate) use served::{Asked, Bounds, Got, Seen};
+pub(crate) use consumers::OffsetValue;
+pub(crate) use damage::CorruptionReport;
+pub(crate) use polls::{PollBounds, PollRequest, PollResponse, PollSummary};
+pub(crate) use recovery::Crash;
 
 /// A broken promise, in words.
-pub(crate) type Broken = String;
+pub(crate) type Violation = String;
 
 /// Where a sent batch is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum BatchState {
     /// Not answered, or answered in a way that leaves it open.
     Unknown,
     /// In the log, at this base offset.
     Stored(u64),
     /// Refused, or lost in a crash: it must never be seen.
-    Nowhere,
+    Absent,
 }
 
-struct Sent {
+struct SentBatch {
     batch: ProducerBatch,
     ack: Ack,
-    fate: Fate,
+    state: BatchState,
     /// Its place in the order of calls. A refused batch that is offered again gets a new one.
     order: usize,
 }
 
 /// A batch in the log.
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct LogEntry {
     call: usize,
     time: u64,
     end: u64,
@@ -68,36 +68,36 @@ pub(crate) struct Oracle {
     partition_id: u32,
     enforce_fsync: bool,
     /// By number of the batch, which is that of its first call.
-    sent: Vec<Sent>,
+    sent: Vec<SentBatch>,
     /// Calls so far.
     calls: usize,
     /// By base offset.
-    log: BTreeMap<u64, Entry>,
-    retained: retained::Retained,
-    consumers: consumers::Consumers,
+    log: BTreeMap<u64, LogEntry>,
+    retention: retention::RetentionState,
+    consumers: consumers::ConsumerOffsets,
     /// Which life of the partition's id this is, and the first call that can belong to it.
     incarnation: u64,
-    life_call: usize,
+    first_call_of_incarnation: usize,
     /// A kill takes nothing below this offset.
-    safe_from_kill: u64,
+    kill_safe_end: u64,
     /// A power cut takes nothing below this offset.
-    safe_from_cut: u64,
+    power_cut_safe_end: u64,
     /// Calls below these numbers have reached `Written`, `Durable`: a flush said so.
     flushed: [usize; 2],
     /// The log's end when it was opened; what is appended since lies above.
-    opened_at: u64,
+    end_at_open: u64,
     /// Calls before then.
-    first_call: usize,
+    first_call_since_open: usize,
     /// Highest time ever stamped and seen; and as it stood at the opening.
     time_max: u64,
-    time_at_opening: u64,
-    damage: damage::Damage,
+    time_max_at_open: u64,
+    damage: damage::KnownDamage,
 }
 
 /// The bounds of a log when a request was issued. Concurrent callers may receive their responses
 /// in either order, so only responses received before a request constrain it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Observed {
+pub(crate) struct ObservedBounds {
     pub(crate) start: u64,
     pub(crate) end: u64,
 }
@@ -110,18 +110,18 @@ impl Oracle {
             sent: Vec::new(),
             calls: 0,
             log: BTreeMap::new(),
-            retained: retained::Retained::default(),
-            consumers: consumers::Consumers::default(),
+            retention: retention::RetentionState::default(),
+            consumers: consumers::ConsumerOffsets::default(),
             incarnation: 1,
-            life_call: 0,
-            safe_from_kill: 0,
-            safe_from_cut: 0,
+            first_call_of_incarnation: 0,
+            kill_safe_end: 0,
+            power_cut_safe_end: 0,
             flushed: [0; 2],
-            opened_at: 0,
-            first_call: 0,
+            end_at_open: 0,
+            first_call_since_open: 0,
             time_max: 0,
-            time_at_opening: 0,
-            damage: damage::Damage::default(),
+            time_max_at_open: 0,
+            damage: damage::KnownDamage::default(),
         }
     }
 
@@ -131,56 +131,56 @@ impl Oracle {
     }
 
     /// The number of the next batch.
-    pub(crate) fn next_number(&self) -> usize {
+    pub(crate) fn next_batch_number(&self) -> usize {
         self.sent.len()
     }
 
     /// `append` is called with this batch, now.
-    pub(crate) fn called(&mut self, batch: ProducerBatch, ack: Ack) -> usize {
+    pub(crate) fn record_append(&mut self, batch: ProducerBatch, ack: Ack) -> usize {
         let ack = if self.enforce_fsync { Ack::Durable } else { ack };
-        self.sent.push(Sent { batch, ack, fate: Fate::Unknown, order: self.calls });
+        self.sent.push(SentBatch { batch, ack, state: BatchState::Unknown, order: self.calls });
         self.calls += 1;
         self.sent.len() - 1
     }
 
     /// The batch of a refused call is offered again, now.
-    pub(crate) fn called_again(&mut self, call: usize) {
-        self.sent[call].fate = Fate::Unknown;
+    pub(crate) fn record_retry(&mut self, call: usize) {
+        self.sent[call].state = BatchState::Unknown;
         self.sent[call].order = self.calls;
         self.calls += 1;
     }
 
     /// Call `call` was answered: the batch is stored.
-    pub(crate) fn answered(&mut self, call: usize, appended: Appended) -> Result<(), Broken> {
-        if self.is_over(call) {
+    pub(crate) fn record_ack(&mut self, call: usize, appended: Appended) -> Result<(), Violation> {
+        if self.is_from_old_incarnation(call) {
             return Ok(());
         }
         let Appended { base_offset, base_timestamp, message_count } = appended;
-        let count = self.sent[call].batch.messages();
+        let count = self.sent[call].batch.message_count();
         if message_count as usize != count {
             return Err(format!(
                 "call {call} sent {count} messages, the answer says {message_count}"
             ));
         }
-        self.place(call, base_offset, base_timestamp)?;
+        self.record_stored_batch(call, base_offset, base_timestamp)?;
         let ack = self.sent[call].ack;
         let level = [(Ack::Written, 0), (Ack::Durable, 1)];
         let order = self.sent[call].order;
         let flushed = level.iter().filter(|(_, at)| order < self.flushed[*at]).map(|(ack, _)| *ack);
         let ack = flushed.fold(ack, Ack::max);
-        self.promise(base_offset + u64::from(message_count), ack);
+        self.record_guarantee(base_offset + u64::from(message_count), ack);
         Ok(())
     }
 
     /// Call `call` was refused, and nothing stored.
-    pub(crate) fn refused(&mut self, call: usize) -> Result<(), Broken> {
-        if self.is_over(call) {
+    pub(crate) fn record_refusal(&mut self, call: usize) -> Result<(), Violation> {
+        if self.is_from_old_incarnation(call) {
             return Ok(());
         }
-        if let Fate::Stored(at) = self.sent[call].fate {
+        if let BatchState::Stored(at) = self.sent[call].state {
             return Err(format!("call {call} was refused, but its batch is at offset {at}"));
         }
-        self.sent[call].fate = Fate::Nowhere;
+        self.sent[call].state = BatchState::Absent;
         Ok(())
     }
 
@@ -195,22 +195,22 @@ impl Oracle {
         }
         let covered = self.log.values().filter(|entry| self.sent[entry.call].order < calls);
         if let Some(end) = covered.map(|entry| entry.end).max() {
-            self.promise(end, ack);
+            self.record_guarantee(end, ack);
         }
     }
 
     /// What a request that is issued now must observe at least.
-    pub(crate) fn observed(&self) -> Observed {
-        Observed { start: self.start(), end: self.known_end() }
+    pub(crate) fn observed_bounds(&self) -> ObservedBounds {
+        ObservedBounds { start: self.start(), end: self.known_end() }
     }
 
     /// Checks the response to a request for watermarks that was issued after `before` was observed.
-    pub(crate) fn watermarks(
+    pub(crate) fn check_watermarks(
         &mut self,
         marks: Watermarks,
-        before: Observed,
+        before: ObservedBounds,
         latest_us: u64,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let (start, durable) = (marks.start(), marks.durable());
         let (written, appended) = (marks.written(), marks.appended());
         if start > durable || durable > written || written > appended {
@@ -220,8 +220,8 @@ impl Oracle {
         let known = before.end;
         // Behind damage the marks may stand above offsets that nothing was ever stored at.
         let most = if self.damage.has_any() { self.known_end() } else { u64::MAX };
-        self.promise(written.min(most), Ack::Written);
-        self.promise(durable.min(most), Ack::Durable);
+        self.record_guarantee(written.min(most), Ack::Written);
+        self.record_guarantee(durable.min(most), Ack::Durable);
         if appended < known {
             return Err(format!("offset {known} was given away, but the end is {appended}"));
         }
@@ -229,33 +229,33 @@ impl Oracle {
     }
 
     /// Everything below `end` has reached `ack`.
-    fn promise(&mut self, end: u64, ack: Ack) {
+    fn record_guarantee(&mut self, end: u64, ack: Ack) {
         if ack >= Ack::Written {
-            self.safe_from_kill = self.safe_from_kill.max(end);
+            self.kill_safe_end = self.kill_safe_end.max(end);
         }
         if ack == Ack::Durable {
-            self.safe_from_cut = self.safe_from_cut.max(end);
+            self.power_cut_safe_end = self.power_cut_safe_end.max(end);
         }
     }
 
     /// The batch of `call` stands at `base`: holds that against all that is known.
-    fn place(&mut self, call: usize, base: u64, time: u64) -> Result<(), Broken> {
+    fn record_stored_batch(&mut self, call: usize, base: u64, time: u64) -> Result<(), Violation> {
         let Some(sent) = self.sent.get(call) else {
             return Err(format!("batch {call} at offset {base} was never sent"));
         };
-        match sent.fate {
-            Fate::Nowhere => {
+        match sent.state {
+            BatchState::Absent => {
                 return Err(format!(
                     "batch {call} at offset {base} was refused or lost before, and is there now"
                 ));
             }
-            Fate::Stored(at) if at != base => {
+            BatchState::Stored(at) if at != base => {
                 return Err(format!("batch {call} is at offset {at} and at {base}"));
             }
             _ => {}
         }
         let order = sent.order;
-        let end = base + sent.batch.messages() as u64;
+        let end = base + sent.batch.message_count() as u64;
         if let Some(known) = self.log.get(&base) {
             if (known.call, known.time) != (call, time) {
                 let (was, at) = (known.call, known.time);
@@ -266,29 +266,35 @@ impl Oracle {
             return Ok(());
         }
         self.check_neighbours(call, base, end, time)?;
-        if order >= self.first_call && base < self.opened_at {
+        if order >= self.first_call_since_open && base < self.end_at_open {
             return Err(format!(
                 "batch {call} got offset {base}, but the log ended at {} when it was opened",
-                self.opened_at
+                self.end_at_open
             ));
         }
-        if order >= self.first_call && time <= self.time_at_opening {
+        if order >= self.first_call_since_open && time <= self.time_max_at_open {
             return Err(format!(
                 "batch {call} got time {time}, but {} was given away before",
-                self.time_at_opening
+                self.time_max_at_open
             ));
         }
-        self.log.insert(base, Entry { call, time, end });
-        self.sent[call].fate = Fate::Stored(base);
+        self.log.insert(base, LogEntry { call, time, end });
+        self.sent[call].state = BatchState::Stored(base);
         self.time_max = self.time_max.max(time);
         Ok(())
     }
 
     /// Offsets do not overlap; calls and times grow along the log.
-    fn check_neighbours(&self, call: usize, base: u64, end: u64, time: u64) -> Result<(), Broken> {
+    fn check_neighbours(
+        &self,
+        call: usize,
+        base: u64,
+        end: u64,
+        time: u64,
+    ) -> Result<(), Violation> {
         let order = |call: usize| self.sent[call].order;
         let before = self.log.range(..base).next_back();
-        let behind = self.log.range(base..).next();
+        let after = self.log.range(base..).next();
         if let Some((at, entry)) = before
             && (entry.end > base || order(entry.call) >= order(call) || entry.time >= time)
         {
@@ -298,7 +304,7 @@ impl Oracle {
                 entry.call, entry.end, entry.time
             ));
         }
-        if let Some((at, entry)) = behind
+        if let Some((at, entry)) = after
             && (end > *at || order(call) >= order(entry.call) || time >= entry.time)
         {
             return Err(format!(
@@ -316,7 +322,7 @@ impl Oracle {
     }
 
     /// Times of what is known to be in the log.
-    pub(crate) fn times(&self) -> Vec<u64> {
+    pub(crate) fn timestamps(&self) -> Vec<u64> {
         self.log.values().map(|entry| entry.time).collect()
     }
 }

@@ -3,104 +3,108 @@
 use corelog_io::sim::Rng;
 use corelog_storage::{Ack, Appended, ConsumerKey, From};
 
-use super::{Asked, Bounds, Broken, Crash, Got, Oracle, Value};
-use crate::batches::{ProducerBatch, Sizes};
+use super::{Crash, OffsetValue, Oracle, PollBounds, PollRequest, PollResponse, Violation};
+use crate::batches::{BatchSizes, ProducerBatch};
 
-const SIZES: Sizes = Sizes { messages: 1, bytes: 100, giant_in: 1_000_000 };
+const SIZES: BatchSizes = BatchSizes { messages: 1, bytes: 100, giant_in: 1_000_000 };
 
 /// An oracle to which three batches of one message were appended, for `acks`, not answered yet.
-fn called(acks: [Ack; 3]) -> Oracle {
+fn oracle_with_pending_appends(acks: [Ack; 3]) -> Oracle {
     let mut oracle = Oracle::new(7, false);
     for (number, ack) in acks.into_iter().enumerate() {
-        let batch = ProducerBatch::draw(number as u64, SIZES, &mut Rng::new(number as u64));
-        assert_eq!(oracle.called(batch, ack), number);
+        let batch = ProducerBatch::random(number as u64, SIZES, &mut Rng::new(number as u64));
+        assert_eq!(oracle.record_append(batch, ack), number);
     }
     oracle
 }
 
-fn told(base_offset: u64, base_timestamp: u64) -> Appended {
+fn appended(base_offset: u64, base_timestamp: u64) -> Appended {
     Appended { base_offset, base_timestamp, message_count: 1 }
 }
 
 /// Batch `number` as a poll serves it at `base`.
-fn stored(number: u64, base: u64, time: u64) -> Got {
-    let batch = ProducerBatch::draw(number, SIZES, &mut Rng::new(number));
+fn served_batch(number: u64, base: u64, time: u64) -> PollResponse {
+    let batch = ProducerBatch::random(number, SIZES, &mut Rng::new(number));
     let mut admitted = corelog_format::admit(&batch.bytes).unwrap();
     let mut bytes = admitted.stamp(7, base, time).to_vec();
     bytes.extend_from_slice(&batch.bytes[256..]);
-    Got { bytes, messages: 1, first: Some(base), next: base + 1 }
+    PollResponse { bytes, messages: 1, first: Some(base), next: base + 1 }
 }
 
-fn bounds(end: u64) -> Bounds {
-    Bounds { start: 0, must: end, may: end }
+fn bounds(end: u64) -> PollBounds {
+    PollBounds { start: 0, must: end, may: end }
 }
 
-fn asked(from: From) -> Asked {
-    Asked { from, max_messages: 10, max_bytes: 1_000, next: None, before: bounds(3) }
+fn poll_request(from: From) -> PollRequest {
+    PollRequest { from, max_messages: 10, max_bytes: 1_000, next: None, before: bounds(3) }
 }
 
 /// Three batches at 0, 1, 2 with times 10, 11, 12.
-fn answered(acks: [Ack; 3]) -> Oracle {
-    let mut oracle = called(acks);
+fn oracle_with_acked_appends(acks: [Ack; 3]) -> Oracle {
+    let mut oracle = oracle_with_pending_appends(acks);
     for call in 0..3 {
-        oracle.answered(call, told(call as u64, 10 + call as u64)).unwrap();
+        oracle.record_ack(call, appended(call as u64, 10 + call as u64)).unwrap();
     }
     oracle
 }
 
 #[test]
-fn answers_that_contradict_each_other() {
-    let broken = |second: Appended| {
-        let mut oracle = called([Ack::Appended; 3]);
-        oracle.answered(0, told(5, 10)).unwrap();
-        oracle.answered(1, second)
+fn contradictory_acknowledgements_are_rejected() {
+    let ack_second = |second: Appended| {
+        let mut oracle = oracle_with_pending_appends([Ack::Appended; 3]);
+        oracle.record_ack(0, appended(5, 10)).unwrap();
+        oracle.record_ack(1, second)
     };
-    broken(told(6, 11)).unwrap();
-    broken(told(9, 11)).unwrap();
-    broken(told(5, 11)).unwrap_err();
-    broken(told(4, 11)).unwrap_err();
-    broken(told(6, 10)).unwrap_err();
-    broken(Appended { message_count: 2, ..told(6, 11) }).unwrap_err();
+    ack_second(appended(6, 11)).unwrap();
+    ack_second(appended(9, 11)).unwrap();
+    ack_second(appended(5, 11)).unwrap_err();
+    ack_second(appended(4, 11)).unwrap_err();
+    ack_second(appended(6, 10)).unwrap_err();
+    ack_second(Appended { message_count: 2, ..appended(6, 11) }).unwrap_err();
 }
 
 #[test]
-fn what_survives_which_crash() {
+fn the_ack_level_determines_which_batches_must_survive_a_crash() {
     use Ack::{Appended, Durable, Written};
     // The lowest end that an opening may show.
     let least = |acks, crash| {
-        let owed = |end: u64| {
-            let mut oracle = answered(acks);
-            oracle.crashed(crash);
+        let check_end = |end: u64| {
+            let mut oracle = oracle_with_acked_appends(acks);
+            oracle.record_crash(crash);
             oracle.check_end(end)
         };
-        (0..=3).find(|end| owed(*end).is_ok()).unwrap()
+        (0..=3).find(|end| check_end(*end).is_ok()).unwrap()
     };
     assert_eq!(least([Appended; 3], Crash::Kill), 0);
     assert_eq!(least([Durable, Written, Appended], Crash::Kill), 2);
     assert_eq!(least([Durable, Written, Appended], Crash::PowerCut), 1);
     assert_eq!(least([Appended, Appended, Durable], Crash::PowerCut), 3);
-    let mut oracle = answered([Appended; 3]);
+    let mut oracle = oracle_with_acked_appends([Appended; 3]);
     oracle.flushed(Durable, 2);
-    oracle.crashed(Crash::PowerCut);
+    oracle.record_crash(Crash::PowerCut);
     oracle.check_end(1).unwrap_err();
     oracle.check_end(2).unwrap();
 }
 
 #[test]
-fn nothing_comes_back_that_was_refused() {
-    let mut oracle = called([Ack::Appended; 3]);
-    oracle.refused(0).unwrap();
-    let poll = asked(From::Offset(0));
-    oracle.served(&poll, &stored(0, 0, 10), bounds(3)).unwrap_err();
-    oracle.served(&poll, &stored(1, 0, 10), bounds(3)).unwrap();
-    oracle.refused(1).unwrap_err();
+fn a_refused_batch_must_never_be_served() {
+    let mut oracle = oracle_with_pending_appends([Ack::Appended; 3]);
+    oracle.record_refusal(0).unwrap();
+    let poll = poll_request(From::Offset(0));
+    oracle.check_poll(&poll, &served_batch(0, 0, 10), bounds(3)).unwrap_err();
+    oracle.check_poll(&poll, &served_batch(1, 0, 10), bounds(3)).unwrap();
+    oracle.record_refusal(1).unwrap_err();
 }
 
 #[test]
-fn polls_begin_and_end_where_they_must() {
+fn polls_with_a_wrong_first_offset_or_end_are_rejected() {
     let served = |from, number: u64, may| {
-        let mut oracle = answered([Ack::Written; 3]);
-        oracle.served(&asked(from), &stored(number, number, 10 + number), bounds(may))
+        let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
+        oracle.check_poll(
+            &poll_request(from),
+            &served_batch(number, number, 10 + number),
+            bounds(may),
+        )
     };
     served(From::Offset(1), 1, 3).unwrap();
     served(From::Offset(1), 2, 3).unwrap_err();
@@ -112,129 +116,131 @@ fn polls_begin_and_end_where_they_must() {
     served(From::Timestamp(11), 1, 3).unwrap();
     served(From::Timestamp(11), 2, 3).unwrap_err();
     served(From::Timestamp(11), 0, 3).unwrap_err();
-    let nothing = Got { bytes: Vec::new(), messages: 0, first: None, next: 2 };
-    let mut oracle = answered([Ack::Written; 3]);
-    oracle.served(&asked(From::Offset(2)), &nothing, bounds(3)).unwrap_err();
-    oracle.served(&asked(From::Offset(3)), &nothing, bounds(3)).unwrap();
+    let nothing = PollResponse { bytes: Vec::new(), messages: 0, first: None, next: 2 };
+    let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
+    oracle.check_poll(&poll_request(From::Offset(2)), &nothing, bounds(3)).unwrap_err();
+    oracle.check_poll(&poll_request(From::Offset(3)), &nothing, bounds(3)).unwrap();
 }
 
 #[test]
-fn no_byte_may_differ() {
-    let good = stored(1, 1, 11);
+fn a_served_batch_with_a_changed_byte_is_rejected() {
+    let good = served_batch(1, 1, 11);
     for at in (0..good.bytes.len()).step_by(7) {
-        let mut oracle = answered([Ack::Written; 3]);
+        let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
         let mut bad = good.clone();
         bad.bytes[at] ^= 1;
-        oracle.served(&asked(From::Offset(1)), &bad, bounds(3)).unwrap_err();
+        oracle.check_poll(&poll_request(From::Offset(1)), &bad, bounds(3)).unwrap_err();
     }
     // Sound, but another time than it was answered with.
-    let mut oracle = answered([Ack::Written; 3]);
-    oracle.served(&asked(From::Offset(1)), &stored(1, 1, 15), bounds(3)).unwrap_err();
+    let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
+    oracle
+        .check_poll(&poll_request(From::Offset(1)), &served_batch(1, 1, 15), bounds(3))
+        .unwrap_err();
 }
 
 #[test]
-fn damage_excuses_what_lies_at_it_and_no_more() {
-    let mut oracle = answered([Ack::Durable; 3]);
-    oracle.segments_are([0, 2].into());
-    oracle.may_skip(1..2).unwrap_err();
-    let second = oracle.index_of(0)[1].2;
-    oracle.harmed(0, second + 300..second + 301);
-    oracle.may_skip(1..2).unwrap();
-    oracle.may_skip(0..1).unwrap_err();
-    oracle.may_skip(2..3).unwrap_err();
+fn damage_excuses_only_the_batches_that_it_affects() {
+    let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+    oracle.set_segments([0, 2].into());
+    oracle.check_skipped_offsets(1..2).unwrap_err();
+    let second = oracle.index_entries(0)[1].2;
+    oracle.record_damage(0, second + 300..second + 301);
+    oracle.check_skipped_offsets(1..2).unwrap();
+    oracle.check_skipped_offsets(0..1).unwrap_err();
+    oracle.check_skipped_offsets(2..3).unwrap_err();
     // Below the mark nothing may be cut, above it all from the damage on.
     let mark = |position| corelog_format::Mark { position, ..Default::default() };
-    oracle.opens_at(mark(second + 1_000));
+    oracle.prepare_for_open(mark(second + 1_000));
     oracle.check_end(1).unwrap_err();
-    oracle.opens_at(mark(second));
+    oracle.prepare_for_open(mark(second));
     oracle.check_end(0).unwrap_err();
     oracle.check_end(1).unwrap();
     // One that comes while it is opened takes nothing back of what is there already.
-    oracle.rots_while_opening(mark(second + 1_000));
+    oracle.record_bit_flip_during_open(mark(second + 1_000));
     oracle.check_end(0).unwrap_err();
     oracle.check_end(1).unwrap();
-    oracle.harmed(0, 0..1);
-    oracle.rots_while_opening(mark(second));
+    oracle.record_damage(0, 0..1);
+    oracle.record_bit_flip_during_open(mark(second));
     oracle.check_end(0).unwrap_err();
-    oracle.rots_while_opening(mark(0));
+    oracle.record_bit_flip_during_open(mark(0));
     oracle.check_end(0).unwrap();
 }
 
-fn who(id: u32) -> ConsumerKey {
+fn consumer_key(id: u32) -> ConsumerKey {
     ConsumerKey { kind: corelog_format::ConsumerKind::Consumer, id }
 }
 
 #[test]
-fn the_start_moves_only_where_it_may() {
-    let moved = |ask: fn(&mut Oracle), start: u64, latest_us: u64| {
-        let mut oracle = answered([Ack::Durable; 3]);
-        oracle.start_rests();
-        ask(&mut oracle);
-        oracle.trimmed(start, latest_us)
+fn the_start_advances_only_as_requests_and_retention_allow() {
+    let moved = |request: fn(&mut Oracle), start: u64, latest_us: u64| {
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+        oracle.reset_consumer_barrier();
+        request(&mut oracle);
+        oracle.record_trim(start, latest_us)
     };
     moved(|_| {}, 0, 99).unwrap();
     moved(|_| {}, 1, 99).unwrap_err();
-    moved(|oracle| oracle.trim_asked(1), 1, 99).unwrap();
-    moved(|oracle| oracle.trim_asked(1), 2, 99).unwrap_err();
-    moved(Oracle::deletion_asked, 2, 99).unwrap();
+    moved(|oracle| oracle.record_trim_request(1), 1, 99).unwrap();
+    moved(|oracle| oracle.record_trim_request(1), 2, 99).unwrap_err();
+    moved(Oracle::record_deletion_request, 2, 99).unwrap();
     // By age: the batches have the times 10, 11 and 12.
-    let old = |oracle: &mut Oracle| {
+    let by_age = |oracle: &mut Oracle| {
         let expiry = Some(std::time::Duration::from_micros(5));
-        oracle.rule_is(corelog_storage::Retention { expiry, sealed_bytes: None });
+        oracle.set_retention_rule(corelog_storage::Retention { expiry, sealed_bytes: None });
     };
-    moved(old, 2, 16).unwrap();
-    moved(old, 2, 15).unwrap_err();
+    moved(by_age, 2, 16).unwrap();
+    moved(by_age, 2, 15).unwrap_err();
     // By size: no batch has 2,000 bytes.
-    let much = |oracle: &mut Oracle| {
+    let by_size = |oracle: &mut Oracle| {
         let sealed_bytes = Some(6_000);
-        oracle.rule_is(corelog_storage::Retention { expiry: None, sealed_bytes });
+        oracle.set_retention_rule(corelog_storage::Retention { expiry: None, sealed_bytes });
     };
-    moved(much, 1, 99).unwrap_err();
+    moved(by_size, 1, 99).unwrap_err();
     // Never back.
-    let mut oracle = answered([Ack::Durable; 3]);
-    oracle.trim_asked(2);
-    oracle.trimmed(2, 99).unwrap();
-    oracle.trimmed(1, 99).unwrap_err();
+    let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+    oracle.record_trim_request(2);
+    oracle.record_trim(2, 99).unwrap();
+    oracle.record_trim(1, 99).unwrap_err();
     oracle.check_start(1, 1, 99).expect("requested before the start was seen to move");
     oracle.check_start(0, 1, 99).expect_err("older than the request");
     assert_eq!(oracle.start(), 2, "a late response does not move the start back");
 }
 
 #[test]
-fn what_somebody_has_not_read_stays() {
+fn a_deletion_must_keep_messages_that_a_consumer_has_not_read() {
     let moved = |stored: u64, start: u64| {
-        let mut oracle = answered([Ack::Durable; 3]);
-        let attempt = oracle.offset_called(who(1), Value::At(stored), 1);
-        oracle.offset_stored(who(1), attempt, false);
-        oracle.start_rests();
-        oracle.deletion_asked();
-        oracle.trimmed(start, 99)
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+        let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);
+        oracle.record_offset_stored(consumer_key(1), attempt, false);
+        oracle.reset_consumer_barrier();
+        oracle.record_deletion_request();
+        oracle.record_trim(start, 99)
     };
     moved(0, 1).unwrap();
     moved(0, 2).unwrap_err();
     moved(1, 2).unwrap();
     // What was stored before the start was about to move does not matter.
-    let mut oracle = answered([Ack::Durable; 3]);
+    let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     for stored in [2, 0] {
-        let attempt = oracle.offset_called(who(1), Value::At(stored), 1);
-        oracle.offset_stored(who(1), attempt, false);
+        let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);
+        oracle.record_offset_stored(consumer_key(1), attempt, false);
     }
-    oracle.start_rests();
-    oracle.deletion_asked();
-    oracle.trimmed(2, 99).unwrap_err();
+    oracle.reset_consumer_barrier();
+    oracle.record_deletion_request();
+    oracle.record_trim(2, 99).unwrap_err();
 }
 
 #[test]
-fn a_log_begins_where_a_batch_does() {
+fn the_log_must_start_at_a_possible_batch_boundary() {
     let begins = |offsets: &[u64], start: u64| {
-        let mut oracle = called([Ack::Written; 3]);
+        let mut oracle = oracle_with_pending_appends([Ack::Written; 3]);
         for (number, offset) in offsets.iter().enumerate() {
             // The last one's answer is told for the last call: those between are not answered.
             let call = if number + 1 == offsets.len() { 2 } else { number };
-            oracle.answered(call, told(*offset, 10 + *offset)).unwrap();
+            oracle.record_ack(call, appended(*offset, 10 + *offset)).unwrap();
         }
-        oracle.deletion_asked();
-        oracle.trimmed(start, 99)
+        oracle.record_deletion_request();
+        oracle.record_trim(start, 99)
     };
     begins(&[0, 1, 2], 1).unwrap();
     // A batch that nobody was told of, and nobody has read, stands at 1.
@@ -244,21 +250,25 @@ fn a_log_begins_where_a_batch_does() {
     begins(&[0, 2, 3], 1).unwrap_err();
 }
 
-fn tell(oracle: &mut Oracle, who: ConsumerKey, stored: Option<u64>) -> Result<bool, Broken> {
-    oracle.offset_told(who, stored, oracle.loosened())
+fn check_offset(
+    oracle: &mut Oracle,
+    consumer: ConsumerKey,
+    stored: Option<u64>,
+) -> Result<bool, Violation> {
+    oracle.check_stored_offset(consumer, stored, oracle.external_offset_changes())
 }
 
 #[test]
-fn stored_offsets_are_what_they_may_be() {
+fn a_reported_consumer_offset_must_be_a_possible_value() {
     // Stored as durable, then another one in memory, then a crash at an end of the log.
-    let after = |end: u64, told: Option<u64>| {
-        let mut oracle = answered([Ack::Durable; 3]);
+    let after = |end: u64, reported: Option<u64>| {
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         for (stored, durable) in [(0, false), (1, true), (2, false)] {
-            let attempt = oracle.offset_called(who(1), Value::At(stored), 1);
-            oracle.offset_stored(who(1), attempt, durable);
+            let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);
+            oracle.record_offset_stored(consumer_key(1), attempt, durable);
         }
-        oracle.consumers.opened(end, false, 1);
-        tell(&mut oracle, who(1), told).map(|_| ())
+        oracle.consumers.record_open(end, false, 1);
+        check_offset(&mut oracle, consumer_key(1), reported).map(|_| ())
     };
     after(3, Some(2)).unwrap();
     after(3, Some(1)).unwrap();
@@ -269,41 +279,41 @@ fn stored_offsets_are_what_they_may_be() {
     after(0, None).unwrap();
     after(0, Some(0)).unwrap_err();
     // In memory the last one counts, and a refused one does not.
-    let mut oracle = answered([Ack::Durable; 3]);
-    let attempt = oracle.offset_called(who(1), Value::At(1), 1);
-    oracle.offset_stored(who(1), attempt, false);
-    let attempt = oracle.offset_called(who(1), Value::At(2), 1);
-    oracle.offset_refused(who(1), attempt);
-    assert_eq!(oracle.next_of(who(1)), Some(Some(1)));
-    tell(&mut oracle, who(1), Some(2)).unwrap_err();
-    tell(&mut oracle, who(1), Some(1)).unwrap();
-    tell(&mut oracle, who(2), None).unwrap();
+    let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+    oracle.record_offset_stored(consumer_key(1), attempt, false);
+    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(2), 1);
+    oracle.record_offset_refusal(consumer_key(1), attempt);
+    assert_eq!(oracle.known_offset(consumer_key(1)), Some(Some(1)));
+    check_offset(&mut oracle, consumer_key(1), Some(2)).unwrap_err();
+    check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
+    check_offset(&mut oracle, consumer_key(2), None).unwrap();
     // A poll commits, and never goes back.
-    let attempt = oracle.offset_called(who(1), Value::Anything, 1);
-    oracle.auto_stored(who(1), attempt, 0, false);
-    tell(&mut oracle, who(1), Some(0)).unwrap_err();
-    tell(&mut oracle, who(1), Some(1)).unwrap();
+    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::Anything, 1);
+    oracle.record_auto_commit(consumer_key(1), attempt, 0, false);
+    check_offset(&mut oracle, consumer_key(1), Some(0)).unwrap_err();
+    check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
 }
 
 /// What a read that failed has hidden is there again at a later opening, closed in order or not, unless
 /// something was stored over it.
 #[test]
-fn an_opening_that_could_not_read_settles_nothing() {
+fn an_offset_hidden_by_a_read_error_may_reappear_unless_overwritten() {
     let later = |store: bool, lost: bool| {
-        let mut oracle = answered([Ack::Durable; 3]);
-        let attempt = oracle.offset_called(who(1), Value::At(1), 1);
-        oracle.offset_stored(who(1), attempt, true);
-        oracle.consumers.opened(3, lost, 1);
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+        let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+        oracle.record_offset_stored(consumer_key(1), attempt, true);
+        oracle.consumers.record_open(3, lost, 1);
         if lost {
-            tell(&mut oracle, who(1), None)?;
+            check_offset(&mut oracle, consumer_key(1), None)?;
         }
         if store {
-            let attempt = oracle.offset_called(who(1), Value::At(2), 2);
-            oracle.offset_stored(who(1), attempt, true);
+            let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(2), 2);
+            oracle.record_offset_stored(consumer_key(1), attempt, true);
         }
-        oracle.consumers.closed();
-        oracle.consumers.opened(3, false, 3);
-        tell(&mut oracle, who(1), Some(1))
+        oracle.consumers.record_close();
+        oracle.consumers.record_open(3, false, 3);
+        check_offset(&mut oracle, consumer_key(1), Some(1))
     };
     later(false, true).unwrap();
     later(false, false).unwrap();
@@ -312,69 +322,69 @@ fn an_opening_that_could_not_read_settles_nothing() {
 }
 
 #[test]
-fn an_answer_is_late_where_the_group_goes_meanwhile() {
-    let mut oracle = answered([Ack::Durable; 3]);
-    let attempt = oracle.offset_called(who(1), Value::At(1), 1);
-    oracle.offset_stored(who(1), attempt, true);
-    let asked = oracle.loosened();
-    oracle.offset_loose(who(1), true);
-    oracle.offset_loose(who(1), false);
-    oracle.offset_told(who(1), Some(1), asked).unwrap();
-    assert!(oracle.may_have_nothing(who(1)));
+fn an_offset_read_during_a_group_deletion_may_be_stale() {
+    let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+    oracle.record_offset_stored(consumer_key(1), attempt, true);
+    let changes_at_request = oracle.external_offset_changes();
+    oracle.set_offset_deletion_pending(consumer_key(1), true);
+    oracle.set_offset_deletion_pending(consumer_key(1), false);
+    oracle.check_stored_offset(consumer_key(1), Some(1), changes_at_request).unwrap();
+    assert!(oracle.may_have_no_offset(consumer_key(1)));
     // Asked behind it, the answer holds.
-    tell(&mut oracle, who(1), Some(1)).unwrap();
-    assert!(!oracle.may_have_nothing(who(1)));
-    tell(&mut oracle, who(1), None).unwrap_err();
+    check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
+    assert!(!oracle.may_have_no_offset(consumer_key(1)));
+    check_offset(&mut oracle, consumer_key(1), None).unwrap_err();
 }
 
 #[test]
-fn a_torn_tail_is_none_below_what_was_promised() {
-    let mut oracle = called([Ack::Written; 3]);
+fn acknowledged_batches_cannot_count_as_torn_or_trimmed_without_a_request() {
+    let mut oracle = oracle_with_pending_appends([Ack::Written; 3]);
     for number in 0..2 {
-        oracle.answered(number, told(number as u64, 10 + number as u64)).unwrap();
+        oracle.record_ack(number, appended(number as u64, 10 + number as u64)).unwrap();
     }
-    let len = |number: u64| stored(number, number, 10).bytes.len() as u64;
+    let len = |number: u64| served_batch(number, number, 10).bytes.len() as u64;
     assert!(!oracle.may_be_torn(0, 0) && !oracle.may_be_torn(0, len(0)));
     assert!(oracle.may_be_torn(0, len(0) + len(1)));
     // Nor is a hole in the log what was trimmed, unless that was asked for.
     assert!(!oracle.may_be_trimmed(0));
-    oracle.trim_asked(1);
+    oracle.record_trim_request(1);
     assert!(oracle.may_be_trimmed(0) && !oracle.may_be_trimmed(1));
 }
 
 #[test]
-fn a_new_life_of_the_id_has_nothing_of_the_old_one() {
-    let mut oracle = answered([Ack::Durable; 3]);
-    let attempt = oracle.offset_called(who(1), Value::At(1), 1);
-    oracle.offset_stored(who(1), attempt, true);
-    oracle.life_is(2);
-    assert_eq!((oracle.known_end(), oracle.next_of(who(1))), (0, Some(None)));
+fn a_new_incarnation_keeps_no_batches_or_offsets_of_the_old_one() {
+    let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+    oracle.record_offset_stored(consumer_key(1), attempt, true);
+    oracle.set_incarnation(2);
+    assert_eq!((oracle.known_end(), oracle.known_offset(consumer_key(1))), (0, Some(None)));
     // What was answered late is of no interest, what is served is.
-    oracle.answered(1, told(1, 11)).unwrap();
-    let poll = Asked { before: bounds(1), ..asked(From::First) };
-    oracle.served(&poll, &stored(0, 0, 10), bounds(1)).unwrap_err();
+    oracle.record_ack(1, appended(1, 11)).unwrap();
+    let poll = PollRequest { before: bounds(1), ..poll_request(From::First) };
+    oracle.check_poll(&poll, &served_batch(0, 0, 10), bounds(1)).unwrap_err();
 }
 
 /// What a killed process has stored last may fall back until the opening behind it has made it
 /// durable.
 #[test]
-fn what_an_opening_finds_is_durable_within_a_second() {
-    let later = |aged_us: Option<u64>, closed: bool, told: u64| {
-        let mut oracle = answered([Ack::Durable; 3]);
+fn a_recovered_offset_becomes_durable_after_a_delay_or_a_close() {
+    let later = |aged_us: Option<u64>, closed: bool, reported: u64| {
+        let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         for (offset, durable) in [(0, true), (1, false)] {
-            let attempt = oracle.offset_called(who(1), Value::At(offset), 1);
-            oracle.offset_stored(who(1), attempt, durable);
+            let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(offset), 1);
+            oracle.record_offset_stored(consumer_key(1), attempt, durable);
         }
-        oracle.consumers.crashed();
-        oracle.consumers.opened(3, false, 5);
-        tell(&mut oracle, who(1), Some(1))?;
-        aged_us.into_iter().for_each(|now_us| oracle.offsets_aged(now_us));
+        oracle.consumers.record_crash();
+        oracle.consumers.record_open(3, false, 5);
+        check_offset(&mut oracle, consumer_key(1), Some(1))?;
+        aged_us.into_iter().for_each(|now_us| oracle.mark_old_offsets_durable(now_us));
         if closed {
-            oracle.consumers.closed();
+            oracle.consumers.record_close();
         }
-        oracle.consumers.crashed();
-        oracle.consumers.opened(3, false, 9_000_000);
-        tell(&mut oracle, who(1), Some(told))
+        oracle.consumers.record_crash();
+        oracle.consumers.record_open(3, false, 9_000_000);
+        check_offset(&mut oracle, consumer_key(1), Some(reported))
     };
     later(None, false, 0).unwrap();
     later(Some(1_000_000), false, 0).unwrap();
@@ -386,13 +396,13 @@ fn what_an_opening_finds_is_durable_within_a_second() {
 }
 
 #[test]
-fn an_attempt_from_before_an_opening_is_not_taken_for_a_later_one() {
-    let mut oracle = answered([Ack::Durable; 3]);
-    let stored = oracle.offset_called(who(1), Value::At(0), 1);
-    oracle.offset_stored(who(1), stored, true);
-    let late = oracle.offset_called(who(1), Value::At(1), 1);
-    oracle.consumers.opened(3, false, 2);
-    oracle.offset_called(who(1), Value::Nothing, 3);
-    oracle.offset_refused(who(1), late);
-    assert!(oracle.may_have_nothing(who(1)));
+fn an_offset_attempt_before_a_reopen_is_not_confused_with_a_later_one() {
+    let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
+    let stored = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(0), 1);
+    oracle.record_offset_stored(consumer_key(1), stored, true);
+    let late = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
+    oracle.consumers.record_open(3, false, 2);
+    oracle.record_offset_attempt(consumer_key(1), OffsetValue::Nothing, 3);
+    oracle.record_offset_refusal(consumer_key(1), late);
+    assert!(oracle.may_have_no_offset(consumer_key(1)));
 }

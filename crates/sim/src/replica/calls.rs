@@ -8,23 +8,23 @@ use corelog_shard::{
 };
 use corelog_storage::{self as storage, LogBounds, LogError, Snapshot, TrimError};
 
-use super::oracle::{Content, Seen};
+use super::oracle::{ReadContent, ReadResult};
 use super::requests::Request;
 
 pub(super) const ID: PartitionId = PartitionId::new(0, 0, 0);
 
 #[derive(Debug)]
-pub(super) enum Done {
+pub(super) enum Reply {
     Appended,
     Bounds(LogBounds),
     Trimmed { start: u64, segments: usize },
-    Read(Seen),
+    Read(ReadResult),
     Snapshot(Box<Snapshot>),
 }
 
 /// What an error says about the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ErrorClass {
     /// The request does not fit the log, which is unchanged.
     Invalid,
     /// A snapshot exists. The log is unchanged.
@@ -39,99 +39,112 @@ pub(super) enum Kind {
     Impossible,
 }
 
-pub(super) type Response = Result<Done, (Kind, String)>;
+pub(super) type Response = Result<Reply, (ErrorClass, String)>;
 
 /// Sends `request` now.
 pub(super) fn send(client: &Client, request: &Request) -> Pin<Box<dyn Future<Output = Response>>> {
-    fn then<T, E: ToString + 'static>(
+    fn map_response<T, E: ToString + 'static>(
         call: impl Future<Output = Result<T, E>> + 'static,
-        done: impl FnOnce(T) -> Response + 'static,
-        kind: fn(&E) -> Kind,
+        on_success: impl FnOnce(T) -> Response + 'static,
+        kind: fn(&E) -> ErrorClass,
     ) -> Pin<Box<dyn Future<Output = Response>>> {
-        Box::pin(
-            async move { done(call.await.map_err(|error| (kind(&error), error.to_string()))?) },
-        )
+        Box::pin(async move {
+            on_success(call.await.map_err(|error| (kind(&error), error.to_string()))?)
+        })
     }
-    let bounds = |bounds| Ok(Done::Bounds(bounds));
+    let bounds = |bounds| Ok(Reply::Bounds(bounds));
     match *request {
         Request::Append(ref batch, ack) => {
             let call = client.append_stamped(ID, batch.bytes.clone(), ack);
-            then(call, |_| Ok(Done::Appended), of_append)
+            map_response(call, |_| Ok(Reply::Appended), classify_append_error)
         }
-        Request::Cut(cut) => then(client.cut(ID, cut), bounds, of_control),
+        Request::Cut(cut) => map_response(client.cut(ID, cut), bounds, classify_control_error),
         Request::Expect { start, ref missing } => {
             let end = missing.last().map_or(0, |last| last.offsets.end);
-            then(client.expect_offsets(ID, start..end), bounds, of_control)
+            map_response(client.expect_offsets(ID, start..end), bounds, classify_control_error)
         }
-        Request::SetVisible(end) => then(client.set_visible(ID, end), bounds, of_control),
-        Request::Trim(up_to) => then(
+        Request::SetVisible(end) => {
+            map_response(client.set_visible(ID, end), bounds, classify_control_error)
+        }
+        Request::Trim(up_to) => map_response(
             client.trim(ID, up_to),
-            |trimmed| Ok(Done::Trimmed { start: trimmed.start, segments: trimmed.segments }),
-            of_control,
+            |trimmed| Ok(Reply::Trimmed { start: trimmed.start, segments: trimmed.segments }),
+            classify_control_error,
         ),
-        Request::Poll(query) => then(client.poll(ID, query), |records| messages(&records), of_poll),
-        Request::ReadBatches(query) => then(
+        Request::Poll(query) => map_response(
+            client.poll(ID, query),
+            |records| poll_response(&records),
+            classify_poll_error,
+        ),
+        Request::ReadBatches(query) => map_response(
             client.read_batches(ID, query),
-            |records| Ok(read(&records, Content::Batches(records.slices().concat()))),
-            of_poll,
+            |records| Ok(read_reply(&records, ReadContent::Batches(records.slices().concat()))),
+            classify_poll_error,
         ),
-        Request::Snapshot => then(client.snapshot(ID), |it| Ok(Done::Snapshot(it)), of_control),
+        Request::Snapshot => {
+            map_response(client.snapshot(ID), |it| Ok(Reply::Snapshot(it)), classify_control_error)
+        }
     }
 }
 
-fn read(records: &Records, content: Content) -> Done {
+fn read_reply(records: &Records, content: ReadContent) -> Reply {
     let next = records.next_offset();
-    Done::Read(Seen { offsets: records.first_offset().unwrap_or(next)..next, content })
+    Reply::Read(ReadResult { offsets: records.first_offset().unwrap_or(next)..next, content })
 }
 
-fn messages(records: &Records) -> Response {
-    let invalid = |error| (Kind::Impossible, format!("a poll returned invalid bytes: {error}"));
+fn poll_response(records: &Records) -> Response {
+    let invalid =
+        |error| (ErrorClass::Impossible, format!("a poll returned invalid bytes: {error}"));
     let mut ids = Vec::new();
     for batch in records.batches() {
         ids.extend(batch.map_err(invalid)?.verify().map_err(invalid)?.frames().map(|f| f.id()));
     }
-    Ok(read(records, Content::Messages(ids)))
+    Ok(read_reply(records, ReadContent::Messages(ids)))
 }
 
-fn of_failure(failure: &PartitionFailure) -> Kind {
+fn classify_partition_failure(failure: &PartitionFailure) -> ErrorClass {
     match &failure.reason {
-        FailureReason::Open(_) => Kind::Unknown,
-        _ => Kind::Impossible,
+        FailureReason::Open(_) => ErrorClass::Unknown,
+        _ => ErrorClass::Impossible,
     }
 }
 
-fn of_append(error: &AppendError) -> Kind {
+fn classify_append_error(error: &AppendError) -> ErrorClass {
     use storage::AppendError as E;
     match error {
-        AppendError::Storage(E::WrongOffset { .. }) => Kind::Invalid,
-        AppendError::Storage(E::StorageFull(_) | E::NoSegment(_) | E::NoFile(_)) => Kind::Unchanged,
-        AppendError::Storage(E::Poisoned(_)) => Kind::Unknown,
-        AppendError::PartitionFailed(failure) => of_failure(failure),
-        _ => Kind::Impossible,
-    }
-}
-
-fn of_poll(error: &PollError) -> Kind {
-    match error {
-        PollError::Storage(storage::PollError::Io(_)) => Kind::Unchanged,
-        PollError::Storage(storage::PollError::Corrupt { resume_offset: Some(end), .. }) => {
-            Kind::Hole(*end)
+        AppendError::Storage(E::WrongOffset { .. }) => ErrorClass::Invalid,
+        AppendError::Storage(E::StorageFull(_) | E::NoSegment(_) | E::NoFile(_)) => {
+            ErrorClass::Unchanged
         }
-        PollError::PartitionFailed(failure) => of_failure(failure),
-        _ => Kind::Impossible,
+        AppendError::Storage(E::Poisoned(_)) => ErrorClass::Unknown,
+        AppendError::PartitionFailed(failure) => classify_partition_failure(failure),
+        _ => ErrorClass::Impossible,
     }
 }
 
-pub(super) fn of_control(error: &ControlError) -> Kind {
+fn classify_poll_error(error: &PollError) -> ErrorClass {
+    match error {
+        PollError::Storage(storage::PollError::Io(_)) => ErrorClass::Unchanged,
+        PollError::Storage(storage::PollError::Corrupt { resume_offset: Some(end), .. }) => {
+            ErrorClass::Hole(*end)
+        }
+        PollError::PartitionFailed(failure) => classify_partition_failure(failure),
+        _ => ErrorClass::Impossible,
+    }
+}
+
+pub(super) fn classify_control_error(error: &ControlError) -> ErrorClass {
     match error {
         ControlError::Log(
             LogError::Visible { .. } | LogError::OutOfRange { .. } | LogError::InsideBatch { .. },
-        ) => Kind::Invalid,
+        ) => ErrorClass::Invalid,
         ControlError::Log(LogError::BackupRunning)
-        | ControlError::Trim(TrimError::BackupRunning) => Kind::Pinned,
-        ControlError::Log(LogError::Unusable(_) | LogError::Io(_)) => Kind::Unchanged,
-        ControlError::Trim(_) => Kind::Unknown,
-        ControlError::Unavailable(Unavailable::PartitionFailed(failure)) => of_failure(failure),
-        _ => Kind::Impossible,
+        | ControlError::Trim(TrimError::BackupRunning) => ErrorClass::Pinned,
+        ControlError::Log(LogError::Unusable(_) | LogError::Io(_)) => ErrorClass::Unchanged,
+        ControlError::Trim(_) => ErrorClass::Unknown,
+        ControlError::Unavailable(Unavailable::PartitionFailed(failure)) => {
+            classify_partition_failure(failure)
+        }
+        _ => ErrorClass::Impossible,
     }
 }

@@ -12,8 +12,8 @@ use corelog_format::tier::{Owner, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::sim::{Rng, Sim, SimStore};
 use corelog_storage::{RepairSource, SourceError, TierConfig};
 
-use super::Checked;
-use super::oracle::Log;
+use super::CheckResult;
+use super::oracle::LogModel;
 use crate::params::one_of;
 
 pub(super) const INCARNATION: u64 = 1;
@@ -24,7 +24,7 @@ pub(super) struct Peers(Mutex<Vec<(Range<u64>, Option<Bytes>)>>);
 
 impl Peers {
     /// From now on they hold the visible batches of `log`.
-    pub(super) fn follow(&self, log: &Log, mut is_damaged: impl FnMut() -> bool) {
+    pub(super) fn copy_from(&self, log: &LogModel, mut is_damaged: impl FnMut() -> bool) {
         let visible = log.batches.iter().filter(|batch| batch.offsets.end <= log.visible);
         let held =
             visible.map(|it| (it.offsets.clone(), (!is_damaged()).then(|| it.bytes.clone())));
@@ -51,7 +51,7 @@ pub(super) struct Tier {
 }
 
 impl Tier {
-    pub(super) fn draw(sim: &Sim, rng: &mut Rng) -> Self {
+    pub(super) fn random(sim: &Sim, rng: &mut Rng) -> Self {
         let mut config = TierConfig::default();
         config.local_bytes = one_of(rng, &[0, 0, 0, 2 << 20]);
         config.seal_after = rng.chance(1, 3).then_some(Duration::from_millis(50));
@@ -77,7 +77,7 @@ impl Tier {
     }
 
     /// Fails unless sound segments hold all of `offsets`.
-    pub(super) fn check(&self, offsets: Range<u64>) -> Checked {
+    pub(super) fn check_published(&self, offsets: Range<u64>) -> CheckResult {
         let manifest = self.manifest();
         match offsets.into_iter().find(|at| manifest.holding(*at).is_none_or(|it| it.is_damaged)) {
             Some(offset) => Err(format!("offset {offset} is not published: {manifest:?}")),

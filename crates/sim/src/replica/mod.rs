@@ -22,7 +22,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use corelog_io::sim::Rng;
 use corelog_storage::Cut;
 
-use crate::run::text;
+use crate::run::panic_message;
 use crate::{Failure, Probe, Report, Scenario};
 use process::Process;
 use requests::Request;
@@ -32,21 +32,21 @@ use world::World;
 const STEPS_MAX: u64 = 2_000_000;
 
 /// The error describes a violated guarantee.
-type Checked<T = ()> = Result<T, String>;
+type CheckResult<T = ()> = Result<T, String>;
 
 pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let mut rng = Rng::new(seed);
     let world = World::new(&mut rng, events);
-    let ran = catch_unwind(AssertUnwindSafe(|| restarts(&world, &mut rng)));
-    let ran = ran.unwrap_or_else(|panic| Err(text(panic.as_ref())));
-    let ran = world.note("the run ends").and(ran);
+    let ran = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
+    let ran = ran.unwrap_or_else(|panic| Err(panic_message(panic.as_ref())));
+    let ran = world.log_event("the run ends").and(ran);
     let history = world.history.borrow();
     let hash = history.hash();
     match ran {
         Ok(()) => Ok(Report { hash, events: history.count(), probes: world.probes.take() }),
-        Err(mut broken) => {
+        Err(mut violation) => {
             for task in world.sim.take_panics() {
-                broken += &format!("\n  a task panicked: {}", task.message);
+                violation += &format!("\n  a task panicked: {}", task.message);
             }
             let (params, history) = (
                 format!(
@@ -58,12 +58,12 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
                         world.tier.as_ref().map(|it| &it.config)
                     )
                 ),
-                history.tail(),
+                history.format_recent(),
             );
             Err(Box::new(Failure {
                 scenario: Scenario::Replica,
                 seed,
-                broken,
+                violation,
                 history,
                 params,
                 hash,
@@ -72,10 +72,10 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     }
 }
 
-fn restarts(world: &World, rng: &mut Rng) -> Checked {
+fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
     let last = rng.between(4, 8);
     for number in 0..=last {
-        world.note(&format!("process {number} starts"))?;
+        world.log_event(&format!("process {number} starts"))?;
         let mut process = Process::start(world, rng.fork());
         // The first recovery creates the partition, and the last process must work without faults.
         let ended = world.sim.run_until_halt(STEPS_MAX, process.run(number > 0, number < last));
@@ -90,17 +90,19 @@ fn restarts(world: &World, rng: &mut Rng) -> Checked {
             Some(Request::Cut(Cut::Reset(_))) => world.hit(Probe::CrashInReset),
             Some(Request::Expect { .. }) => world.hit(Probe::CrashInExpect),
             None if process.is_recovering => world.hit(Probe::CrashInRecovery),
-            None if process.has_just_cut && is_power_cut => world.hit(Probe::PowerCutAfterCut),
+            None if process.has_just_truncated && is_power_cut => {
+                world.hit(Probe::PowerCutAfterCut)
+            }
             _ => {}
         }
         drop(process);
-        world.note(if is_power_cut { "power cut" } else { "kill" })?;
+        world.log_event(if is_power_cut { "power cut" } else { "kill" })?;
         match is_power_cut {
             true => world.sim.disk().power_cut(rng.next_u64()),
             false => world.sim.disk().process_kill(rng.next_u64()),
         }
         world.sim.disk().lift_all();
-        world.oracle.borrow_mut().crashed(is_power_cut)?;
+        world.oracle.borrow_mut().record_crash(is_power_cut)?;
     }
     Ok(())
 }

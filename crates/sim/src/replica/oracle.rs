@@ -10,18 +10,18 @@ use std::rc::Rc;
 
 use corelog_storage::{Ack, Cut, From, LogBounds};
 
-use super::Checked;
-use super::calls::Done;
+use super::CheckResult;
+use super::calls::Reply;
 use super::requests::{Batch, Request};
 use crate::batches::message_id;
 
 /// What a read returned.
-pub(super) struct Seen {
+pub(super) struct ReadResult {
     pub(super) offsets: Range<u64>,
-    pub(super) content: Content,
+    pub(super) content: ReadContent,
 }
 
-pub(super) enum Content {
+pub(super) enum ReadContent {
     /// Whole batches, as stored.
     Batches(Vec<u8>),
     /// The ids of a consumer's messages.
@@ -31,7 +31,7 @@ pub(super) enum Content {
     Hole,
 }
 
-impl fmt::Debug for Seen {
+impl fmt::Debug for ReadResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "offsets {:?}", self.offsets)
     }
@@ -39,7 +39,7 @@ impl fmt::Debug for Seen {
 
 /// One possible log.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Log {
+pub(super) struct LogModel {
     /// From `origin` to `end`. Trimmed ones stay, as a read may overtake a trim.
     pub(super) batches: Vec<Rc<Batch>>,
     /// The start after the last recovery or reset.
@@ -60,9 +60,9 @@ pub(super) struct Log {
     pub(super) holes: BTreeSet<u64>,
 }
 
-impl Log {
+impl LogModel {
     /// The log after `request`, or `None` if the request must be refused.
-    pub(super) fn after(&self, request: &Request) -> Option<Log> {
+    pub(super) fn after(&self, request: &Request) -> Option<LogModel> {
         let mut log = self.clone();
         match *request {
             Request::Append(ref batch, _) if batch.offsets.start != self.end => return None,
@@ -79,9 +79,11 @@ impl Log {
             Request::Cut(Cut::Truncate(end)) => {
                 log.batches.retain(|batch| batch.offsets.end <= end);
                 log.holes.retain(|offset| *offset < end);
-                log = Log { end, written: end, durable: end, ..log };
+                log = LogModel { end, written: end, durable: end, ..log };
             }
-            Request::Cut(Cut::Reset(at)) => log = Log::durable(at..at, Vec::new(), self.visible),
+            Request::Cut(Cut::Reset(at)) => {
+                log = LogModel::durable(at..at, Vec::new(), self.visible)
+            }
             Request::Expect { start, ref missing } => {
                 log.batches.extend_from_slice(missing);
                 log.end = missing.last().map_or(self.end, |last| last.offsets.end);
@@ -100,13 +102,17 @@ impl Log {
         Some(log)
     }
 
-    fn durable(Range { start, end }: Range<u64>, batches: Vec<Rc<Batch>>, visible: u64) -> Log {
+    fn durable(
+        Range { start, end }: Range<u64>,
+        batches: Vec<Rc<Batch>>,
+        visible: u64,
+    ) -> LogModel {
         let (origin, written, durable) = (start, end, end);
-        Log { batches, origin, start, visible, end, written, durable, ..Log::default() }
+        LogModel { batches, origin, start, visible, end, written, durable, ..LogModel::default() }
     }
 
     /// The logs that `request` may leave if its outcome is unknown.
-    fn perhaps_after(mut self, request: &Request) -> Vec<Log> {
+    fn possible_after(mut self, request: &Request) -> Vec<LogModel> {
         let Some(after) = self.after(request) else { return vec![self] };
         let kept = match *request {
             Request::Append(..) | Request::Expect { .. } => return vec![self, after],
@@ -139,22 +145,22 @@ impl Log {
     }
 
     /// True if `seen` is a part of this log that its reader may see.
-    fn holds(&self, Seen { offsets, content }: &Seen) -> bool {
+    fn contains(&self, ReadResult { offsets, content }: &ReadResult) -> bool {
         let mut batches = self.overlapping(offsets);
         match content {
-            Content::Hole => offsets.clone().all(|offset| self.holes.contains(&offset)),
-            Content::Batches(bytes) | Content::Suffix(bytes) => {
+            ReadContent::Hole => offsets.clone().all(|offset| self.holes.contains(&offset)),
+            ReadContent::Batches(bytes) | ReadContent::Suffix(bytes) => {
                 let rest =
                     batches.try_fold(&bytes[..], |rest, it| rest.strip_prefix(&it.bytes[..]));
                 self.is_boundary(offsets.start)
                     && self.is_boundary(offsets.end)
                     && rest.is_some_and(<[u8]>::is_empty)
             }
-            Content::Messages(ids) => {
+            ReadContent::Messages(ids) => {
                 let expected = batches.flat_map(|batch| {
                     let wanted = batch.offsets.clone().enumerate();
                     let wanted = wanted.filter(|(_, offset)| offsets.contains(offset));
-                    wanted.map(|(place, _)| message_id(batch.number, place))
+                    wanted.map(|(index, _)| message_id(batch.number, index))
                 });
                 offsets.end <= self.visible
                     && ids.len() as u64 == offsets.end - offsets.start
@@ -164,14 +170,14 @@ impl Log {
     }
 
     /// True if `request` may return `seen` from this log.
-    fn answers(&self, request: &Request, seen: &Seen) -> bool {
+    fn may_return(&self, request: &Request, seen: &ReadResult) -> bool {
         let (from, limit) = match *request {
             Request::Poll(query) => (query.from, self.visible),
             Request::ReadBatches(query) => (query.from, u64::MAX),
             _ => (From::First, u64::MAX),
         };
         let latest = match from {
-            _ if matches!(seen.content, Content::Suffix(_) | Content::Hole) => u64::MAX,
+            _ if matches!(seen.content, ReadContent::Suffix(_) | ReadContent::Hole) => u64::MAX,
             From::Offset(offset) => offset.max(self.start_max()),
             From::First => self.start_max(),
             _ => u64::MAX,
@@ -179,30 +185,30 @@ impl Log {
         match (seen.offsets.is_empty(), from) {
             (true, _) => latest >= self.durable.min(limit),
             (false, From::Offset(offset)) if seen.offsets.end <= offset => false,
-            (false, _) => seen.offsets.start <= latest && self.holds(seen),
+            (false, _) => seen.offsets.start <= latest && self.contains(seen),
         }
     }
 }
 
 pub(super) struct Oracle {
     enforce_fsync: bool,
-    possible: Vec<Log>,
+    possible: Vec<LogModel>,
     /// Requests without a response, oldest first.
     pending: VecDeque<Request>,
     /// The logs that were possible at the start of the pipeline, and after each response since.
-    past: Vec<Log>,
+    past_logs: Vec<LogModel>,
     /// The pipeline's reads, each with its place in `past`. A read may see any later log.
-    reads: Vec<(usize, Request, Seen)>,
+    reads: Vec<(usize, Request, ReadResult)>,
 }
 
 impl Oracle {
     pub(super) fn new(enforce_fsync: bool) -> Self {
-        let (pending, past, reads) = Default::default();
-        Oracle { enforce_fsync, possible: vec![Log::default()], pending, past, reads }
+        let (pending, past_logs, reads) = Default::default();
+        Oracle { enforce_fsync, possible: vec![LogModel::default()], pending, past_logs, reads }
     }
 
     /// The log, if no outcome is unknown.
-    pub(super) fn log(&self) -> &Log {
+    pub(super) fn log(&self) -> &LogModel {
         &self.possible[0]
     }
 
@@ -212,7 +218,7 @@ impl Oracle {
     }
 
     /// The offset from which no possible log has a hole.
-    pub(super) fn sound_from(&self) -> u64 {
+    pub(super) fn holes_end(&self) -> u64 {
         self.possible.iter().filter_map(|log| log.holes.last()).max().map_or(0, |last| last + 1)
     }
 
@@ -223,7 +229,7 @@ impl Oracle {
     }
 
     /// From now on every offset must be readable.
-    pub(super) fn repaired(&mut self) {
+    pub(super) fn record_repair(&mut self) {
         self.possible.iter_mut().for_each(|log| log.holes.clear());
     }
 
@@ -231,84 +237,87 @@ impl Oracle {
         self.pending.front()
     }
 
-    pub(super) fn sent(&mut self, request: Request) {
+    pub(super) fn record_request(&mut self, request: Request) {
         if self.pending.is_empty() {
-            self.past.clone_from(&self.possible);
+            self.past_logs.clone_from(&self.possible);
         }
         self.pending.push_back(request);
     }
 
     /// Maps each possible log to its successors under the oldest pending request.
-    fn step<I: IntoIterator<Item = Log>>(&mut self, next: impl Fn(Log, &Request) -> I) -> Checked {
+    fn step<I: IntoIterator<Item = LogModel>>(
+        &mut self,
+        next: impl Fn(LogModel, &Request) -> I,
+    ) -> CheckResult {
         let request = self.pending.pop_front().expect("a response has a request");
         let logs = self.possible.iter().flat_map(|log| next(log.clone(), &request));
-        let logs: Vec<Log> = logs.collect();
+        let logs: Vec<LogModel> = logs.collect();
         if logs.is_empty() {
             return Err(format!("the response to {request:?} is wrong for {:?}", self.possible));
         }
-        self.past.extend_from_slice(&logs);
+        self.past_logs.extend_from_slice(&logs);
         self.possible = logs;
         Ok(())
     }
 
     /// The oldest pending request succeeded.
-    pub(super) fn done(&mut self, done: Done) -> Checked {
-        let (enforce_fsync, place, request) =
-            (self.enforce_fsync, self.past.len(), self.pending[0].clone());
+    pub(super) fn record_success(&mut self, reply: Reply) -> CheckResult {
+        let (enforce_fsync, index, request) =
+            (self.enforce_fsync, self.past_logs.len(), self.pending[0].clone());
         self.step(|log, request| {
             let mut log = log.after(request)?;
-            match (request, &done) {
+            match (request, &reply) {
                 (Request::Append(_, ack), _) if enforce_fsync || *ack == Ack::Durable => {
                     (log.written, log.durable) = (log.end, log.end);
                 }
                 (Request::Append(_, Ack::Written), _) => log.written = log.end,
-                (Request::Cut(_) | Request::Expect { .. }, Done::Bounds(bounds))
+                (Request::Cut(_) | Request::Expect { .. }, Reply::Bounds(bounds))
                     if bounds.end != log.end =>
                 {
                     return None;
                 }
-                (Request::Expect { .. }, Done::Bounds(bounds)) if bounds.start != log.start => {
+                (Request::Expect { .. }, Reply::Bounds(bounds)) if bounds.start != log.start => {
                     return None;
                 }
-                (Request::Snapshot, Done::Read(seen)) => {
+                (Request::Snapshot, Reply::Read(seen)) => {
                     log.durable = log.durable.max(seen.offsets.end.min(log.end));
                     log.written = log.written.max(log.durable);
                 }
-                (_, Done::Trimmed { start, .. }) => log.start = log.start.max(*start),
+                (_, Reply::Trimmed { start, .. }) => log.start = log.start.max(*start),
                 _ => {}
             }
             Some(log)
         })?;
-        if let Done::Read(seen) = done {
+        if let Reply::Read(seen) = reply {
             // It is no error to miss batches that were still in flight when the read began.
-            self.reads.push((if seen.offsets.is_empty() { 0 } else { place }, request, seen));
+            self.reads.push((if seen.offsets.is_empty() { 0 } else { index }, request, seen));
         }
         Ok(())
     }
 
     /// The oldest pending request was refused as invalid.
-    pub(super) fn invalid(&mut self) -> Checked {
+    pub(super) fn record_invalid(&mut self) -> CheckResult {
         self.step(|log, request| log.after(request).is_none().then_some(log))
     }
 
     /// The oldest pending request failed and changed nothing.
-    pub(super) fn unchanged(&mut self) -> Checked {
+    pub(super) fn record_unchanged(&mut self) -> CheckResult {
         self.step(|log, _| Some(log))
     }
 
     /// The oldest pending request may have taken effect.
-    pub(super) fn unknown(&mut self) -> Checked {
-        self.step(Log::perhaps_after)
+    pub(super) fn record_unknown(&mut self) -> CheckResult {
+        self.step(LogModel::possible_after)
     }
 
     /// Ends a pipeline and checks its reads and trims.
-    pub(super) fn settle(&mut self) -> Checked {
+    pub(super) fn finish_pipeline(&mut self) -> CheckResult {
         while !self.pending.is_empty() {
-            self.unknown()?;
+            self.record_unknown()?;
         }
-        for (place, request, seen) in self.reads.drain(..) {
-            let logs = &self.past[place..];
-            if !logs.iter().any(|log| log.answers(&request, &seen)) {
+        for (index, request, seen) in self.reads.drain(..) {
+            let logs = &self.past_logs[index..];
+            if !logs.iter().any(|log| log.may_return(&request, &seen)) {
                 return Err(format!("{request:?} returned {seen:?}, which is wrong for {logs:?}"));
             }
         }
@@ -318,8 +327,8 @@ impl Oracle {
         }
     }
 
-    pub(super) fn crashed(&mut self, is_power_cut: bool) -> Checked {
-        self.settle()?;
+    pub(super) fn record_crash(&mut self, is_power_cut: bool) -> CheckResult {
+        self.finish_pipeline()?;
         for log in self.possible.iter_mut().filter(|_| is_power_cut) {
             log.written = log.durable;
         }
@@ -328,19 +337,19 @@ impl Oracle {
 
     /// Recovery has found `seen`, which is durable from now on. The visible end survives only if the
     /// partition was reopened in place. Returns true if a truncation or reset stopped halfway.
-    pub(super) fn recovered(
+    pub(super) fn record_recovery(
         &mut self,
         bounds: LogBounds,
-        seen: &[Seen],
+        seen: &[ReadResult],
         is_in_place: bool,
-    ) -> Checked<bool> {
+    ) -> CheckResult<bool> {
         let LogBounds { start, end, .. } = bounds;
-        let fits = |log: &&Log| {
+        let fits = |log: &&LogModel| {
             (log.start..=log.start_max()).contains(&start)
                 && end >= log.written
                 && log.is_boundary(start)
                 && log.is_boundary(end)
-                && seen.iter().all(|part| log.holds(part))
+                && seen.iter().all(|part| log.contains(part))
         };
         let Some(log) = self.possible.iter().find(fits) else {
             return Err(format!(
@@ -355,7 +364,7 @@ impl Oracle {
         let is_halfway = log.cutting.start < end && end < log.cutting.end;
         let batches = log.overlapping(&(start..end)).cloned().collect();
         let holes = log.holes.range(start..end).copied().collect();
-        self.possible = vec![Log { holes, ..Log::durable(start..end, batches, visible) }];
+        self.possible = vec![LogModel { holes, ..LogModel::durable(start..end, batches, visible) }];
         Ok(is_halfway)
     }
 }

@@ -8,21 +8,21 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_shard::{Client, ClientLimits, ControlError, CopyOut, Shard, ShardLimits, Shards};
 use corelog_storage::{Bucket, Cut, From, OpenReport, Place, PollQuery};
 
-use super::Checked;
-use super::calls::{Done, ID, Kind, Response, of_control, send};
+use super::CheckResult;
+use super::calls::{ErrorClass, ID, Reply, Response, classify_control_error, send};
 use super::copies::INCARNATION;
-use super::oracle::{Content, Log, Seen};
+use super::oracle::{LogModel, ReadContent, ReadResult};
 use super::requests::Request;
 use super::world::{DIR, JOURNAL, World, segment_path};
 use crate::Probe;
-use crate::features::{self, Backlog};
+use crate::feature_setup::{self, BacklogState};
 use crate::params::one_of;
 
 /// Each injected error occurs once, so recovery must succeed within this many attempts.
 const RECOVERIES_MAX: usize = 20;
 
 /// The operations of a truncation, a reset or a recovery: kind, part of the path, typical count.
-const STEPS: &[(IoOp, &str, u64)] = &[
+const FAULT_POINTS: &[(IoOp, &str, u64)] = &[
     (IoOp::Write, "manifest", 4),
     (IoOp::Write, ".log", 4),
     (IoOp::Write, ".tmp", 2),
@@ -45,27 +45,29 @@ pub(super) struct Process<'a> {
     halt: Option<FaultId>,
     pub(super) is_recovering: bool,
     /// The last response acknowledged a truncation or reset.
-    pub(super) has_just_cut: bool,
+    pub(super) has_just_truncated: bool,
 }
 
 impl<'a> Process<'a> {
     pub(super) fn start(world: &'a World, rng: Rng) -> Self {
-        let (shards, seats) = Shards::new(1, &ShardLimits::default());
+        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
         let platform = world.sim.platform();
-        for seat in seats {
-            let shard = Shard::new(seat, platform.clone(), CopyOut, world.limits.clone());
+        for endpoint in endpoints {
+            let shard = Shard::new(endpoint, platform.clone(), CopyOut, world.limits.clone());
             shard.open_as_replicas();
             if let Some(tier) = &world.tier {
                 let (ownership, owner) = (Arc::default(), tier.owner.clone());
                 shard.use_tier(tier.store.shared(), Arc::clone(&ownership), tier.config.clone());
                 let bucket = Bucket::new(tier.store.shared(), ownership, owner.get(), 0);
-                features::claim(&world.sim, bucket, INCARNATION, move |new| owner.set(new));
+                feature_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |new| {
+                    owner.set(new)
+                });
             }
             platform.spawn().spawn(shard.run());
         }
         let client = shards.client(&ClientLimits::default());
-        let (errors, halt, is_recovering, has_just_cut) = Default::default();
-        Process { world, rng, shards, client, errors, halt, is_recovering, has_just_cut }
+        let (errors, halt, is_recovering, has_just_truncated) = Default::default();
+        Process { world, rng, shards, client, errors, halt, is_recovering, has_just_truncated }
     }
 
     pub(super) fn was_halted(&self) -> bool {
@@ -76,19 +78,19 @@ impl<'a> Process<'a> {
         self.errors.iter().any(|error| self.world.sim.disk().hits(*error) > 0)
     }
 
-    pub(super) async fn run(&mut self, exists: bool, has_faults: bool) -> Checked {
+    pub(super) async fn run(&mut self, exists: bool, has_faults: bool) -> CheckResult {
         let world = self.world;
         if world.is_journaled {
             let restored =
-                features::restore_journal(JOURNAL.into(), &world.has_journal, &self.shards);
+                feature_setup::restore_journal(JOURNAL.into(), &world.has_journal, &self.shards);
             restored.await.map_err(|error| error.to_string())?;
         }
         if exists && has_faults && self.rng.chance(1, 5) {
-            self.inject()?;
+            self.inject_fault()?;
         }
         self.recover().await?;
         if world.is_journaled
-            && let Err(error) = features::replace_journal(
+            && let Err(error) = feature_setup::replace_journal(
                 &world.sim,
                 JOURNAL.into(),
                 &world.has_journal,
@@ -96,13 +98,13 @@ impl<'a> Process<'a> {
             )
             .await
         {
-            self.excuse((Kind::Unchanged, error.to_string()))?;
+            self.require_injected_cause((ErrorClass::Unchanged, error.to_string()))?;
         }
-        world.note("ready")?;
+        world.log_event("ready")?;
         world.backlog.take();
         for _ in 0..self.rng.between(1, 5) {
             if let Some(peers) = &world.peers {
-                peers.follow(world.oracle.borrow().log(), || self.rng.chance(1, 5));
+                peers.copy_from(world.oracle.borrow().log(), || self.rng.chance(1, 5));
             }
             if world.tier.is_some() && self.rng.chance(1, 2) {
                 self.await_upload().await;
@@ -120,18 +122,18 @@ impl<'a> Process<'a> {
             {
                 self.drain_slowly(has_faults).await?
             } else {
-                self.pipeline(Vec::new(), has_faults).await?
+                self.run_pipeline(Vec::new(), has_faults).await?
             };
             if !is_usable {
                 self.recover().await?;
             }
             // Any later sync would hide one that the cut has left out.
-            if self.has_just_cut && self.rng.chance(1, 2) {
+            if self.has_just_truncated && self.rng.chance(1, 2) {
                 break;
             }
         }
         if !has_faults {
-            self.settle().await?;
+            self.check_repair_and_upload().await?;
             self.shards.close(ID).await.map_err(|error| error.to_string())?;
             self.recover().await?;
         }
@@ -139,9 +141,9 @@ impl<'a> Process<'a> {
     }
 
     /// Commits a sealed segment just before a slow drain, which its upload and eviction overtake.
-    async fn drain_slowly(&mut self, has_faults: bool) -> Checked<bool> {
-        let script = Request::segment(self.world.oracle.borrow().log(), &mut self.rng);
-        if !self.pipeline(script, has_faults).await? {
+    async fn drain_slowly(&mut self, has_faults: bool) -> CheckResult<bool> {
+        let script = Request::fill_segment_script(self.world.oracle.borrow().log(), &mut self.rng);
+        if !self.run_pipeline(script, has_faults).await? {
             return Ok(false);
         }
         // Batches bypass the journal for a second after a long one.
@@ -149,8 +151,8 @@ impl<'a> Process<'a> {
         for op in [IoOp::Write, IoOp::Sync] {
             self.world.sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(op).on(".log"));
         }
-        let script = Request::drain(self.world.oracle.borrow().log(), &mut self.rng);
-        self.pipeline(script, has_faults).await
+        let script = Request::drain_script(self.world.oracle.borrow().log(), &mut self.rng);
+        self.run_pipeline(script, has_faults).await
     }
 
     fn is_uploading(&self) -> bool {
@@ -169,23 +171,23 @@ impl<'a> Process<'a> {
 
     /// Once everything is committed and the peers are sound, every hole must be filled and every sealed
     /// segment published.
-    async fn settle(&self) -> Checked {
+    async fn check_repair_and_upload(&self) -> CheckResult {
         let world = self.world;
         if world.peers.is_none() && world.tier.is_none() {
             return Ok(());
         }
-        let Log { start, end, .. } = *world.oracle.borrow().log();
+        let LogModel { start, end, .. } = *world.oracle.borrow().log();
         self.commit(end).await?;
-        world.peers.iter().for_each(|peers| peers.follow(world.oracle.borrow().log(), || false));
+        world.peers.iter().for_each(|peers| peers.copy_from(world.oracle.borrow().log(), || false));
         self.sleep_us(60_000_000).await;
-        world.oracle.borrow_mut().repaired();
-        world.tier.iter().try_for_each(|tier| tier.check(start..world.active_segment()))
+        world.oracle.borrow_mut().record_repair();
+        world.tier.iter().try_for_each(|tier| tier.check_published(start..world.active_segment()))
     }
 
-    async fn commit(&self, end: u64) -> Checked {
-        self.world.oracle.borrow_mut().sent(Request::SetVisible(end));
+    async fn commit(&self, end: u64) -> CheckResult {
+        self.world.oracle.borrow_mut().record_request(Request::SetVisible(end));
         let bounds = self.client.set_visible(ID, end).await.map_err(|error| error.to_string())?;
-        self.world.oracle.borrow_mut().done(Done::Bounds(bounds))
+        self.world.oracle.borrow_mut().record_success(Reply::Bounds(bounds))
     }
 
     async fn sleep_us(&self, us: u64) {
@@ -193,15 +195,15 @@ impl<'a> Process<'a> {
     }
 
     /// Arranges a crash or an error in one of the next disk operations.
-    fn inject(&mut self) -> Checked {
-        let (op, path, count) = one_of(&mut self.rng, STEPS);
+    fn inject_fault(&mut self) -> CheckResult {
+        let (op, path, count) = one_of(&mut self.rng, FAULT_POINTS);
         let is_crash = self.halt.is_none() && self.rng.chance(3, 5);
         let fault = match is_crash {
             true => Fault::halt(),
             false => Fault::fail(one_of(&mut self.rng, &[errno::EIO, errno::EIO, errno::ENOSPC])),
         };
         let fault = fault.of(op).on(path).from_nth(self.rng.between(1, count));
-        self.world.note(&format!("{fault:?}"))?;
+        self.world.log_event(&format!("{fault:?}"))?;
         let id = self.world.sim.disk().inject(fault);
         match is_crash {
             true => self.halt = Some(id),
@@ -211,7 +213,7 @@ impl<'a> Process<'a> {
     }
 
     /// Sends `script`, or else random requests, then checks their responses. False if the log needs recovery.
-    async fn pipeline(&mut self, script: Vec<Request>, has_faults: bool) -> Checked<bool> {
+    async fn run_pipeline(&mut self, script: Vec<Request>, has_faults: bool) -> CheckResult<bool> {
         let (world, mut calls) = (self.world, Vec::new());
         let mut expected = world.oracle.borrow().log().clone();
         let mut widest = expected.clone();
@@ -221,28 +223,28 @@ impl<'a> Process<'a> {
         } else if world.peers.is_some()
             && self.rng.chance(if expected.origin < expected.start { 3 } else { 1 }, 4)
         {
-            vec![Request::draw_expect(&expected, &mut self.rng)]
+            vec![Request::random_expect(&expected, &mut self.rng)]
         } else if world.peers.is_some() && self.rng.chance(1, 4) {
             vec![Request::Trim(u64::MAX)]
         } else {
             Vec::new()
         };
         for number in 0..count {
-            let mut request = Request::draw(&expected, &mut self.rng);
+            let mut request = Request::random(&expected, &mut self.rng);
             if let Some(next) = script.get(number) {
                 request = next.clone();
                 widest = widest.after(&request).unwrap_or(widest);
             } else if widest.splits_hole(&request) {
                 continue;
             } else if world.is_state_machine() {
-                request = request.of_state_machine(&expected, &mut self.rng);
+                request = request.adapt_to_state_machine(&expected, &mut self.rng);
             }
             expected = expected.after(&request).unwrap_or(expected);
             match request {
                 Request::Cut(_) | Request::Expect { .. } if has_faults && self.rng.chance(1, 2) => {
-                    self.inject()?
+                    self.inject_fault()?
                 }
-                _ if has_faults && self.rng.chance(1, 40) => self.inject()?,
+                _ if has_faults && self.rng.chance(1, 40) => self.inject_fault()?,
                 // A slow read lets later requests overtake this one.
                 Request::Poll(_) | Request::ReadBatches(_) if self.rng.chance(1, 2) => {
                     let slow = Fault::delay(Duration::from_millis(50)).of(IoOp::Read);
@@ -250,9 +252,11 @@ impl<'a> Process<'a> {
                 }
                 _ => {}
             }
-            world.note(&format!("{request:?}"))?;
+            world.log_event(&format!("{request:?}"))?;
             match request {
-                Request::Cut(Cut::Truncate(_)) if world.backlog.get() == Backlog::Journaled => {
+                Request::Cut(Cut::Truncate(_))
+                    if world.backlog.get() == BacklogState::Journaled =>
+                {
                     world.hit(Probe::TruncatedWithBacklog)
                 }
                 Request::Cut(Cut::Reset(_)) if self.is_uploading() => {
@@ -260,7 +264,7 @@ impl<'a> Process<'a> {
                 }
                 _ => {}
             }
-            world.oracle.borrow_mut().sent(request.clone());
+            world.oracle.borrow_mut().record_request(request.clone());
             calls.push((send(&self.client, &request), request));
             if self.rng.chance(1, 4) {
                 let pause_us = self.rng.below(3_000);
@@ -269,56 +273,63 @@ impl<'a> Process<'a> {
         }
         let has_snapshot = calls.iter().any(|(_, request)| matches!(request, Request::Snapshot));
         let mut is_usable = true;
-        self.has_just_cut = false;
+        self.has_just_truncated = false;
         for (call, request) in calls {
             let response = call.await;
-            world.note(&format!("{request:?} -> {response:?}"))?;
-            self.count(&request, &response);
+            world.log_event(&format!("{request:?} -> {response:?}"))?;
+            self.hit_response_probes(&request, &response);
             let mut oracle = world.oracle.borrow_mut();
             match response {
-                Ok(Done::Snapshot(snapshot)) => {
+                Ok(Reply::Snapshot(snapshot)) => {
                     if snapshot.end().next_offset < oracle.log().end && !self.has_had_error() {
                         return Err(format!("{snapshot:?} lacks earlier appends"));
                     }
                     world.check_coverage(&snapshot, self.has_had_error())?;
-                    let seen = world.back_up(&snapshot, oracle.sound_from())?;
-                    oracle.done(Done::Read(seen))?;
+                    let seen = world.back_up(&snapshot, oracle.holes_end())?;
+                    oracle.record_success(Reply::Read(seen))?;
                 }
-                Ok(done) => oracle.done(done)?,
-                Err((Kind::Hole(end), _)) => oracle
-                    .done(Done::Read(Seen { offsets: end - 1..end, content: Content::Hole }))?,
-                Err((Kind::Invalid, _)) => oracle.invalid()?,
-                Err((Kind::Pinned, _)) if has_snapshot => oracle.unchanged()?,
+                Ok(reply) => oracle.record_success(reply)?,
+                Err((ErrorClass::Hole(end), _)) => {
+                    oracle.record_success(Reply::Read(ReadResult {
+                        offsets: end - 1..end,
+                        content: ReadContent::Hole,
+                    }))?
+                }
+                Err((ErrorClass::Invalid, _)) => oracle.record_invalid()?,
+                Err((ErrorClass::Pinned, _)) if has_snapshot => oracle.record_unchanged()?,
                 Err(error) => {
                     is_usable = false;
-                    match self.excuse(error)? {
-                        Kind::Unchanged => oracle.unchanged()?,
-                        _ => oracle.unknown()?,
+                    match self.require_injected_cause(error)? {
+                        ErrorClass::Unchanged => oracle.record_unchanged()?,
+                        _ => oracle.record_unknown()?,
                     }
                 }
             }
         }
-        world.oracle.borrow_mut().settle()?;
+        world.oracle.borrow_mut().finish_pipeline()?;
         Ok(is_usable)
     }
 
     /// Accepts an error only if an injected one can have caused it.
-    fn excuse(&self, (kind, error): (Kind, String)) -> Checked<Kind> {
+    fn require_injected_cause(
+        &self,
+        (kind, error): (ErrorClass, String),
+    ) -> CheckResult<ErrorClass> {
         match kind {
-            Kind::Unchanged | Kind::Unknown if self.has_had_error() => Ok(kind),
+            ErrorClass::Unchanged | ErrorClass::Unknown if self.has_had_error() => Ok(kind),
             _ => Err(format!("an error that no fault explains: {error}")),
         }
     }
 
     /// Counts the states that `response` shows. The oracle has not seen it yet.
-    fn count(&mut self, request: &Request, response: &Response) {
+    fn hit_response_probes(&mut self, request: &Request, response: &Response) {
         let oracle = self.world.oracle.borrow();
-        let (log, follows_cut) = (oracle.log(), self.has_just_cut);
-        self.has_just_cut =
+        let (log, follows_truncation) = (oracle.log(), self.has_just_truncated);
+        self.has_just_truncated =
             matches!((request, response), (Request::Cut(_) | Request::Expect { .. }, Ok(_)));
         self.world.hit(match (request, response) {
             (Request::Expect { start, .. }, Ok(_)) if *start < log.start => Probe::StartLowered,
-            (_, Err((Kind::Hole(_), _))) => Probe::HoleRead,
+            (_, Err((ErrorClass::Hole(_), _))) => Probe::HoleRead,
             (Request::Cut(Cut::Truncate(end)), Ok(_)) if log.holes.contains(end) => {
                 Probe::TruncatedInHole
             }
@@ -329,28 +340,28 @@ impl<'a> Process<'a> {
                 }
             }
             (Request::Cut(Cut::Reset(_)), Ok(_)) if log.start < log.end => Probe::Reset,
-            (Request::Cut(_), Err((Kind::Unknown, _))) => Probe::CutFailed,
-            (Request::Append(..), Ok(_)) if follows_cut => Probe::QueuedBehindCut,
-            (Request::ReadBatches(_), Ok(Done::Read(Seen { offsets, .. })))
+            (Request::Cut(_), Err((ErrorClass::Unknown, _))) => Probe::CutFailed,
+            (Request::Append(..), Ok(_)) if follows_truncation => Probe::QueuedBehindCut,
+            (Request::ReadBatches(_), Ok(Reply::Read(ReadResult { offsets, .. })))
                 if !offsets.is_empty() && offsets.end > log.visible =>
             {
                 Probe::HiddenRead
             }
-            (Request::Poll(_), Ok(Done::Read(Seen { offsets, .. })))
+            (Request::Poll(_), Ok(Reply::Read(ReadResult { offsets, .. })))
                 if !offsets.is_empty() && offsets.end == log.visible && log.visible < log.end =>
             {
                 Probe::HiddenWithheld
             }
-            (_, Ok(Done::Trimmed { segments: 1.., .. })) => Probe::ReplicaTrimmed,
-            (_, Err((Kind::Invalid, _))) => Probe::InvalidRefused,
-            (_, Err((Kind::Pinned, _))) => Probe::PinRefused,
+            (_, Ok(Reply::Trimmed { segments: 1.., .. })) => Probe::ReplicaTrimmed,
+            (_, Err((ErrorClass::Invalid, _))) => Probe::InvalidRefused,
+            (_, Err((ErrorClass::Pinned, _))) => Probe::PinRefused,
             _ => return,
         });
     }
 
     /// Opens the partition again and compares its whole log with the oracle.
-    async fn recover(&mut self) -> Checked {
-        (self.is_recovering, self.has_just_cut) = (true, false);
+    async fn recover(&mut self) -> CheckResult {
+        (self.is_recovering, self.has_just_truncated) = (true, false);
         let committed = self.world.oracle.borrow().committed();
         for attempt in 0..RECOVERIES_MAX {
             let reopened = match attempt {
@@ -362,21 +373,24 @@ impl<'a> Process<'a> {
                 Some(report) => Ok(report),
                 None => self.open().await,
             };
-            self.world.note(&format!("opened: {opened:?}"))?;
+            self.world.log_event(&format!("opened: {opened:?}"))?;
             match opened {
                 Ok(report) if !report.damage.is_empty() => {
                     return Err(format!("recovery reports damage: {:?}", report.damage));
                 }
                 Ok(report) if report.read_only => {
-                    self.excuse((Kind::Unknown, "the log is read-only".to_owned()))?;
+                    self.require_injected_cause((
+                        ErrorClass::Unknown,
+                        "the log is read-only".to_owned(),
+                    ))?;
                 }
-                Ok(_) if self.compare(is_in_place).await? => {
+                Ok(_) if self.compare_with_oracle(is_in_place).await? => {
                     self.is_recovering = false;
                     if self.world.is_state_machine() {
                         self.commit(committed).await?;
                     }
                     if let Some(peers) = &self.world.peers {
-                        peers.follow(self.world.oracle.borrow().log(), || true);
+                        peers.copy_from(self.world.oracle.borrow().log(), || true);
                         self.client
                             .set_repair_source(ID, Some(peers.clone()))
                             .await
@@ -386,7 +400,10 @@ impl<'a> Process<'a> {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    self.excuse((of_control(&error), error.to_string()))?;
+                    self.require_injected_cause((
+                        classify_control_error(&error),
+                        error.to_string(),
+                    ))?;
                 }
             }
         }
@@ -396,34 +413,34 @@ impl<'a> Process<'a> {
     async fn open(&self) -> Result<OpenReport, ControlError> {
         // It may be closed or have failed already.
         let _ = self.shards.close(ID).await;
-        let place =
+        let location =
             Place { root: "/".into(), dir: DIR.into(), partition_id: 0, incarnation: INCARNATION };
-        self.shards.open(ID, place, self.world.config.clone()).await
+        self.shards.open(ID, location, self.world.config.clone()).await
     }
 
     /// Reads the whole log and shows it to the oracle. False if an injected error prevented that.
-    async fn compare(&self, is_in_place: bool) -> Checked<bool> {
+    async fn compare_with_oracle(&self, is_in_place: bool) -> CheckResult<bool> {
         let bounds = self.client.set_visible(ID, 0).await.map_err(|error| error.to_string())?;
         let (mut next, mut seen) = (bounds.start, Vec::new());
         while next < bounds.end {
             let query = PollQuery::new(From::Offset(next), u32::MAX, usize::MAX);
             match send(&self.client, &Request::ReadBatches(query)).await {
-                Ok(Done::Read(Seen { offsets, content }))
+                Ok(Reply::Read(ReadResult { offsets, content }))
                     if offsets.start == next && !offsets.is_empty() =>
                 {
                     next = offsets.end;
-                    seen.push(Seen { offsets, content });
+                    seen.push(ReadResult { offsets, content });
                 }
-                Err((Kind::Hole(end), _)) if end > next => {
-                    seen.push(Seen { offsets: next..end, content: Content::Hole });
+                Err((ErrorClass::Hole(end), _)) if end > next => {
+                    seen.push(ReadResult { offsets: next..end, content: ReadContent::Hole });
                     next = end;
                 }
-                Ok(done) => return Err(format!("reading at {next} of {bounds:?} gave {done:?}")),
-                Err(error) => return self.excuse(error).map(|_| false),
+                Ok(reply) => return Err(format!("reading at {next} of {bounds:?} gave {reply:?}")),
+                Err(error) => return self.require_injected_cause(error).map(|_| false),
             }
         }
-        self.world.note(&format!("recovered {bounds:?}"))?;
-        if self.world.oracle.borrow_mut().recovered(bounds, &seen, is_in_place)? {
+        self.world.log_event(&format!("recovered {bounds:?}"))?;
+        if self.world.oracle.borrow_mut().record_recovery(bounds, &seen, is_in_place)? {
             self.world.hit(Probe::PartlyCut);
         }
         if is_in_place {

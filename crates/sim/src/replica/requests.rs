@@ -10,7 +10,7 @@ use corelog_format::{BATCH_HEADER_LEN, BatchBuilder, Message, admit};
 use corelog_io::sim::Rng;
 use corelog_storage::{Ack, Cut, From, PollQuery};
 
-use super::oracle::Log;
+use super::oracle::LogModel;
 use crate::batches::message_id;
 use crate::params::one_of;
 
@@ -30,15 +30,15 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    fn draw(offset: u64, rng: &mut Rng) -> Self {
-        Batch::shaped(offset, one_of(rng, SHAPES), rng)
+    fn random(offset: u64, rng: &mut Rng) -> Self {
+        Batch::with_shape(offset, one_of(rng, SHAPES), rng)
     }
 
-    fn shaped(offset: u64, (count, len): (usize, usize), rng: &mut Rng) -> Self {
+    fn with_shape(offset: u64, (count, len): (usize, usize), rng: &mut Rng) -> Self {
         let number = rng.next_u64() >> 16;
         let (mut builder, payload) = (BatchBuilder::new(), vec![number as u8 | 1; len]);
-        for place in 0..count {
-            let message = Message::new(&payload).id(message_id(number, place));
+        for index in 0..count {
+            let message = Message::new(&payload).id(message_id(number, index));
             builder.push(message.origin_timestamp(1)).expect("far below the limits of a batch");
         }
         let mut bytes = builder.finish().expect("at least one message");
@@ -74,10 +74,10 @@ pub(super) enum Request {
 
 impl Request {
     /// Valid only for this very log.
-    pub(super) fn draw_expect(log: &Log, rng: &mut Rng) -> Self {
+    pub(super) fn random_expect(log: &LogModel, rng: &mut Rng) -> Self {
         let mut missing: Vec<Rc<Batch>> = Vec::new();
         for _ in 0..rng.below(6) {
-            missing.push(Rc::new(Batch::draw(
+            missing.push(Rc::new(Batch::random(
                 missing.last().map_or(log.end, |it| it.offsets.end),
                 rng,
             )));
@@ -86,23 +86,26 @@ impl Request {
     }
 
     /// Batches that fill a segment and begin the next.
-    pub(super) fn segment(log: &Log, rng: &mut Rng) -> Vec<Self> {
+    pub(super) fn fill_segment_script(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
         let append = |at| {
-            Request::Append(Rc::new(Batch::shaped(log.end + at, (4, 135_000), rng)), Ack::Durable)
+            Request::Append(
+                Rc::new(Batch::with_shape(log.end + at, (4, 135_000), rng)),
+                Ack::Durable,
+            )
         };
         [0, 4, 8].map(append).into()
     }
 
     /// A batch for the journal, and a hidden one that has it drained.
-    pub(super) fn drain(log: &Log, rng: &mut Rng) -> Vec<Self> {
+    pub(super) fn drain_script(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
         let mut append = |offset, len| {
-            Request::Append(Rc::new(Batch::shaped(offset, (1, len), rng)), Ack::Durable)
+            Request::Append(Rc::new(Batch::with_shape(offset, (1, len), rng)), Ack::Durable)
         };
         vec![Request::SetVisible(log.end + 1), append(log.end, 100), append(log.end + 1, 180_000)]
     }
 
     /// A state machine resets only forwards, and often knows of a commit before it has the batch.
-    pub(super) fn of_state_machine(self, log: &Log, rng: &mut Rng) -> Self {
+    pub(super) fn adapt_to_state_machine(self, log: &LogModel, rng: &mut Rng) -> Self {
         match self {
             Request::Cut(Cut::Reset(_)) => Request::Cut(Cut::Reset(log.end + 1_000)),
             _ if rng.chance(1, 8) => Request::SetVisible(log.end + rng.below(6)),
@@ -110,7 +113,7 @@ impl Request {
         }
     }
 
-    pub(super) fn draw(log: &Log, rng: &mut Rng) -> Self {
+    pub(super) fn random(log: &LogModel, rng: &mut Rng) -> Self {
         let (start, end) = (log.start, log.end);
         let lowest_cut = log.visible.min(end).max(start);
         let anywhere = rng.between(start, end + 1);
@@ -118,7 +121,7 @@ impl Request {
             0..26 => {
                 let offset = if rng.chance(1, 30) { anywhere } else { end };
                 let ack = one_of(rng, &[Ack::Appended, Ack::Written, Ack::Durable]);
-                Request::Append(Rc::new(Batch::draw(offset, rng)), ack)
+                Request::Append(Rc::new(Batch::random(offset, rng)), ack)
             }
             26..32 => {
                 let starts = log.batches.iter().map(|batch| batch.offsets.start);
@@ -133,14 +136,14 @@ impl Request {
             }
             34..37 => Request::SetVisible(anywhere),
             37..39 | 49 => Request::Trim(one_of(rng, &[anywhere, u64::MAX])),
-            39..42 => Request::Poll(query(anywhere, rng)),
-            42..46 => Request::ReadBatches(query(anywhere, rng)),
+            39..42 => Request::Poll(random_query(anywhere, rng)),
+            42..46 => Request::ReadBatches(random_query(anywhere, rng)),
             _ => Request::Snapshot,
         }
     }
 }
 
-fn query(offset: u64, rng: &mut Rng) -> PollQuery {
+fn random_query(offset: u64, rng: &mut Rng) -> PollQuery {
     let by_time = From::Timestamp(offset * US_PER_OFFSET);
     let from = one_of(rng, &[From::Offset(offset), From::Offset(0), From::Last(2), by_time]);
     let query = PollQuery::new(from, one_of(rng, &[1, 4, 1_000]), one_of(rng, &[1, 8 << 20]));

@@ -12,10 +12,10 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Event, Rng, Sim};
 use corelog_storage::{LogConfig, SEGMENT_BYTES_MIN, SharedLimits, Snapshot};
 
-use super::Checked;
+use super::CheckResult;
 use super::copies::{Peers, Tier};
-use super::oracle::{Content, Oracle, Seen};
-use crate::features::Backlog;
+use super::oracle::{Oracle, ReadContent, ReadResult};
+use crate::feature_setup::BacklogState;
 use crate::history::History;
 use crate::params::one_of;
 use crate::{Probe, Probes, Scenario};
@@ -34,12 +34,12 @@ pub(super) struct World {
     pub(super) is_journaled: bool,
     /// The journal's file was created.
     pub(super) has_journal: Cell<bool>,
-    pub(super) backlog: Cell<Backlog>,
+    pub(super) backlog: Cell<BacklogState>,
     pub(super) tier: Option<Tier>,
     /// Only with them does the log get holes.
     pub(super) peers: Option<Arc<Peers>>,
     /// Segments that a backup shares.
-    linked: RefCell<BTreeSet<PathBuf>>,
+    linked_segments: RefCell<BTreeSet<PathBuf>>,
 }
 
 pub(super) fn segment_path(segment: u64) -> PathBuf {
@@ -70,7 +70,7 @@ impl World {
             ..SharedLimits::default()
         };
         let sim = Sim::new(rng.next_u64());
-        let tier = rng.chance(1, 3).then(|| Tier::draw(&sim, rng));
+        let tier = rng.chance(1, 3).then(|| Tier::random(&sim, rng));
         World {
             is_journaled: rng.chance(1, if tier.is_some() { 2 } else { 4 }),
             has_journal: Cell::default(),
@@ -80,8 +80,8 @@ impl World {
             sim,
             oracle: RefCell::new(Oracle::new(config.enforce_fsync)),
             history: RefCell::new(History::new(events)),
-            probes: RefCell::new(Probes::of(Scenario::Replica)),
-            linked: RefCell::default(),
+            probes: RefCell::new(Probes::new(Scenario::Replica)),
+            linked_segments: RefCell::default(),
             config,
             limits,
         }
@@ -98,14 +98,14 @@ impl World {
     }
 
     /// Counts the states that `event` shows.
-    fn count(&self, event: &Event) {
+    fn hit_event_probes(&self, event: &Event) {
         let segment = segment_at(&event.path);
         self.backlog.update(|it| it.after(event, JOURNAL.as_ref(), segment.is_some()));
         if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
             self.hit(Probe::HoleFilled);
         }
         if event.op == IoOp::Remove
-            && self.backlog.get() == Backlog::Draining
+            && self.backlog.get() == BacklogState::Draining
             && self.tier.is_some()
             && segment.is_some_and(|segment| self.oracle.borrow().must_keep(segment))
         {
@@ -119,12 +119,12 @@ impl World {
 
     /// Records the disk operations since the last call, then `event`. Fails if one of them modified
     /// a linked segment.
-    pub(super) fn note(&self, event: &str) -> Checked {
+    pub(super) fn log_event(&self, event: &str) -> CheckResult {
         let (trace, now_us) = (self.sim.disk().trace(), self.sim.clock().elapsed().as_micros());
         self.sim.disk().clear_trace();
         let mut history = self.history.borrow_mut();
-        history.hash_disk(&trace);
-        trace.iter().for_each(|event| self.count(event));
+        history.hash_disk_events(&trace);
+        trace.iter().for_each(|event| self.hit_event_probes(event));
         for Event { op, path, to, at, errno, .. } in &trace {
             let modifies =
                 matches!(op, IoOp::Write | IoOp::SetLen | IoOp::Allocate) && at.is_some();
@@ -132,9 +132,9 @@ impl World {
             if modifies || is_step || errno.is_some() {
                 let at = at.map(|at| format!(" at {at}")).unwrap_or_default();
                 let errno = errno.map(|errno| format!(": errno {errno}")).unwrap_or_default();
-                history.note(now_us as u64, &format!("    {op:?} {}{at}{errno}", path.display()));
+                history.record(now_us as u64, &format!("    {op:?} {}{at}{errno}", path.display()));
             }
-            let mut linked = self.linked.borrow_mut();
+            let mut linked = self.linked_segments.borrow_mut();
             if modifies && linked.contains(path) {
                 return Err(format!("{op:?} modified {}, which a backup shares", path.display()));
             }
@@ -145,13 +145,13 @@ impl World {
                 self.hit(Probe::LinkCopied);
             }
         }
-        history.note(now_us as u64, event);
+        history.record(now_us as u64, event);
         Ok(())
     }
 
     /// A snapshot is complete, or says that it is not: each offset is in a file, is left to the bucket,
     /// or is reported as missing. Only a read error excuses reporting an offset that a file holds.
-    pub(super) fn check_coverage(&self, snapshot: &Snapshot, has_had_error: bool) -> Checked {
+    pub(super) fn check_coverage(&self, snapshot: &Snapshot, has_had_error: bool) -> CheckResult {
         let (mut stored, missing) = (BTreeSet::new(), snapshot.missing());
         for segment in snapshot.sealed() {
             let bytes = self.sim.disk().contents(segment_path(*segment)).unwrap_or_default();
@@ -187,7 +187,7 @@ impl World {
 
     /// Links the snapshot's sealed segments, as a backup does, and returns what the backup holds
     /// from the first segment at or after offset `from`.
-    pub(super) fn back_up(&self, snapshot: &Snapshot, from: u64) -> Checked<Seen> {
+    pub(super) fn back_up(&self, snapshot: &Snapshot, from: u64) -> CheckResult<ReadResult> {
         let (disk, end, mut bytes) = (self.sim.disk(), snapshot.end(), Vec::new());
         let lost = |error| format!("a segment of {snapshot:?} is lost: {error}");
         for segment in snapshot.sealed() {
@@ -198,7 +198,7 @@ impl World {
             // Reserved space may remain if a seal's sync has failed. No batch here ends in a zero.
             bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
             disk.hard_link(&path).map_err(lost)?;
-            self.linked.borrow_mut().insert(path);
+            self.linked_segments.borrow_mut().insert(path);
         }
         let mut active = disk.contents(segment_path(end.segment)).map_err(lost)?;
         active.truncate(end.position as usize);
@@ -211,10 +211,10 @@ impl World {
         }
         let first = snapshot.sealed().iter().copied().find(|it| *it >= from).unwrap_or(end.segment);
         let content = if from > 0 || self.tier.is_some() {
-            Content::Suffix(bytes)
+            ReadContent::Suffix(bytes)
         } else {
-            Content::Batches(bytes)
+            ReadContent::Batches(bytes)
         };
-        Ok(Seen { offsets: first..next, content })
+        Ok(ReadResult { offsets: first..next, content })
     }
 }

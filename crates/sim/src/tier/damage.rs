@@ -10,49 +10,51 @@ use corelog_format::{FileKind, SLOT_LEN, segment_file_name};
 use corelog_io::Clock;
 use corelog_io::sim::Rng;
 
-use super::Checked;
+use super::CheckResult;
 use super::world::{INCARNATION, World};
 use crate::Probe;
 use crate::params::one_of;
 
 /// What was damaged since both copies were last found sound.
 #[derive(Default, PartialEq, Eq)]
-pub(super) struct Damage {
+pub(super) struct InjectedDamage {
     /// The first offsets of local segments.
-    pub(super) files: BTreeSet<u64>,
+    pub(super) local_segments: BTreeSet<u64>,
     /// The first offsets of objects.
-    pub(super) logs: BTreeSet<u64>,
-    pub(super) indexes: BTreeSet<u64>,
+    pub(super) log_objects: BTreeSet<u64>,
+    pub(super) index_objects: BTreeSet<u64>,
     has_older_manifest: bool,
-    pub(super) local_manifest: bool,
-    pub(super) manifest_copy: bool,
+    pub(super) in_local_manifest: bool,
+    pub(super) in_manifest_copy: bool,
     /// What was put in the place of the bucket's manifest.
     pub(super) remote_manifest: Option<Option<Bytes>>,
 }
 
-impl Damage {
+impl InjectedDamage {
     pub(super) fn is_none(&self) -> bool {
-        *self == Damage::default()
+        *self == InjectedDamage::default()
     }
 
     /// True if, without the local manifest, trimmed segments could not be told from lost ones.
     fn needs_local_start(&self) -> bool {
-        self.has_older_manifest && self.manifest_copy && self.remote_manifest.is_some()
+        self.has_older_manifest && self.in_manifest_copy && self.remote_manifest.is_some()
     }
 
     /// The same without the bucket's manifest.
     fn needs_remote_start(&self) -> bool {
-        self.has_older_manifest && self.manifest_copy && self.local_manifest
+        self.has_older_manifest && self.in_manifest_copy && self.in_local_manifest
     }
 
     /// True if a restore may lack published messages.
     pub(super) fn is_in_bucket(&self) -> bool {
-        !self.logs.is_empty() || !self.indexes.is_empty() || self.remote_manifest.is_some()
+        !self.log_objects.is_empty()
+            || !self.index_objects.is_empty()
+            || self.remote_manifest.is_some()
     }
 }
 
 /// `bytes` truncated, with a flipped bit or with a zeroed end; `None` if they are lost.
-fn damaged(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
+fn damage_bytes(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     let (mut bytes, at) = (bytes.to_vec(), rng.index(bytes.len().max(1)));
     match rng.below(6) {
         0 => bytes.truncate(one_of(rng, &[0, at])),
@@ -71,16 +73,16 @@ impl World {
         if self.is_restoring.get() || segments.is_empty() {
             return;
         }
-        let local_start = self.local_start(&self.owner());
+        let local_start = self.local_start(&self.owner_ledger());
         let local = &segments[segments.partition_point(|segment| segment.base < local_start)..];
         for _ in 0..rng.between(1, 4) {
             match rng.below(12) {
                 0..7 if !local.is_empty() => self.damage_segment(one_of(rng, local), rng),
                 7 => self.damage_object(one_of(rng, &segments), FileKind::Index, rng),
-                8 | 9 if was_settled || !self.owner().has_rebuilt_manifest.get() => {
-                    let copy = self.file(MANIFEST_COPY_FILE).unwrap_or_default();
+                8 | 9 if was_settled || !self.owner_ledger().has_rebuilt_manifest.get() => {
+                    let copy = self.read_file(MANIFEST_COPY_FILE).unwrap_or_default();
                     self.replace_file(MANIFEST_COPY_FILE, self.older_or_damaged(&copy, rng));
-                    self.damage.borrow_mut().manifest_copy = true;
+                    self.damage.borrow_mut().in_manifest_copy = true;
                 }
                 10 | 11 if !self.damage.borrow().needs_remote_start() => {
                     self.damage_remote_manifest(rng)
@@ -90,31 +92,34 @@ impl World {
         }
         if was_settled && !self.damage.borrow().needs_local_start() && rng.chance(1, 2) {
             self.replace_file("manifest", rng.chance(1, 2).then(|| vec![7; 2 * SLOT_LEN]));
-            self.damage.borrow_mut().local_manifest = true;
-            self.owner().has_rebuilt_manifest.set(true);
+            self.damage.borrow_mut().in_local_manifest = true;
+            self.owner_ledger().has_rebuilt_manifest.set(true);
             self.hit(Probe::LocalManifestLost);
         }
-        self.owner().older_manifest.replace(Some(self.published.borrow().encode()));
+        self.owner_ledger().older_manifest.replace(Some(self.published.borrow().encode()));
     }
 
     fn damage_segment(&self, segment: RemoteSegment, rng: &mut Rng) {
         let name = segment_file_name(segment.base);
         // A power cut or a lost manifest can undo a repair, so the other copy stays untouched.
-        let is_damaged = self.damage.borrow().files.contains(&segment.base)
-            || self.damage.borrow().logs.contains(&segment.base);
-        let Some(bytes) = self.file(&name).filter(|_| !is_damaged) else { return };
+        let is_damaged = self.damage.borrow().local_segments.contains(&segment.base)
+            || self.damage.borrow().log_objects.contains(&segment.base);
+        let Some(bytes) = self.read_file(&name).filter(|_| !is_damaged) else { return };
         if rng.chance(2, 5) {
             return self.damage_object(segment, FileKind::Log, rng);
         }
-        self.replace_file(&name, damaged(&bytes, rng));
-        self.damage.borrow_mut().files.insert(segment.base);
+        self.replace_file(&name, damage_bytes(&bytes, rng));
+        self.damage.borrow_mut().local_segments.insert(segment.base);
     }
 
     fn damage_object(&self, segment: RemoteSegment, kind: FileKind, rng: &mut Rng) {
         let key = segment.key(INCARNATION, kind);
-        self.replace_object(&key, self.object(&key).and_then(|bytes| damaged(&bytes, rng)));
-        let Damage { logs, indexes, .. } = &mut *self.damage.borrow_mut();
-        let damaged = if kind == FileKind::Log { logs } else { indexes };
+        self.replace_object(
+            &key,
+            self.read_object(&key).and_then(|bytes| damage_bytes(&bytes, rng)),
+        );
+        let InjectedDamage { log_objects, index_objects, .. } = &mut *self.damage.borrow_mut();
+        let damaged = if kind == FileKind::Log { log_objects } else { index_objects };
         damaged.insert(segment.base);
     }
 
@@ -123,29 +128,32 @@ impl World {
         self.sim.run(self.sim.clock().sleep(Duration::from_secs(30)));
         let (key, bytes) = (manifest_key(INCARNATION), self.published.borrow().encode());
         self.replace_object(&key, self.older_or_damaged(&bytes, rng));
-        self.damage.borrow_mut().remote_manifest = Some(self.object(&key));
+        self.damage.borrow_mut().remote_manifest = Some(self.read_object(&key));
         self.hit(Probe::RemoteManifestLost);
     }
 
     fn older_or_damaged(&self, manifest: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
-        let older = self.owner().older_manifest.borrow().clone();
-        let older = older.filter(|_| !self.owner().has_rebuilt_manifest.get() && rng.chance(1, 3));
+        let older = self.owner_ledger().older_manifest.borrow().clone();
+        let older =
+            older.filter(|_| !self.owner_ledger().has_rebuilt_manifest.get() && rng.chance(1, 3));
         self.damage.borrow_mut().has_older_manifest |= older.is_some();
-        older.inspect(|_| self.note("an older manifest returns")).or_else(|| damaged(manifest, rng))
+        older
+            .inspect(|_| self.log_event("an older manifest returns"))
+            .or_else(|| damage_bytes(manifest, rng))
     }
 
-    fn file(&self, name: &str) -> Option<Vec<u8>> {
-        self.sim.disk().contents(format!("{}/{name}", self.owner().dir())).ok()
+    fn read_file(&self, name: &str) -> Option<Vec<u8>> {
+        self.sim.disk().contents(format!("{}/{name}", self.owner_ledger().dir())).ok()
     }
 
-    fn object(&self, key: &str) -> Option<Bytes> {
+    fn read_object(&self, key: &str) -> Option<Bytes> {
         self.store.with(|objects| objects.get(key).cloned())
     }
 
     fn replace_file(&self, name: &str, bytes: Option<Vec<u8>>) {
-        let (disk, path) = (self.sim.disk(), format!("{}/{name}", self.owner().dir()));
-        let Some(before) = self.file(name) else { return };
-        self.note(&format!(
+        let (disk, path) = (self.sim.disk(), format!("{}/{name}", self.owner_ledger().dir()));
+        let Some(before) = self.read_file(name) else { return };
+        self.log_event(&format!(
             "damaged {path}: {:?} of {} bytes",
             bytes.as_ref().map(Vec::len),
             before.len()
@@ -156,7 +164,7 @@ impl World {
     }
 
     fn replace_object(&self, key: &str, bytes: Option<Vec<u8>>) {
-        self.note(&format!("damaged object {key}: {:?} bytes", bytes.as_ref().map(Vec::len)));
+        self.log_event(&format!("damaged object {key}: {:?} bytes", bytes.as_ref().map(Vec::len)));
         self.store.with(|objects| match bytes {
             Some(bytes) => objects.insert(key.to_owned(), bytes.into()),
             None => objects.remove(key),
@@ -164,16 +172,16 @@ impl World {
     }
 
     /// Checks that the manifests, all objects and all retained files of a settled node are sound.
-    pub(super) fn check_repaired(&self) -> Checked {
+    pub(super) fn check_repaired(&self) -> CheckResult {
         let decode = |bytes: &[u8]| RemoteManifest::decode(bytes, INCARNATION).ok();
-        let stored = self.object(&manifest_key(INCARNATION)).and_then(|bytes| decode(&bytes));
+        let stored = self.read_object(&manifest_key(INCARNATION)).and_then(|bytes| decode(&bytes));
         let stored = stored.ok_or("the bucket's manifest was not repaired")?;
-        let copy = self.file(MANIFEST_COPY_FILE).and_then(|bytes| decode(&bytes));
+        let copy = self.read_file(MANIFEST_COPY_FILE).and_then(|bytes| decode(&bytes));
         if copy.as_ref().is_none_or(|copy| copy.segments != stored.segments) {
             return Err(format!("the copy of {stored:?} was not repaired: {copy:?}"));
         }
-        let ledger = self.owner();
-        if stored.end() != ledger.durable.get() || stored.start < ledger.trimmed.get() {
+        let ledger = self.owner_ledger();
+        if stored.end() != ledger.durable_end.get() || stored.start < ledger.start_min.get() {
             return Err(format!("the bucket has the offsets {}..{}", stored.start, stored.end()));
         }
         for segment in &stored.segments {
@@ -181,14 +189,14 @@ impl World {
                 [(FileKind::Log, segment.checksum), (FileKind::Index, segment.index_checksum)]
             {
                 let key = segment.key(INCARNATION, kind);
-                if self.object(&key).is_none_or(|bytes| xxh3(&bytes) != checksum) {
+                if self.read_object(&key).is_none_or(|bytes| xxh3(&bytes) != checksum) {
                     return Err(format!("the object {key} was not repaired"));
                 }
             }
         }
         for segment in stored.from(self.local_start(&ledger)) {
             let name = segment_file_name(segment.base);
-            if self.file(&name).is_none_or(|bytes| xxh3(&bytes) != segment.checksum) {
+            if self.read_file(&name).is_none_or(|bytes| xxh3(&bytes) != segment.checksum) {
                 return Err(format!("the file {name} was not repaired"));
             }
         }

@@ -8,19 +8,19 @@ use corelog_format::tier::Owner;
 use corelog_format::{FileKind, parse_file_name};
 use corelog_io::sim::Rng;
 
-pub(super) struct Ledger {
+pub(super) struct NodeLedger {
     pub(super) number: usize,
     /// Its durable record of ownership.
     pub(super) owner: Cell<Owner>,
     /// The offset from which each node, up to this one, has written the log.
-    pub(super) writers: Vec<u64>,
+    pub(super) writer_start_offsets: Vec<u64>,
     /// Everything below was acknowledged as durable.
-    pub(super) durable: Cell<u64>,
+    pub(super) durable_end: Cell<u64>,
     /// The start is at least the first, which a trim has reported, and at most the second.
-    pub(super) trimmed: Cell<u64>,
-    pub(super) trim_asked: Cell<u64>,
+    pub(super) start_min: Cell<u64>,
+    pub(super) start_max: Cell<u64>,
     /// Timestamps of acknowledged batches, by base offset.
-    pub(super) stamps: RefCell<BTreeMap<u64, u64>>,
+    pub(super) timestamps: RefCell<BTreeMap<u64, u64>>,
     /// Its catalog lists a journal.
     pub(super) has_journal: Cell<bool>,
     /// An earlier version of its manifest in the bucket.
@@ -30,16 +30,16 @@ pub(super) struct Ledger {
     pub(super) has_rebuilt_manifest: Cell<bool>,
 }
 
-impl Ledger {
-    pub(super) fn first() -> Ledger {
-        Ledger {
+impl NodeLedger {
+    pub(super) fn first() -> NodeLedger {
+        NodeLedger {
             number: 0,
             owner: Cell::new(Owner { id: 0, sequence: 0, is_claimed: false }),
-            writers: vec![0],
-            durable: Cell::new(0),
-            trimmed: Cell::new(0),
-            trim_asked: Cell::new(0),
-            stamps: RefCell::default(),
+            writer_start_offsets: vec![0],
+            durable_end: Cell::new(0),
+            start_min: Cell::new(0),
+            start_max: Cell::new(0),
+            timestamps: RefCell::default(),
             has_rebuilt_manifest: Cell::new(false),
             older_manifest: RefCell::default(),
             has_journal: Cell::new(false),
@@ -47,17 +47,17 @@ impl Ledger {
     }
 
     /// The ledger of a node that was restored with the offsets from `start` to `end`.
-    pub(super) fn restored(&self, owner: Owner, start: u64, end: u64) -> Ledger {
-        let mut stamps = self.stamps.borrow().clone();
-        stamps.split_off(&end);
-        Ledger {
+    pub(super) fn restored(&self, owner: Owner, start: u64, end: u64) -> NodeLedger {
+        let mut timestamps = self.timestamps.borrow().clone();
+        timestamps.split_off(&end);
+        NodeLedger {
             number: self.number + 1,
             owner: Cell::new(owner),
-            writers: self.writers.iter().copied().chain([end]).collect(),
-            durable: Cell::new(end),
-            trimmed: Cell::new(start),
-            trim_asked: Cell::new(start),
-            stamps: RefCell::new(stamps),
+            writer_start_offsets: self.writer_start_offsets.iter().copied().chain([end]).collect(),
+            durable_end: Cell::new(end),
+            start_min: Cell::new(start),
+            start_max: Cell::new(start),
+            timestamps: RefCell::new(timestamps),
             has_rebuilt_manifest: Cell::new(false),
             older_manifest: RefCell::default(),
             has_journal: Cell::new(false),
@@ -75,7 +75,8 @@ impl Ledger {
     }
 
     pub(super) fn payload(&self, offset: u64) -> Vec<u8> {
-        let writer = self.writers.iter().rposition(|from| *from <= offset).unwrap_or(0);
+        let writer =
+            self.writer_start_offsets.iter().rposition(|from| *from <= offset).unwrap_or(0);
         let mut rng = Rng::new(offset << 8 | writer as u64);
         let mut payload = vec![0; if rng.chance(1, 12) { 40_000 } else { rng.index(2_000) + 8 }];
         rng.fill(&mut payload);

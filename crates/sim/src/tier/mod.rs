@@ -23,48 +23,50 @@ use corelog_io::task::join_all;
 use corelog_io::{Clock, IoOp};
 
 use crate::params::one_of;
-use crate::run::text;
+use crate::run::panic_message;
 use crate::{Failure, Probe, Report, Scenario};
-use node::{Mode, Node};
+use node::{Node, StartMode};
 use world::World;
 
 /// Task polls after which a process without faults counts as stuck.
 const STEPS_MAX: u64 = 3_000_000;
 
 /// The error describes a violated guarantee.
-type Checked<T = ()> = Result<T, String>;
+type CheckResult<T = ()> = Result<T, String>;
 
 pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let mut rng = Rng::new(seed);
     let world = World::new(&mut rng, events);
-    let ran = catch_unwind(AssertUnwindSafe(|| restarts(&world, &mut rng)));
-    let ran = world.verdict().and(ran.unwrap_or_else(|panic| Err(text(panic.as_ref()))));
+    let ran = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
+    let ran = world
+        .check_no_violation()
+        .and(ran.unwrap_or_else(|panic| Err(panic_message(panic.as_ref()))));
     let (history, params) =
         (world.history.borrow(), format!("{:#?}\njournal: {}", world.tier, world.is_journaled));
     let hash = history.hash();
-    let failure = |broken| Failure {
+    let failure = |violation| Failure {
         scenario: Scenario::Tier,
         seed,
-        broken,
-        history: history.tail(),
+        violation,
+        history: history.format_recent(),
         params,
         hash,
     };
-    ran.map_err(|broken| Box::new(failure(broken)))?;
+    ran.map_err(|violation| Box::new(failure(violation)))?;
     Ok(Report { hash, events: history.count(), probes: world.probes.take() })
 }
 
-fn restarts(world: &World, rng: &mut Rng) -> Checked {
+fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
     let has_damage = rng.chance(2, 3);
     for _ in 0..rng.between(4, 10) {
         let settles = has_damage && rng.chance(1, 5);
         if settles {
-            let settled = world.sim.run_until_halt(STEPS_MAX, settled_node(world, rng));
+            let settled = world.sim.run_until_halt(STEPS_MAX, start_and_settle_node(world, rng));
             settled.ok_or("a process without faults is stuck")??;
         } else {
             world.set_store_faults(one_of(rng, &[0, 2, 10, 30]), rng.fork());
             let steps = rng.between(50, 12_000);
-            world.sim.run_until_halt(steps, process(world, rng.fork())).transpose()?;
+            world.sim.run_until_halt(steps, run_faulty_process(world, rng.fork())).transpose()?;
         }
         world.crash(rng.chance(1, 2), rng.next_u64())?;
         if has_damage && rng.chance(2, 3) {
@@ -72,44 +74,47 @@ fn restarts(world: &World, rng: &mut Rng) -> Checked {
         }
     }
     let last = async {
-        let node = settled_node(world, rng).await?;
+        let node = start_and_settle_node(world, rng).await?;
         node.read_all(rng).await?;
         // The bucket alone holds the whole log.
-        let end = node.ledger.durable.get();
+        let end = node.ledger.durable_end.get();
         world.restore().await?;
-        let restored = Node::start(world, world.owner()).await?;
-        if restored.ledger.durable.get() != end {
-            return Err(format!("restored up to {} of {end}", restored.ledger.durable.get()));
+        let restored = Node::start(world, world.owner_ledger()).await?;
+        if restored.ledger.durable_end.get() != end {
+            return Err(format!("restored up to {} of {end}", restored.ledger.durable_end.get()));
         }
         restored.read_all(rng).await?;
         // This leaves uploads, evictions and garbage for the next run.
-        restored.work(rng, 12, false).await
+        restored.run_workload(rng, 12, false).await
     };
     world.sim.run_until_halt(STEPS_MAX, last).unwrap_or(Err("the last process is stuck".into()))?;
     world.crash(rng.chance(1, 2), rng.next_u64())?;
-    let checked = world.sim.run_until_halt(STEPS_MAX, without_permit(world, rng));
+    let checked = world.sim.run_until_halt(STEPS_MAX, run_node_that_must_not_delete(world, rng));
     checked.ok_or("a process that may not delete is stuck")?
 }
 
 /// Runs a node that is not known to be current, or serves a one-off command.
-async fn without_permit(world: &World, rng: &mut Rng) -> Checked {
-    let mode = one_of(rng, &[Mode::OneOff, Mode::Backup, Mode::Fenced, Mode::StaleCopy]);
+async fn run_node_that_must_not_delete(world: &World, rng: &mut Rng) -> CheckResult {
+    let mode = one_of(
+        rng,
+        &[StartMode::OneOff, StartMode::Backup, StartMode::Fenced, StartMode::StaleCopy],
+    );
     // Without its store, a stale copy cannot be told from the owner.
-    if mode != Mode::StaleCopy {
+    if mode != StartMode::StaleCopy {
         world.set_store_faults(one_of(rng, &[0, 10, 100]), rng.fork());
     }
-    Node::start_as(world, world.owner(), mode).await?.check_deletes_nothing(mode).await
+    Node::start_as(world, world.owner_ledger(), mode).await?.check_deletes_nothing(mode).await
 }
 
 /// Starts a node without faults, and waits until it has nothing left to do.
-async fn settled_node<'a>(world: &'a World, rng: &mut Rng) -> Checked<Node<'a>> {
+async fn start_and_settle_node<'a>(world: &'a World, rng: &mut Rng) -> CheckResult<Node<'a>> {
     world.set_store_faults(0, rng.fork());
     // Delayed requests land.
     world.sim.clock().sleep(Duration::from_secs(30)).await;
     if world.is_restoring.get() {
         world.restore().await?;
     }
-    let node = Node::start(world, world.owner()).await?;
+    let node = Node::start(world, world.owner_ledger()).await?;
     if !world.damage.borrow().is_none() && rng.chance(1, 2) {
         node.read_all(rng).await?;
     }
@@ -118,16 +123,17 @@ async fn settled_node<'a>(world: &'a World, rng: &mut Rng) -> Checked<Node<'a>> 
 }
 
 /// Runs until it is halted, or a disk error has poisoned the partition.
-async fn process(world: &World, mut rng: Rng) -> Checked {
+async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     if world.is_restoring.get() {
         world.restore().await?;
     }
-    let node = Node::start(world, world.owner()).await?;
+    let node = Node::start(world, world.owner_ledger()).await?;
     let disk = world.sim.disk();
     for _ in 0..rng.below(3) {
         node.has_disk_faults.set(true);
-        let is_repair = !world.damage.borrow().files.is_empty() && rng.chance(2, 3);
-        let (op, part) = one_of(&mut rng, if is_repair { REPAIR_STEPS } else { DISK_STEPS });
+        let is_repair = !world.damage.borrow().local_segments.is_empty() && rng.chance(2, 3);
+        let (op, part) =
+            one_of(&mut rng, if is_repair { REPAIR_FAULT_POINTS } else { PUBLISH_FAULT_POINTS });
         let nth = rng.between(1, if is_repair { 2 } else { 4 });
         let fault = if rng.chance(1, 2) { Fault::halt() } else { Fault::fail(errno::ENOSPC) };
         disk.inject(fault.of(op).on(part).from_nth(nth).times(rng.between(1, 3)));
@@ -142,7 +148,7 @@ async fn process(world: &World, mut rng: Rng) -> Checked {
         disk.inject(slow.of(IoOp::Write).on(".log").times(rng.between(1, 20)));
     }
     let steps = rng.between(5, 60);
-    node.work(&mut rng, steps, true).await?;
+    node.run_workload(&mut rng, steps, true).await?;
     if !rng.chance(1, 3) || !node.is_owner() || world.damage.borrow().is_in_bucket() {
         return Ok(());
     }
@@ -151,20 +157,20 @@ async fn process(world: &World, mut rng: Rng) -> Checked {
         let (mut rng, node) = (rng.fork(), &node);
         async move {
             if is_former {
-                node.work(&mut rng, 30, false).await?;
+                node.run_workload(&mut rng, 30, false).await?;
                 node.is_fenced().then(|| world.hit(Probe::FencedRunning));
                 return Ok(());
             }
             world.restore().await?;
-            let restored = Node::start(world, world.owner()).await?;
-            restored.work(&mut rng, 30, true).await
+            let restored = Node::start(world, world.owner_ledger()).await?;
+            restored.run_workload(&mut rng, 30, true).await
         }
     });
     join_all(actors).await.into_iter().collect()
 }
 
 /// Local steps of publishing and eviction: kind, and part of the path.
-const DISK_STEPS: &[(IoOp, &str)] = &[
+const PUBLISH_FAULT_POINTS: &[(IoOp, &str)] = &[
     (IoOp::Write, "tier-manifest"),
     (IoOp::Rename, "tier-manifest"),
     (IoOp::Write, "/manifest"),
@@ -173,7 +179,7 @@ const DISK_STEPS: &[(IoOp, &str)] = &[
 ];
 
 /// The same for a repair.
-const REPAIR_STEPS: &[(IoOp, &str)] = &[
+const REPAIR_FAULT_POINTS: &[(IoOp, &str)] = &[
     (IoOp::Write, "repair.tmp"),
     (IoOp::Sync, "repair.tmp"),
     (IoOp::Rename, "repair.tmp"),

@@ -17,17 +17,17 @@ use corelog_storage::{
     SharedLimits, TierStats,
 };
 
-use super::ledger::Ledger;
+use super::ledger::NodeLedger;
 use super::world::{INCARNATION, World};
-use super::{Checked, journal};
+use super::{CheckResult, journal};
 use crate::params::one_of;
-use crate::{Probe, features};
+use crate::{Probe, feature_setup};
 
 const ID: PartitionId = PartitionId::new(0, 0, 0);
 
 /// How a node is started. Only a service may delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum StartMode {
     Service,
     OneOff,
     Backup,
@@ -39,7 +39,7 @@ pub(super) enum Mode {
 
 pub(super) struct Node<'a> {
     world: &'a World,
-    pub(super) ledger: Rc<Ledger>,
+    pub(super) ledger: Rc<NodeLedger>,
     shards: Shards,
     client: Client,
     ownership: Arc<Ownership>,
@@ -51,37 +51,39 @@ pub(super) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    pub(super) async fn start(world: &'a World, ledger: Rc<Ledger>) -> Checked<Self> {
-        Self::start_as(world, ledger, Mode::Service).await
+    pub(super) async fn start(world: &'a World, ledger: Rc<NodeLedger>) -> CheckResult<Self> {
+        Self::start_as(world, ledger, StartMode::Service).await
     }
 
     pub(super) async fn start_as(
         world: &'a World,
-        ledger: Rc<Ledger>,
-        mode: Mode,
-    ) -> Checked<Self> {
-        world.note(&format!("node {} starts as {mode:?}", ledger.number));
+        ledger: Rc<NodeLedger>,
+        mode: StartMode,
+    ) -> CheckResult<Self> {
+        world.log_event(&format!("node {} starts as {mode:?}", ledger.number));
         let (platform, ownership) = (world.sim.platform(), Arc::<Ownership>::default());
         let mut owner = ledger.owner.get();
         match mode {
-            Mode::Service | Mode::StaleCopy => {}
-            Mode::OneOff => ownership.restrictions.set_one_off(),
-            Mode::Backup => ownership.restrictions.set_backup(),
-            Mode::Fenced => ownership.restrictions.set_superseded(),
+            StartMode::Service | StartMode::StaleCopy => {}
+            StartMode::OneOff => ownership.restrictions.set_one_off(),
+            StartMode::Backup => ownership.restrictions.set_backup(),
+            StartMode::Fenced => ownership.restrictions.set_superseded(),
         }
-        if !matches!(mode, Mode::Service | Mode::OneOff) {
+        if !matches!(mode, StartMode::Service | StartMode::OneOff) {
             owner.sequence = 0;
         }
-        let (shards, seats) = Shards::new(1, &ShardLimits::default());
-        for seat in seats {
-            let shard = Shard::new(seat, platform.clone(), CopyOut, SharedLimits::default());
+        let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
+        for endpoint in endpoints {
+            let shard = Shard::new(endpoint, platform.clone(), CopyOut, SharedLimits::default());
             shard.use_tier(world.store.shared(), Arc::clone(&ownership), world.tier.clone());
             platform.spawn().spawn(shard.run());
         }
         let owned = Rc::clone(&ledger);
         let bucket = Bucket::new(world.store.shared(), Arc::clone(&ownership), owner, 0);
-        features::claim(&world.sim, bucket, INCARNATION, move |owner| owned.owner.set(owner));
-        let place = Place {
+        feature_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |owner| {
+            owned.owner.set(owner)
+        });
+        let location = Place {
             root: "/".into(),
             dir: ledger.dir().into(),
             partition_id: 0,
@@ -90,13 +92,17 @@ impl<'a> Node<'a> {
         let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
         let open = async {
             if world.is_journaled {
-                features::restore_journal(journal::path(&ledger), &ledger.has_journal, &shards)
-                    .await?;
+                feature_setup::restore_journal(
+                    journal::path(&ledger),
+                    &ledger.has_journal,
+                    &shards,
+                )
+                .await?;
             }
-            let report = shards.open(ID, place, config).await?;
+            let report = shards.open(ID, location, config).await?;
             (report.replayed_batches > 0).then(|| world.hit(Probe::TieredReplay));
             if world.is_journaled {
-                features::replace_journal(
+                feature_setup::replace_journal(
                     &world.sim,
                     journal::path(&ledger),
                     &ledger.has_journal,
@@ -107,7 +113,7 @@ impl<'a> Node<'a> {
             Ok::<_, Box<dyn Error>>(report)
         };
         let report = open.await.map_err(|error| format!("the start failed: {error}"))?;
-        world.note(&format!("opened: {}, {:?}", report.row, report.damage));
+        world.log_event(&format!("opened: {}, {:?}", report.row, report.damage));
         if !report.damage.is_empty() && world.damage.borrow().is_none() {
             return Err(format!("recovery reports {:?} without damage", report.damage));
         }
@@ -115,7 +121,7 @@ impl<'a> Node<'a> {
         let client = shards.client(&ClientLimits::default());
         Ok(Node {
             has_lost_start: ledger.has_rebuilt_manifest.get()
-                && world.damage.borrow().manifest_copy,
+                && world.damage.borrow().in_manifest_copy,
             world,
             ledger,
             shards,
@@ -136,19 +142,19 @@ impl<'a> Node<'a> {
 
     fn is_start_guessed(&self) -> bool {
         // The world tracks only the owner's damage, and a restore does not repair the former owner.
-        let is_replaced = self.world.owner().number != self.ledger.number;
-        self.has_lost_start && (is_replaced || self.world.damage.borrow().manifest_copy)
+        let is_replaced = self.world.owner_ledger().number != self.ledger.number;
+        self.has_lost_start && (is_replaced || self.world.damage.borrow().in_manifest_copy)
     }
 
     /// The log's start and end, which must fit the ledger.
-    async fn bounds(&self) -> Checked<(u64, u64)> {
+    async fn checked_bounds(&self) -> CheckResult<(u64, u64)> {
         let marks = self.client.watermarks(ID).await.map_err(|error| error.to_string())?;
         let (start, end, ledger) = (marks.start(), marks.appended(), &self.ledger);
         // Without its manifest, the log learns its start from the bucket.
         let is_unknown = self.is_start_guessed();
-        let start = if is_unknown { start.max(ledger.trimmed.get()) } else { start };
-        if !(ledger.trimmed.get()..=ledger.trim_asked.get()).contains(&start)
-            || end < ledger.durable.get()
+        let start = if is_unknown { start.max(ledger.start_min.get()) } else { start };
+        if !(ledger.start_min.get()..=ledger.start_max.get()).contains(&start)
+            || end < ledger.durable_end.get()
         {
             return Err(format!("node {} has the offsets {start}..{end}", ledger.number));
         }
@@ -156,9 +162,9 @@ impl<'a> Node<'a> {
     }
 
     /// A former owner does not read: the new one may have deleted its segments.
-    pub(super) async fn work(&self, rng: &mut Rng, steps: u64, reads: bool) -> Checked {
+    pub(super) async fn run_workload(&self, rng: &mut Rng, steps: u64, reads: bool) -> CheckResult {
         for _ in 0..steps {
-            let (start, end) = self.bounds().await?;
+            let (start, end) = self.checked_bounds().await?;
             match rng.below(20) {
                 0..8 => self.append(end, rng.between(1, 20)).await?,
                 8..13 => self.world.sim.clock().sleep(Duration::from_millis(rng.below(600))).await,
@@ -170,14 +176,14 @@ impl<'a> Node<'a> {
                 _ => {}
             }
             if reads {
-                self.stats().await?;
+                self.checked_stats().await?;
             }
         }
         Ok(())
     }
 
     /// Fails if sound objects were replaced.
-    async fn stats(&self) -> Checked<TierStats> {
+    async fn checked_stats(&self) -> CheckResult<TierStats> {
         let totals = self.shards.totals(0).await.map_err(|error| error.to_string())?;
         let stats = totals.tier.unwrap_or_default();
         if stats.repaired_objects > 0 && !self.world.damage.borrow().is_in_bucket() {
@@ -187,10 +193,10 @@ impl<'a> Node<'a> {
     }
 
     /// Scrubs the segment at `offset`, and returns the offset of the next one.
-    async fn scrub(&self, offset: u64) -> Checked<Option<u64>> {
+    async fn scrub(&self, offset: u64) -> CheckResult<Option<u64>> {
         let scrubbed = self.client.scrub(ID, offset, 100 << 20).await;
         let scrubbed = scrubbed.map_err(|error| format!("a scrub failed: {error}"))?;
-        self.world.note(&format!("at {offset}: {scrubbed:?}"));
+        self.world.log_event(&format!("at {offset}: {scrubbed:?}"));
         if scrubbed.damaged > 0 && self.world.damage.borrow().is_none() {
             return Err(format!("a scrub at {offset} reports {scrubbed:?} without damage"));
         }
@@ -203,43 +209,55 @@ impl<'a> Node<'a> {
         // A lookup by time needs the repaired file.
         let is_blocked = self.world.has_store_faults.get()
             || (self.has_disk_faults.get() && matches!(from, From::Timestamp(_)));
-        self.may_misread.get() || (is_blocked && !self.world.damage.borrow().files.is_empty())
+        self.may_misread.get()
+            || (is_blocked && !self.world.damage.borrow().local_segments.is_empty())
     }
 
-    async fn append(&self, end: u64, count: u64) -> Checked {
+    async fn append(&self, end: u64, count: u64) -> CheckResult {
         let mut batch = BatchBuilder::new();
         for offset in end..end + count {
             batch.push(Message::new(&self.ledger.payload(offset))).expect("a small batch");
         }
         let batch = batch.finish().expect("it has a message").into();
         let Ok(appended) = self.client.append(ID, batch, Ack::Durable).await else { return Ok(()) };
-        self.world.note(&format!("node {} appended {end}..{}", self.ledger.number, end + count));
-        let mut stamps = self.ledger.stamps.borrow_mut();
-        if stamps.values().last().is_some_and(|last| *last >= appended.base_timestamp) {
+        self.world.log_event(&format!(
+            "node {} appended {end}..{}",
+            self.ledger.number,
+            end + count
+        ));
+        let mut timestamps = self.ledger.timestamps.borrow_mut();
+        if timestamps.values().last().is_some_and(|last| *last >= appended.base_timestamp) {
             return Err(format!("time went back at offset {end}"));
         }
-        stamps.insert(end, appended.base_timestamp);
-        self.ledger.durable.set(end + count);
+        timestamps.insert(end, appended.base_timestamp);
+        self.ledger.durable_end.set(end + count);
         Ok(())
     }
 
     async fn trim(&self, up_to: u64) {
-        self.ledger.trim_asked.update(|asked| asked.max(up_to));
+        self.ledger.start_max.update(|asked| asked.max(up_to));
         let local_start = self.world.local_start(&self.ledger);
         if let Ok(trimmed) = self.client.trim(ID, up_to).await {
-            self.world.note(&format!("node {} trimmed to {}", self.ledger.number, trimmed.start));
-            self.ledger.trimmed.update(|start| start.max(trimmed.start));
+            self.world
+                .log_event(&format!("node {} trimmed to {}", self.ledger.number, trimmed.start));
+            self.ledger.start_min.update(|start| start.max(trimmed.start));
             (trimmed.segments > 0 && trimmed.start <= local_start)
                 .then(|| self.world.hit(Probe::RemoteTrimmed));
         }
     }
 
     /// Polls from `start` or, with faults, from any later offset or time. Returns the next offset.
-    async fn poll(&self, rng: &mut Rng, start: u64, end: u64, has_faults: bool) -> Checked<u64> {
+    async fn poll(
+        &self,
+        rng: &mut Rng,
+        start: u64,
+        end: u64,
+        has_faults: bool,
+    ) -> CheckResult<u64> {
         let mut first = if has_faults { rng.between(start, end) } else { start };
         let mut from = From::Offset(first);
         let stamped =
-            self.ledger.stamps.borrow().range(first..).next().map(|(at, time)| (*at, *time));
+            self.ledger.timestamps.borrow().range(first..).next().map(|(at, time)| (*at, *time));
         if let Some((offset, time)) = stamped.filter(|_| has_faults && rng.chance(1, 3)) {
             (first, from) = (offset, From::Timestamp(time));
         }
@@ -256,7 +274,7 @@ impl<'a> Node<'a> {
             }
             Err(error) => return Err(format!("{query:?} failed: {error}")),
         };
-        if records.is_empty() && first < self.ledger.durable.get() {
+        if records.is_empty() && first < self.ledger.durable_end.get() {
             return Err(format!("{query:?} found nothing at offset {first}"));
         }
         for (offset, record) in (first..).zip(records.iter()) {
@@ -275,24 +293,24 @@ impl<'a> Node<'a> {
     }
 
     /// Runs with a policy that releases every segment. Nothing may be deleted, and a backup accepts no send.
-    pub(super) async fn check_deletes_nothing(&self, mode: Mode) -> Checked {
-        let before = self.bounds().await?;
+    pub(super) async fn check_deletes_nothing(&self, mode: StartMode) -> CheckResult {
+        let before = self.checked_bounds().await?;
         let retention = Retention { expiry: Some(Duration::from_micros(1)), sealed_bytes: Some(0) };
         let follow = Follow { retention, ..Follow::default() };
         self.shards.follow(ID, follow).map_err(|error| error.to_string())?;
         self.world.sim.clock().sleep(Duration::from_secs(8)).await;
-        if mode == Mode::Backup {
+        if mode == StartMode::Backup {
             self.append(before.1, 1).await?;
         }
-        let (after, stats) = (self.bounds().await, self.stats().await?);
+        let (after, stats) = (self.checked_bounds().await, self.checked_stats().await?);
         if after != Ok(before) || stats.deleted_objects + stats.evicted_segments > 0 {
             return Err(format!("{mode:?} changed {before:?} without proof: {after:?}, {stats:?}"));
         }
         Ok(())
     }
 
-    pub(super) async fn read_all(&self, rng: &mut Rng) -> Checked {
-        let (mut next, end) = self.bounds().await?;
+    pub(super) async fn read_all(&self, rng: &mut Rng) -> CheckResult {
+        let (mut next, end) = self.checked_bounds().await?;
         while next < end {
             next = self.poll(rng, next, end, false).await?;
         }
@@ -301,8 +319,8 @@ impl<'a> Node<'a> {
 
     /// Without faults, everything must be published, all garbage deleted, and all damage repaired by
     /// one scrub.
-    pub(super) async fn settle(&self) -> Checked {
-        let (world, (start, end)) = (self.world, self.bounds().await?);
+    pub(super) async fn settle(&self) -> CheckResult {
+        let (world, (start, end)) = (self.world, self.checked_bounds().await?);
         self.append(end, 1).await?;
         world.sim.clock().sleep(Duration::from_secs(1)).await;
         let mut next = Some(start);
@@ -310,7 +328,7 @@ impl<'a> Node<'a> {
             next = self.scrub(offset).await?;
         }
         world.sim.clock().sleep(Duration::from_secs(20)).await;
-        let (stats, unlisted) = (self.stats().await?, world.unlisted_objects());
+        let (stats, unlisted) = (self.checked_stats().await?, world.unlisted_objects());
         (stats.deleted_objects > 0).then(|| world.hit(Probe::ObjectsDeleted));
         (stats.repaired_objects > 0).then(|| world.hit(Probe::ObjectRepaired));
         if stats.lag_segments + stats.failing_partitions + stats.damaged_objects > 0 || unlisted > 0
@@ -324,9 +342,9 @@ impl<'a> Node<'a> {
             .sync_dir(self.ledger.dir().as_ref())
             .await
             .map_err(|error| error.to_string())?;
-        world.note("settled");
+        world.log_event("settled");
         // A trim that a crash has interrupted is final now, or forgotten.
-        self.ledger.trimmed.set(self.bounds().await?.0);
+        self.ledger.start_min.set(self.checked_bounds().await?.0);
         world.check_repaired()
     }
 }

@@ -15,11 +15,11 @@ use corelog_io::sim::{Event, Rng, Sim, SimStore, StoreFault, StoreOp};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Snapshot, TierConfig, TierError, claim_partition, take_over};
 
-use super::Checked;
-use super::damage::Damage;
+use super::CheckResult;
+use super::damage::InjectedDamage;
 use super::journal::backlog_after;
-use super::ledger::Ledger;
-use crate::features::Backlog;
+use super::ledger::NodeLedger;
+use crate::feature_setup::BacklogState;
 use crate::history::History;
 use crate::params::one_of;
 use crate::{Probe, Probes, Scenario};
@@ -31,28 +31,28 @@ pub(super) struct World {
     pub(super) store: SimStore,
     pub(super) tier: TierConfig,
     pub(super) is_journaled: bool,
-    pub(super) backlog: Cell<Backlog>,
+    pub(super) backlog: Cell<BacklogState>,
     pub(super) history: Rc<RefCell<History>>,
     pub(super) probes: RefCell<Probes>,
     /// A restore has begun, so the last node may be fenced.
     pub(super) is_restoring: Cell<bool>,
     pub(super) has_store_faults: Cell<bool>,
-    pub(super) damage: Rc<RefCell<Damage>>,
+    pub(super) damage: Rc<RefCell<InjectedDamage>>,
     /// The last manifest that a node has written to the bucket.
     pub(super) published: Rc<RefCell<RemoteManifest>>,
-    owner: RefCell<Rc<Ledger>>,
-    restores: Cell<u64>,
+    owner_ledger: RefCell<Rc<NodeLedger>>,
+    restore_attempts: Cell<u64>,
     /// The first violated invariant of the bucket or the disk.
-    broken: Rc<RefCell<Option<String>>>,
+    violation: Rc<RefCell<Option<String>>>,
 }
 
 /// What must hold after every change of the bucket.
-fn check(
+fn check_bucket_invariants(
     before: &RemoteManifest,
     now: &RemoteManifest,
     objects: &BTreeMap<String, Bytes>,
-    damage: &Damage,
-) -> Checked {
+    damage: &InjectedDamage,
+) -> CheckResult {
     if now.generation < before.generation {
         return Err(format!("generation {} overwrote {}", now.generation, before.generation));
     }
@@ -65,8 +65,9 @@ fn check(
         let [log, index] =
             [FileKind::Log, FileKind::Index].map(|kind| segment.key(INCARNATION, kind));
         let has_log = objects.get(&log).is_some_and(|log| log.len() as u64 == segment.bytes);
-        let is_whole = damage.logs.contains(&segment.base)
-            || has_log && (objects.contains_key(&index) || damage.indexes.contains(&segment.base));
+        let is_whole = damage.log_objects.contains(&segment.base)
+            || has_log
+                && (objects.contains_key(&index) || damage.index_objects.contains(&segment.base));
         if !is_whole || segment.is_damaged || segment.base != next {
             return Err(format!(
                 "after offset {next}, the manifest lists a bad segment: {segment:?}"
@@ -86,16 +87,16 @@ impl World {
         tier.delete_after = Duration::from_millis(one_of(rng, &[0, 1_000]));
         tier.part_bytes = one_of(rng, &[16 << 10, 8 << 20]);
         let sim = Sim::new(rng.next_u64());
-        let (store, broken) =
+        let (store, violation) =
             (SimStore::new(sim.platform(), rng.next_u64()), Rc::<RefCell<_>>::default());
-        let damage = Rc::<RefCell<Damage>>::default();
+        let damage = Rc::<RefCell<InjectedDamage>>::default();
         let published = Rc::<RefCell<RemoteManifest>>::default();
-        let watched = (Rc::clone(&damage), Rc::clone(&published), Rc::clone(&broken));
+        let watched = (Rc::clone(&damage), Rc::clone(&published), Rc::clone(&violation));
         let history = Rc::new(RefCell::new(History::new(events)));
         let (noted, clock, mut keys) = (Rc::clone(&history), sim.clock().clone(), BTreeSet::new());
         store.watch(move |objects| {
             let note =
-                |event: &str| noted.borrow_mut().note(clock.elapsed().as_micros() as u64, event);
+                |event: &str| noted.borrow_mut().record(clock.elapsed().as_micros() as u64, event);
             let earlier = std::mem::replace(&mut keys, objects.keys().cloned().collect());
             keys.difference(&earlier).for_each(|key| note(&format!("    object {key} is new")));
             earlier.difference(&keys).for_each(|key| note(&format!("    object {key} is gone")));
@@ -108,7 +109,7 @@ impl World {
             if now != *before {
                 note(&format!("    published {}..{}", now.start, now.end()));
             }
-            if let Err(why) = check(&before, &now, objects, &damage) {
+            if let Err(why) = check_bucket_invariants(&before, &now, objects, &damage) {
                 note(&why);
                 Option::get_or_insert(&mut watched.2.borrow_mut(), why);
             }
@@ -118,14 +119,14 @@ impl World {
             is_journaled: rng.chance(1, 2),
             backlog: Cell::default(),
             history,
-            probes: RefCell::new(Probes::of(Scenario::Tier)),
+            probes: RefCell::new(Probes::new(Scenario::Tier)),
             is_restoring: Cell::new(false),
-            owner: RefCell::new(Rc::new(Ledger::first())),
-            restores: Cell::new(0),
+            owner_ledger: RefCell::new(Rc::new(NodeLedger::first())),
+            restore_attempts: Cell::new(0),
             sim,
             store,
             tier,
-            broken,
+            violation,
             damage,
             published,
             has_store_faults: Cell::new(false),
@@ -136,11 +137,11 @@ impl World {
         self.probes.borrow_mut().hit(probe);
     }
 
-    pub(super) fn note(&self, event: &str) {
+    pub(super) fn log_event(&self, event: &str) {
         let mut history = self.history.borrow_mut();
-        let (trace, ledger) = (self.sim.disk().trace(), self.owner());
+        let (trace, ledger) = (self.sim.disk().trace(), self.owner_ledger());
         let now_us = self.sim.clock().elapsed().as_micros() as u64;
-        history.hash_disk(&trace);
+        history.hash_disk_events(&trace);
         for event in &trace {
             self.backlog.update(|backlog| backlog_after(backlog, &ledger, event));
             if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
@@ -148,36 +149,38 @@ impl World {
             }
             if event.path.ends_with("repair.tmp")
                 && event.path.starts_with(ledger.dir())
-                && self.damage.borrow().files.is_empty()
+                && self.damage.borrow().local_segments.is_empty()
             {
-                self.broken.borrow_mut().get_or_insert("a repair began without damage".to_owned());
+                self.violation
+                    .borrow_mut()
+                    .get_or_insert("a repair began without damage".to_owned());
             }
             if matches!(event.op, IoOp::Rename | IoOp::Remove) {
                 let Event { op, path, errno, .. } = event;
-                history.note(now_us, &format!("    {op:?} {}, errno {errno:?}", path.display()));
+                history.record(now_us, &format!("    {op:?} {}, errno {errno:?}", path.display()));
             }
             let is_eviction = event.op == IoOp::Remove
-                && ledger.segment_at(&event.path) >= Some(ledger.trim_asked.get());
-            (is_eviction && self.backlog.get() == Backlog::Draining)
+                && ledger.segment_at(&event.path) >= Some(ledger.start_max.get());
+            (is_eviction && self.backlog.get() == BacklogState::Draining)
                 .then(|| self.hit(Probe::EvictedInDrain));
         }
         self.sim.disk().clear_trace();
-        history.note(now_us, event);
+        history.record(now_us, event);
     }
 
-    pub(super) fn verdict(&self) -> Checked {
-        self.broken.borrow().clone().map_or(Ok(()), Err)
+    pub(super) fn check_no_violation(&self) -> CheckResult {
+        self.violation.borrow().clone().map_or(Ok(()), Err)
     }
 
     /// The ledger of the newest node.
-    pub(super) fn owner(&self) -> Rc<Ledger> {
-        Rc::clone(&self.owner.borrow())
+    pub(super) fn owner_ledger(&self) -> Rc<NodeLedger> {
+        Rc::clone(&self.owner_ledger.borrow())
     }
 
     /// Makes `percent` of the requests go wrong.
     pub(super) fn set_store_faults(&self, percent: u64, mut rng: Rng) {
         self.has_store_faults.set(percent > 0);
-        self.note(&format!("{percent}% of the requests fail"));
+        self.log_event(&format!("{percent}% of the requests fail"));
         let mut flipped = HashSet::new();
         self.store.set_rule(move |op, key| {
             let delay = Duration::from_millis(one_of(&mut rng, &[1, 300, 3_000, 20_000]));
@@ -195,13 +198,13 @@ impl World {
         });
     }
 
-    fn local_manifest(&self, ledger: &Ledger) -> Option<TieredManifest> {
+    fn local_manifest(&self, ledger: &NodeLedger) -> Option<TieredManifest> {
         let bytes = self.sim.disk().contents(format!("{}/manifest", ledger.dir())).ok()?;
         let (a, b) = bytes.split_at_checked(SLOT_LEN)?;
         Some(TieredManifest::pick(a, b).ok()??.0)
     }
 
-    pub(super) fn local_start(&self, ledger: &Ledger) -> u64 {
+    pub(super) fn local_start(&self, ledger: &NodeLedger) -> u64 {
         self.local_manifest(ledger).map_or(0, |manifest| manifest.local.first_offset)
     }
 
@@ -213,9 +216,9 @@ impl World {
     }
 
     /// Ends the process. Every message that has left the disk must be published, or trimmed.
-    pub(super) fn crash(&self, is_power_cut: bool, seed: u64) -> Checked {
-        self.note(if is_power_cut { "power cut" } else { "kill" });
-        let (disk, ledger) = (self.sim.disk(), self.owner());
+    pub(super) fn crash(&self, is_power_cut: bool, seed: u64) -> CheckResult {
+        self.log_event(if is_power_cut { "power cut" } else { "kill" });
+        let (disk, ledger) = (self.sim.disk(), self.owner_ledger());
         if is_power_cut {
             disk.power_cut(seed)
         } else {
@@ -248,16 +251,16 @@ impl World {
                 ));
             }
         }
-        self.verdict()
+        self.check_no_violation()
     }
 
     /// Makes a new node from the bucket, repeating the attempt while the store fails.
-    pub(super) async fn restore(&self) -> Checked {
+    pub(super) async fn restore(&self) -> CheckResult {
         self.is_restoring.set(true);
-        let (store, former) = (self.store.shared(), self.owner());
+        let (store, former) = (self.store.shared(), self.owner_ledger());
         let (owner, manifest) = loop {
-            self.restores.update(|count| count + 1);
-            let id = self.restores.get();
+            self.restore_attempts.update(|count| count + 1);
+            let id = self.restore_attempts.get();
             let attempt = async {
                 let (catalog, ()) = take_over(&*store, id, 0, |_| Ok::<_, TierError>(())).await?;
                 let owner = Owner { id, sequence: catalog.sequence, is_claimed: true };
@@ -270,11 +273,11 @@ impl World {
             }
         };
         let (start, end) = (manifest.start, manifest.end());
-        self.note(&format!("restored {start}..{end}"));
-        if start > former.trim_asked.get() {
+        self.log_event(&format!("restored {start}..{end}"));
+        if start > former.start_max.get() {
             return Err(format!("the restored log begins at {start}"));
         }
-        (end < former.durable.get()).then(|| self.hit(Probe::OffsetsReused));
+        (end < former.durable_end.get()).then(|| self.hit(Probe::OffsetsReused));
         let ledger = former.restored(owner, start, end);
         for (name, bytes) in Snapshot::restored_files(manifest, &[]) {
             self.sim
@@ -285,7 +288,7 @@ impl World {
         // The new machine's clock is behind.
         self.sim.clock().step(-2_000_000);
         self.damage.take();
-        self.owner.replace(Rc::new(ledger));
+        self.owner_ledger.replace(Rc::new(ledger));
         self.is_restoring.set(false);
         self.hit(Probe::Restored);
         Ok(())

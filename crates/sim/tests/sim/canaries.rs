@@ -7,19 +7,23 @@ use corelog_storage::canary::{Canary, set};
 /// Seeds within which each mistake must show. Without the mistake all of them pass (`sim/seeds.rs`).
 const SEEDS: u64 = 300;
 
-fn caught(canary: Canary) -> Failure {
-    let failure = caught_in(Scenario::Storage, canary, |_| true);
+fn first_failure(canary: Canary) -> Failure {
+    let failure = first_failure_in(Scenario::Storage, canary, |_| true);
     assert!(failure.to_string().ends_with(&format!("-- --seed {}", failure.seed)));
     failure
 }
 
 /// The first seed that fails as expected with `canary` built in, which must fail the same way twice.
-fn caught_in(scenario: Scenario, canary: Canary, is_expected: fn(&Failure) -> bool) -> Failure {
+fn first_failure_in(
+    scenario: Scenario,
+    canary: Canary,
+    is_expected: fn(&Failure) -> bool,
+) -> Failure {
     let run = |seed| scenario.run_after(move || set(Some(canary)), seed, 60);
     let failed = (0..SEEDS).find_map(|seed| run(seed).err().filter(|failure| is_expected(failure)));
     let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
     let again = run(failure.seed).expect_err("a seed is a complete report");
-    assert_eq!((again.hash, &again.broken), (failure.hash, &failure.broken));
+    assert_eq!((again.hash, &again.violation), (failure.hash, &failure.violation));
     let fine = scenario.run_after(|| {}, failure.seed, 60);
     assert!(fine.is_ok(), "it is the mistake that was caught: {}", fine.unwrap_err());
     *failure
@@ -27,46 +31,46 @@ fn caught_in(scenario: Scenario, canary: Canary, is_expected: fn(&Failure) -> bo
 
 /// `canary` must lose acknowledged batches: at the end of the log, or as a gap that replay finds.
 fn assert_loses_batches(canary: Canary) {
-    let failure = caught_in(Scenario::Journal, canary, |failure| {
-        ["was promised", "JournaledBatches"].iter().any(|sign| failure.broken.contains(sign))
+    let failure = first_failure_in(Scenario::Journal, canary, |failure| {
+        ["was promised", "JournaledBatches"].iter().any(|sign| failure.violation.contains(sign))
     });
     assert!(failure.to_string().ends_with(&format!("-- --journal --seed {}", failure.seed)));
 }
 
 #[test]
-fn an_answer_that_comes_too_early() {
-    let failure = caught(Canary::EarlyAck);
-    assert!(failure.broken.contains("was promised"), "{failure}");
+fn an_early_append_acknowledgement_is_caught() {
+    let failure = first_failure(Canary::EarlyAck);
+    assert!(failure.violation.contains("was promised"), "{failure}");
 }
 
 #[test]
-fn a_sync_that_was_skipped() {
-    let failure = caught(Canary::SkippedSync);
+fn a_skipped_sync_is_caught() {
+    let failure = first_failure(Canary::SkippedSync);
     assert!(
-        failure.broken.contains("was promised") || failure.broken.contains("Corrupt"),
+        failure.violation.contains("was promised") || failure.violation.contains("Corrupt"),
         "{failure}"
     );
 }
 
 #[test]
-fn an_index_entry_above_the_mark_that_was_trusted() {
-    let failure = caught(Canary::TrustedIndex);
+fn trusting_an_index_entry_above_the_durable_mark_is_caught() {
+    let failure = first_failure(Canary::TrustedIndex);
     // The hole is met by whoever comes there first: the opening itself, or a poll.
-    let broken = &failure.broken;
+    let broken = &failure.violation;
     assert!(["missing", "Corrupt", "open"].iter().any(|what| broken.contains(what)), "{failure}");
 }
 
 #[test]
-fn a_retention_that_drops_what_nobody_has_read() {
-    let failure = caught(Canary::IgnoredBarrier);
-    assert!(failure.broken.contains("somebody has read only up to"), "{failure}");
+fn retention_that_deletes_unread_messages_is_caught() {
+    let failure = first_failure(Canary::IgnoredBarrier);
+    assert!(failure.violation.contains("somebody has read only up to"), "{failure}");
 }
 
 #[test]
-fn a_segment_that_goes_before_the_new_start_is_durable() {
-    let failure = caught(Canary::EarlyUnlink);
+fn deleting_a_segment_before_the_new_start_is_durable_is_caught() {
+    let failure = first_failure(Canary::EarlyUnlink);
     // Whoever meets the hole: an opening after a crash, or a poll where the start could not be stored.
-    let broken = &failure.broken;
+    let broken = &failure.violation;
     assert!(
         ["missing", "Missing", "Corrupt", "open", "NotFound"].iter().any(|w| broken.contains(w)),
         "{failure}"
@@ -74,33 +78,33 @@ fn a_segment_that_goes_before_the_new_start_is_durable() {
 }
 
 #[test]
-fn an_offset_that_is_answered_too_early() {
-    let failure = caught(Canary::EarlyOffset);
-    let broken = &failure.broken;
+fn an_early_consumer_offset_acknowledgement_is_caught() {
+    let failure = first_failure(Canary::EarlyOffset);
+    let broken = &failure.violation;
     assert!(broken.contains("has stored") || broken.contains("begins at"), "{failure}");
 }
 
 #[test]
-fn a_journaled_append_that_is_acknowledged_before_the_sync() {
+fn acknowledging_a_journaled_append_before_the_sync_is_caught() {
     assert_loses_batches(Canary::UnsyncedJournal);
 }
 
 #[test]
-fn journal_space_that_is_reused_before_the_drain() {
+fn reusing_journal_space_before_the_drain_is_caught() {
     assert_loses_batches(Canary::EarlyReuse);
 }
 
 #[test]
-fn a_journaled_batch_whose_predecessors_are_not_durable() {
+fn journaling_a_batch_whose_predecessors_are_not_durable_is_caught() {
     assert_loses_batches(Canary::UnanchoredJournal);
 }
 
 #[test]
-fn a_drain_that_releases_its_batches_before_the_sync() {
+fn a_drain_that_releases_batches_before_the_sync_is_caught() {
     assert_loses_batches(Canary::UnsyncedDrain);
 }
 
 #[test]
-fn a_replay_that_omits_a_batch() {
+fn a_replay_that_omits_a_batch_is_caught() {
     assert_loses_batches(Canary::SkippedReplay);
 }

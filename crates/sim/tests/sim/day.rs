@@ -20,7 +20,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// How long messages are kept.
 const EXPIRY: Duration = Duration::from_secs(20 * 60);
 /// A pass of retention begins this long after the end of the one before (`shard/retention`).
-const PASS: Duration = Duration::from_millis(900);
+const RETENTION_INTERVAL: Duration = Duration::from_millis(900);
 /// What the simulated disk and a busy thread may add to any time.
 const SLACK: Duration = Duration::from_millis(60);
 const FLUSH_AFTER: Duration = Duration::from_millis(250);
@@ -29,88 +29,95 @@ const ID: PartitionId = PartitionId::new(1, 2, 3);
 const DIR: &str = "/day/1/2/3";
 
 /// What the actors know together.
-struct Day {
+struct DayFixture {
     sim: Sim,
     shards: Shards,
     client: Client,
-    over: Cell<bool>,
+    is_over: Cell<bool>,
     /// Base time of each batch of one message, by offset, as it was answered.
-    stamps: RefCell<Vec<u64>>,
+    timestamps: RefCell<Vec<u64>>,
     /// The highest time that the wall clock has shown.
     latest_us: Cell<u64>,
-    timed_out: Cell<u64>,
-    woken: Cell<u64>,
-    at_rest: Cell<u64>,
+    timed_out_polls: Cell<u64>,
+    served_polls: Cell<u64>,
+    flush_timer_checks: Cell<u64>,
 }
 
 #[test]
-fn a_day_passes_and_nothing_grows() {
+fn resource_use_stays_bounded_over_a_simulated_day() {
     let sim = Sim::new(24);
-    let (shards, seats) = Shards::new(1, &ShardLimits::default());
-    let seat = seats.into_iter().next().expect("one shard has one seat");
+    let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
+    let endpoint = endpoints.into_iter().next().expect("one shard has one seat");
     let limits = SharedLimits { cache_bytes: 1 << 20, open_files: 4, ..SharedLimits::default() };
-    let shard = Shard::new(seat, sim.platform().clone(), CopyOut, limits);
+    let shard = Shard::new(endpoint, sim.platform().clone(), CopyOut, limits);
     sim.platform().spawn().spawn(shard.run());
     let client = shards.client(&ClientLimits::default());
-    let day = Rc::new(Day {
+    let day = Rc::new(DayFixture {
         sim,
         shards,
         client,
-        over: Cell::default(),
-        stamps: RefCell::default(),
+        is_over: Cell::default(),
+        timestamps: RefCell::default(),
         latest_us: Cell::default(),
-        timed_out: Cell::default(),
-        woken: Cell::default(),
-        at_rest: Cell::default(),
+        timed_out_polls: Cell::default(),
+        served_polls: Cell::default(),
+        flush_timer_checks: Cell::default(),
     });
-    day.sim.run(pass(&day));
+    day.sim.run(run_day(&day));
     assert_eq!(day.sim.disk().open_files(), 0, "closed");
 }
 
-async fn pass(day: &Rc<Day>) {
+async fn run_day(day: &Rc<DayFixture>) {
     let config =
         LogConfig { segment_bytes: 1 << 20, flush_after: FLUSH_AFTER, ..LogConfig::default() };
-    let place =
+    let location =
         Place { root: PathBuf::from("/"), dir: DIR.into(), partition_id: 3, incarnation: 1 };
-    day.shards.open(ID, place, config).await.unwrap();
+    day.shards.open(ID, location, config).await.unwrap();
     let retention = Retention { expiry: Some(EXPIRY), sealed_bytes: None };
     day.shards.follow(ID, Follow { retention, ..Follow::default() }).unwrap();
     let actors = Rc::new(());
     let spawn = day.sim.platform().spawn().harness();
-    spawn.spawn(present(&actors, produce(Rc::clone(day))));
+    spawn.spawn(track_actor(&actors, produce(Rc::clone(day))));
     for number in 0..3 {
-        spawn.spawn(present(&actors, consume(Rc::clone(day), number)));
+        spawn.spawn(track_actor(&actors, consume(Rc::clone(day), number)));
     }
     let mut rng = Rng::new(5);
-    let (mut flat, mut set) = (Flat::default(), 0);
+    let (mut baseline, mut clock_shift) = (ResourceBaseline::default(), 0);
     for hour in 0..HOURS {
         // Set forward, and the next hour back again, by up to 20 minutes; not in the hours that are
         // the measure.
         if hour > 1 {
-            let by = if set > 0 { -set } else { rng.below(EXPIRY.as_micros() as u64) as i64 };
+            let by = if clock_shift > 0 {
+                -clock_shift
+            } else {
+                rng.below(EXPIRY.as_micros() as u64) as i64
+            };
             day.sim.clock().step(by);
-            set += by;
+            clock_shift += by;
         }
         for _ in 0..12 {
             sleep(day, HOUR / 12).await;
-            look(day).await;
-            flat.look(day, hour).await;
+            check_retention(day).await;
+            baseline.record_or_check(day, hour).await;
         }
     }
-    day.over.set(true);
+    day.is_over.set(true);
     while Rc::strong_count(&actors) > 1 {
         sleep(day, MAX_WAIT).await;
     }
     let report = day.shards.close_all(0).await.unwrap();
     assert_eq!((report.closed, report.failed.len()), (1, 0));
-    let (all, looked) = (day.stamps.borrow().len(), day.at_rest.get());
-    assert!(all > 10_000 && looked > 50, "{all} batches, {looked} looks at the timer of flushes");
-    let (timed_out, woken) = (day.timed_out.get(), day.woken.get());
+    let (all, timer_checks) = (day.timestamps.borrow().len(), day.flush_timer_checks.get());
+    assert!(
+        all > 10_000 && timer_checks > 50,
+        "{all} batches, {timer_checks} looks at the timer of flushes"
+    );
+    let (timed_out, woken) = (day.timed_out_polls.get(), day.served_polls.get());
     assert!(timed_out > 1_000 && woken > 10_000, "{timed_out} waits in vain, {woken} not");
 }
 
 /// `actor`, counted by `actors` until it ends.
-fn present(
+fn track_actor(
     actors: &Rc<()>,
     actor: impl Future<Output = ()> + 'static,
 ) -> impl Future<Output = ()> + 'static {
@@ -121,7 +128,7 @@ fn present(
     }
 }
 
-async fn sleep(day: &Day, time: Duration) {
+async fn sleep(day: &DayFixture, time: Duration) {
     day.sim.clock().sleep(time).await;
     day.latest_us.set(day.latest_us.get().max(day.sim.clock().now_us()));
 }
@@ -137,10 +144,10 @@ fn batch(number: u64) -> Bytes {
 }
 
 /// One message every few seconds, and now and then none for a while.
-async fn produce(day: Rc<Day>) {
+async fn produce(day: Rc<DayFixture>) {
     let mut rng = Rng::new(1);
     for number in 0.. {
-        if day.over.get() {
+        if day.is_over.get() {
             return;
         }
         let pause = match rng.below(40) {
@@ -151,23 +158,23 @@ async fn produce(day: Rc<Day>) {
         let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
         let appended = day.client.append(ID, batch(number), ack).await.unwrap();
         assert_eq!(appended.base_offset, number, "offsets are dense");
-        let before = day.stamps.borrow().last().copied().unwrap_or(0);
+        let before = day.timestamps.borrow().last().copied().unwrap_or(0);
         assert!(appended.base_timestamp > before, "time went back: {appended:?} after {before}");
-        day.stamps.borrow_mut().push(appended.base_timestamp);
+        day.timestamps.borrow_mut().push(appended.base_timestamp);
         if ack == Ack::Appended && rng.below(20) == 0 {
             // Nobody waits for it, and it goes out in its time all the same.
             sleep(&day, FLUSH_AFTER + SLACK).await;
             let marks = day.client.watermarks(ID).await.unwrap();
             assert!(marks.written() > number, "{marks:?}: {number} is still in memory");
-            day.at_rest.set(day.at_rest.get() + 1);
+            day.flush_timer_checks.set(day.flush_timer_checks.get() + 1);
         }
     }
 }
 
 /// Waits for the next message, and the next.
-async fn consume(day: Rc<Day>, number: u64) {
+async fn consume(day: Rc<DayFixture>, number: u64) {
     let mut next = 0;
-    while !day.over.get() {
+    while !day.is_over.get() {
         let begun = day.sim.clock().elapsed();
         let query = PollQuery::new(From::Offset(next), u32::MAX, 64 << 10);
         let query = PollQuery { max_wait: MAX_WAIT + Duration::from_millis(number), ..query };
@@ -176,28 +183,28 @@ async fn consume(day: Rc<Day>, number: u64) {
         if records.is_empty() {
             let wait = query.max_wait;
             assert!((wait..wait + SLACK).contains(&took), "waited {took:?} instead of {wait:?}");
-            day.timed_out.set(day.timed_out.get() + 1);
+            day.timed_out_polls.set(day.timed_out_polls.get() + 1);
             continue;
         }
         assert!(took < MAX_WAIT + SLACK, "served after {took:?}");
         // It keeps up, so nothing that it wants is deleted before it comes.
         assert_eq!(records.first_offset(), Some(next), "without a gap");
         next = records.next_offset();
-        day.woken.set(day.woken.get() + 1);
+        day.served_polls.set(day.served_polls.get() + 1);
     }
 }
 
 /// First offsets of the segments that are there.
-fn segments(day: &Day) -> Vec<u64> {
+fn segments(day: &DayFixture) -> Vec<u64> {
     let files = day.sim.disk().files();
     let names = files.iter().filter_map(|path| path.file_name()?.to_str());
     names.filter_map(|name| name.strip_suffix(".log")?.parse().ok()).collect()
 }
 
 /// What is kept is young enough, what went was old enough.
-async fn look(day: &Day) {
+async fn check_retention(day: &DayFixture) {
     // A pass is over since the clock was set.
-    sleep(day, 2 * PASS + SLACK).await;
+    sleep(day, 2 * RETENTION_INTERVAL + SLACK).await;
     let now = day.sim.clock().now_us();
     let segments = segments(day);
     check_ages(day, &segments, now);
@@ -206,31 +213,31 @@ async fn look(day: &Day) {
 }
 
 /// What lies in sealed segments is not older than it may be, what went before was old enough.
-fn check_ages(day: &Day, segments: &[u64], now: u64) {
+fn check_ages(day: &DayFixture, segments: &[u64], now: u64) {
     let expiry = EXPIRY.as_micros() as u64;
-    let passes_ago = now - (2 * PASS + SLACK).as_micros() as u64;
-    let stamps = day.stamps.borrow();
+    let passes_ago = now - (2 * RETENTION_INTERVAL + SLACK).as_micros() as u64;
+    let timestamps = day.timestamps.borrow();
     for pair in segments.windows(2) {
         // A segment ends where the next begins.
-        let last = stamps[pair[1] as usize - 1];
+        let last = timestamps[pair[1] as usize - 1];
         assert!(last + expiry > passes_ago, "{pair:?} is {} us old", now.saturating_sub(last));
     }
     if let Some(gone) = segments[0].checked_sub(1) {
-        let last = stamps[gone as usize];
+        let last = timestamps[gone as usize];
         assert!(last + expiry <= day.latest_us.get(), "{gone} was deleted too early");
     }
 }
 
 /// The most that was seen in the second hour; no later hour may hold more.
 #[derive(Default)]
-struct Flat {
+struct ResourceBaseline {
     tasks: usize,
     files: usize,
     disk_bytes: u64,
 }
 
-impl Flat {
-    async fn look(&mut self, day: &Day, hour: u64) {
+impl ResourceBaseline {
+    async fn record_or_check(&mut self, day: &DayFixture, hour: u64) {
         let stats = day.shards.stats(0).await.unwrap();
         let disk = day.sim.disk();
         assert!(stats.cached_bytes <= 1 << 20, "the cache holds {}", stats.cached_bytes);

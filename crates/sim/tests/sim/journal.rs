@@ -1,23 +1,25 @@
 //! The scenario with journals: the contract holds, and its rare states are reached.
 
-use corelog_sim::{Campaign, Outcome, Probes, Scenario};
+use corelog_sim::{Campaign, CampaignResult, Probes, Scenario};
 
 /// A place where few seeds reach every probe. Changes to the engine shift what each seed does.
-const FROM: u64 = 160;
+const FIRST_SEED: u64 = 160;
 const SEEDS_MAX: u64 = 600;
-const STEP: u64 = 20;
+const SEEDS_PER_STEP: u64 = 20;
 
 #[test]
-fn the_contract_holds_with_journals_and_their_edges_are_reached() {
+fn journal_seeds_pass_and_reach_every_probe() {
     let mut reached: Option<Probes> = None;
-    for from in (FROM..FROM + SEEDS_MAX).step_by(STEP as usize) {
-        let campaign = Campaign { from, count: STEP, until: None, threads: 2, events: 60 };
-        let Outcome { seeds, mut probes, failure } = campaign.run_scenario(Scenario::Journal);
+    for from in (FIRST_SEED..FIRST_SEED + SEEDS_MAX).step_by(SEEDS_PER_STEP as usize) {
+        let campaign =
+            Campaign { from, count: SEEDS_PER_STEP, until: None, threads: 2, events: 60 };
+        let CampaignResult { seeds, mut probes, failure } =
+            campaign.run_scenario(Scenario::Journal);
         if let Some(failure) = failure {
             panic!("{failure}");
         }
-        assert_eq!(seeds, STEP);
-        reached.iter().for_each(|earlier| probes.add(earlier));
+        assert_eq!(seeds, SEEDS_PER_STEP);
+        reached.iter().for_each(|earlier| probes.merge(earlier));
         if probes.missed().is_empty() {
             return;
         }
@@ -27,7 +29,7 @@ fn the_contract_holds_with_journals_and_their_edges_are_reached() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn the_same_journal_seed_produces_the_same_report() {
     for seed in 0..4 {
         let run = || Scenario::Journal.run_after(|| {}, seed, 0).unwrap();
         assert_eq!(run(), run(), "seed {seed}");

@@ -1,14 +1,14 @@
 //! A sample of the replica scenario: the guarantees hold, rare states are reached, canaries are caught.
 
-use corelog_sim::{Campaign, Failure, Outcome, Scenario};
+use corelog_sim::{Campaign, CampaignResult, Failure, Scenario};
 use corelog_storage::canary::{Canary, set};
 
 const SEEDS: u64 = 64;
 
 #[test]
-fn the_guarantees_hold_and_the_rare_states_are_reached() {
+fn replica_seeds_pass_and_reach_every_probe() {
     let campaign = Campaign { from: 0, count: SEEDS, until: None, threads: 2, events: 100 };
-    let Outcome { seeds, probes, failure } = campaign.run_scenario(Scenario::Replica);
+    let CampaignResult { seeds, probes, failure } = campaign.run_scenario(Scenario::Replica);
     if let Some(failure) = failure {
         panic!("{failure}");
     }
@@ -17,12 +17,12 @@ fn the_guarantees_hold_and_the_rare_states_are_reached() {
 }
 
 /// The first seed that fails with `canary`. It must fail the same way twice, and pass without.
-fn caught(canary: Canary) -> Failure {
+fn first_failure(canary: Canary) -> Failure {
     let run = |canary, seed| Scenario::Replica.run_after(move || set(canary), seed, 100);
     let failed = (0..SEEDS).find_map(|seed| run(Some(canary), seed).err());
     let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
     let again = run(Some(canary), failure.seed).expect_err("a seed replays");
-    assert_eq!((again.hash, &again.broken), (failure.hash, &failure.broken));
+    assert_eq!((again.hash, &again.violation), (failure.hash, &failure.violation));
     run(None, failure.seed).unwrap_or_else(|failure| panic!("without the canary: {failure}"));
     assert!(failure.to_string().ends_with(&format!("-- --replica --seed {}", failure.seed)));
     *failure
@@ -30,13 +30,13 @@ fn caught(canary: Canary) -> Failure {
 
 #[test]
 fn a_truncation_that_is_not_synced_is_caught() {
-    let failure = caught(Canary::UnsyncedCut);
-    assert!(failure.broken.starts_with("recovery found"), "{failure}");
+    let failure = first_failure(Canary::UnsyncedCut);
+    assert!(failure.violation.starts_with("recovery found"), "{failure}");
 }
 
 #[test]
 fn a_truncation_below_the_durable_mark_is_caught() {
-    let failure = caught(Canary::HighMark);
-    let broken = &failure.broken;
+    let failure = first_failure(Canary::HighMark);
+    let broken = &failure.violation;
     assert!(broken.contains("response to Cut") || broken.contains("damage"), "{failure}");
 }

@@ -1,14 +1,14 @@
 //! A fixed run of seeds: the contract holds, the edges are reached, and a seed is a whole report.
 
-use corelog_sim::{Campaign, Outcome, run};
+use corelog_sim::{Campaign, CampaignResult, run};
 
 /// Seeds of the run that is part of every test run; `scripts/sim.sh` runs on from there.
 const SEEDS: u64 = 200;
 
 #[test]
-fn the_contract_holds_and_the_edges_are_reached() {
+fn storage_seeds_pass_and_reach_every_probe() {
     let campaign = Campaign { from: 0, count: SEEDS, until: None, threads: 2, events: 60 };
-    let Outcome { seeds, probes, failure } = campaign.run();
+    let CampaignResult { seeds, probes, failure } = campaign.run();
     if let Some(failure) = failure {
         panic!("{failure}");
     }
@@ -18,7 +18,7 @@ fn the_contract_holds_and_the_edges_are_reached() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn the_same_seed_produces_the_same_report() {
     for seed in [0, 1, 2, 3, 5, 8, 13, 21, 34, 55] {
         let first = run(seed, 0).unwrap_or_else(|failure| panic!("{failure}"));
         let second = run(seed, 0).unwrap_or_else(|failure| panic!("{failure}"));
@@ -35,6 +35,6 @@ fn a_crash_may_interrupt_the_final_retention_pass() {
 }
 
 #[test]
-fn a_deletion_that_leaves_files_has_moved_the_start() {
-    corelog_sim::regressions::a_deletion_that_leaves_files_has_moved_the_start();
+fn a_deletion_that_fails_to_remove_files_still_moves_the_start() {
+    corelog_sim::regressions::a_deletion_that_fails_to_remove_files_still_moves_the_start();
 }

@@ -1,14 +1,14 @@
 //! A sample of the tier scenario: the guarantees hold, rare states are reached, canaries are caught.
 
-use corelog_sim::{Campaign, Outcome, Scenario};
+use corelog_sim::{Campaign, CampaignResult, Scenario};
 use corelog_storage::canary::{Canary, set};
 
 const SEEDS: u64 = 100;
 
 #[test]
-fn the_guarantees_hold_and_the_rare_states_are_reached() {
+fn tier_seeds_pass_and_reach_every_probe() {
     let campaign = Campaign { from: 0, count: SEEDS, until: None, threads: 2, events: 100 };
-    let Outcome { seeds, probes, failure } = campaign.run_scenario(Scenario::Tier);
+    let CampaignResult { seeds, probes, failure } = campaign.run_scenario(Scenario::Tier);
     if let Some(failure) = failure {
         panic!("{failure}");
     }
@@ -17,7 +17,7 @@ fn the_guarantees_hold_and_the_rare_states_are_reached() {
 }
 
 #[test]
-fn planted_bugs_are_caught_and_their_seeds_replay() {
+fn tier_canaries_are_caught_and_their_failures_are_reproducible() {
     for (canary, symptoms) in [
         (Canary::EarlyEviction, &["evicted up to", "bad segment", "failed"][..]),
         (Canary::IgnoredGeneration, &["overwrote"]),
@@ -29,9 +29,9 @@ fn planted_bugs_are_caught_and_their_seeds_replay() {
         let run = |canary, seed| Scenario::Tier.run_after(move || set(canary), seed, 100);
         let failed = (0..SEEDS).find_map(|seed| run(Some(canary), seed).err());
         let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
-        assert!(symptoms.iter().any(|symptom| failure.broken.contains(symptom)), "{failure}");
+        assert!(symptoms.iter().any(|symptom| failure.violation.contains(symptom)), "{failure}");
         let again = run(Some(canary), failure.seed).expect_err("a seed replays");
-        assert_eq!((again.hash, &again.broken), (failure.hash, &failure.broken));
+        assert_eq!((again.hash, &again.violation), (failure.hash, &failure.violation));
         run(None, failure.seed).unwrap_or_else(|failure| panic!("without the canary: {failure}"));
     }
 }

@@ -14,20 +14,21 @@ use corelog_storage::{Ack, From, LogConfig, OpenReport, PollError};
 use corelog_testkit::campaign_seeds;
 
 use crate::common::{
-    Log, PARTITION, append_wait, as_stored, batch, index_file, log_file, place, poll, try_open,
+    Log, PARTITION, append_wait, as_stored, batch, default_place, index_file, log_file, poll,
+    try_open,
 };
 
 /// Seeds of each kind in the full campaign.
-const ROUNDS: u64 = 6_000;
-const REPAIRS: u64 = 1_500;
+const VERIFY_SEEDS: u64 = 6_000;
+const REPAIR_SEEDS: u64 = 1_500;
 /// The mark's and every batch's time: below what the simulated clock allows.
-const TIME: u64 = 1_000;
+const BASE_TIMESTAMP: u64 = 1_000;
 
 /// `CORELOG_SEEDS=N` runs the first N of them, `A..B` those and no others: one alone, or a part.
-fn seeds(otherwise: Range<u64>) -> Range<u64> {
+fn seed_range(default_range: Range<u64>) -> Range<u64> {
     let number = |text: &str| text.parse::<u64>().expect("CORELOG_SEEDS is N or A..B");
     match std::env::var("CORELOG_SEEDS") {
-        Err(_) => otherwise,
+        Err(_) => default_range,
         Ok(text) => match text.split_once("..") {
             Some((from, to)) => number(from)..number(to),
             None => 0..number(&text),
@@ -48,19 +49,19 @@ struct Segment {
 
 /// A partition at rest.
 #[derive(Clone)]
-struct Files {
+struct PartitionFiles {
     segments: Vec<Segment>,
     manifest: Option<Vec<u8>>,
     /// What an append may not get.
     next_offset: u64,
 }
 
-fn segment(first_offset: u64, rng: &mut Rng) -> Segment {
+fn random_segment(first_offset: u64, rng: &mut Rng) -> Segment {
     let (mut bytes, mut batches, mut next, mut index) =
         (Vec::new(), Vec::new(), first_offset, None);
     for _ in 0..rng.between(2, 6) {
         let sizes: Vec<usize> = (0..rng.between(1, 3)).map(|_| rng.below(400) as usize).collect();
-        let time = TIME + next;
+        let time = BASE_TIMESTAMP + next;
         let one = as_stored(&batch(rng.next_u64(), &sizes), PARTITION, next, time);
         let position = bytes.len() as u64;
         let entry = IndexEntry { base_offset: next, base_timestamp: time, position };
@@ -74,58 +75,62 @@ fn segment(first_offset: u64, rng: &mut Rng) -> Segment {
 }
 
 /// Some segments, with a mark somewhere, or without one.
-fn files(rng: &mut Rng) -> Files {
+fn random_partition(rng: &mut Rng) -> PartitionFiles {
     let mut segments: Vec<Segment> = Vec::new();
     for _ in 0..rng.between(1, 3) {
         let first = segments.last().map_or(0, |last| last.next_offset);
-        segments.push(segment(first, rng));
+        segments.push(random_segment(first, rng));
     }
     let next_offset = segments.last().map_or(0, |last| last.next_offset);
     let manifest = rng.chance(3, 4).then(|| {
         let marked = &segments[rng.index(segments.len())];
         let batch = rng.index(marked.batches.len() + 1);
         let position = marked.batches.get(batch).map_or(marked.bytes.len(), |at| at.start);
-        let before: u64 = marked.batches[..batch].iter().map(|at| messages(marked, at)).sum();
+        let before: u64 = marked.batches[..batch].iter().map(|at| message_count(marked, at)).sum();
         let mark = Mark {
             segment: marked.first_offset,
             position: position as u64,
             next_offset: marked.first_offset + before,
-            last_timestamp: if position == 0 { 0 } else { TIME + marked.first_offset + before - 1 },
+            last_timestamp: if position == 0 {
+                0
+            } else {
+                BASE_TIMESTAMP + marked.first_offset + before - 1
+            },
         };
-        let (sequence, incarnation) = (1, place().incarnation);
+        let (sequence, incarnation) = (1, default_place().incarnation);
         let manifest = Manifest { sequence, incarnation, first_offset: 0, adopted_end: 0, mark };
         [manifest.encode(), [0; SLOT_LEN]].concat()
     });
-    Files { segments, manifest, next_offset }
+    PartitionFiles { segments, manifest, next_offset }
 }
 
-fn messages(segment: &Segment, at: &Range<usize>) -> u64 {
+fn message_count(segment: &Segment, at: &Range<usize>) -> u64 {
     let count: [u8; 4] = segment.bytes[at.start + 48..at.start + 52].try_into().expect("four");
     u64::from(u32::from_le_bytes(count))
 }
 
 /// What was done to a segment.
 #[derive(Debug, Clone, Copy)]
-enum Harm {
-    Bit,
-    Cut,
+enum DamageKind {
+    BitFlip,
+    Truncation,
     Zeros,
     Noise,
     /// A batch is missing, and what was behind it stands where it stood.
-    Gone,
+    RemovedBatch,
     /// A batch stands twice, and what was behind it stands further behind.
-    Twice,
+    DuplicatedBatch,
     /// Zeros behind the end.
-    Longer,
+    TrailingZeros,
 }
 
 /// Harms one place of one segment, and says which and how.
-fn harm(files: &mut Files, rng: &mut Rng) -> (u64, Harm) {
+fn damage_random_segment(files: &mut PartitionFiles, rng: &mut Rng) -> (u64, DamageKind) {
     let number = rng.index(files.segments.len());
     let segment = &mut files.segments[number];
     let len = segment.bytes.len();
     if len < 2 {
-        return (segment.first_offset, Harm::Cut);
+        return (segment.first_offset, DamageKind::Truncation);
     }
     let at = rng.index(len);
     let part = at..(at + rng.between(1, 600) as usize).min(len);
@@ -133,54 +138,63 @@ fn harm(files: &mut Files, rng: &mut Rng) -> (u64, Harm) {
     let whole = whole.start.min(len)..whole.end.min(len);
     let bytes = &mut segment.bytes;
     let harm = match rng.below(8) {
-        0 | 1 => Harm::Bit,
-        2 => Harm::Cut,
-        3 => Harm::Zeros,
-        4 => Harm::Noise,
-        5 => Harm::Gone,
-        6 => Harm::Twice,
-        _ => Harm::Longer,
+        0 | 1 => DamageKind::BitFlip,
+        2 => DamageKind::Truncation,
+        3 => DamageKind::Zeros,
+        4 => DamageKind::Noise,
+        5 => DamageKind::RemovedBatch,
+        6 => DamageKind::DuplicatedBatch,
+        _ => DamageKind::TrailingZeros,
     };
     match harm {
-        Harm::Bit => bytes[at] ^= 1 << rng.below(8),
-        Harm::Cut => bytes.truncate(at),
-        Harm::Zeros => bytes[part].fill(0),
-        Harm::Noise => bytes[part].iter_mut().for_each(|byte| *byte = rng.next_u64() as u8),
-        Harm::Gone => drop(bytes.drain(whole)),
-        Harm::Twice => {
+        DamageKind::BitFlip => bytes[at] ^= 1 << rng.below(8),
+        DamageKind::Truncation => bytes.truncate(at),
+        DamageKind::Zeros => bytes[part].fill(0),
+        DamageKind::Noise => bytes[part].iter_mut().for_each(|byte| *byte = rng.next_u64() as u8),
+        DamageKind::RemovedBatch => drop(bytes.drain(whole)),
+        DamageKind::DuplicatedBatch => {
             let copy = bytes[whole.clone()].to_vec();
             bytes.splice(whole.end..whole.end, copy);
         }
-        Harm::Longer => bytes.resize(len + rng.between(1, 9_000) as usize, 0),
+        DamageKind::TrailingZeros => bytes.resize(len + rng.between(1, 9_000) as usize, 0),
     }
     (segment.first_offset, harm)
 }
 
 /// A batch as it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Written {
+struct WrittenBatch {
     /// Its bytes.
     bytes: Vec<u8>,
     /// Whether all of them are still there, whole and in order.
-    stands: bool,
+    is_intact: bool,
     /// They are, but elsewhere in the file; or bytes were both taken out of it and put in, so that
     /// what stands where it was need not stand between what it stood between.
-    moved: bool,
+    is_moved: bool,
     /// All of its header is where it was.
     has_header: bool,
 }
 
 /// What was written to each segment, by offset, and what is left of it.
-fn left(before: &Files, after: &Files, harms: &[(u64, Harm)]) -> Vec<BTreeMap<u64, Written>> {
+fn batch_states(
+    before: &PartitionFiles,
+    after: &PartitionFiles,
+    damages: &[(u64, DamageKind)],
+) -> Vec<BTreeMap<u64, WrittenBatch>> {
     let both = before.segments.iter().zip(&after.segments);
-    both.map(|(was, is)| left_in(was, is, harms)).collect()
+    both.map(|(was, is)| segment_batch_states(was, is, damages)).collect()
 }
 
-fn left_in(was: &Segment, is: &Segment, harms: &[(u64, Harm)]) -> BTreeMap<u64, Written> {
-    let had = |harm: fn(&Harm) -> bool| {
-        harms.iter().any(|(segment, one)| *segment == was.first_offset && harm(one))
+fn segment_batch_states(
+    was: &Segment,
+    is: &Segment,
+    damages: &[(u64, DamageKind)],
+) -> BTreeMap<u64, WrittenBatch> {
+    let had = |harm: fn(&DamageKind) -> bool| {
+        damages.iter().any(|(segment, one)| *segment == was.first_offset && harm(one))
     };
-    let spliced = had(|harm| matches!(harm, Harm::Gone)) && had(|harm| matches!(harm, Harm::Twice));
+    let spliced = had(|harm| matches!(harm, DamageKind::RemovedBatch))
+        && had(|harm| matches!(harm, DamageKind::DuplicatedBatch));
     let (mut from, mut offset) = (0, was.first_offset);
     let mut all = BTreeMap::new();
     for range in &was.batches {
@@ -190,15 +204,15 @@ fn left_in(was: &Segment, is: &Segment, harms: &[(u64, Harm)]) -> BTreeMap<u64, 
         let header = range.start..range.start + 256;
         let has_header = is.bytes.get(header.clone()) == was.bytes.get(header);
         from = at.map_or(from, |at| at + bytes.len());
-        let moved = at.is_some_and(|at| spliced || at != range.start);
-        all.insert(offset, Written { bytes, stands: at.is_some(), moved, has_header });
-        offset += messages(was, range);
+        let is_moved = at.is_some_and(|at| spliced || at != range.start);
+        all.insert(offset, WrittenBatch { bytes, is_intact: at.is_some(), is_moved, has_header });
+        offset += message_count(was, range);
     }
     all
 }
 
 /// The files in a directory, and in a simulated one.
-fn lay(files: &Files, dir: &Path, sim: &Sim) {
+fn write_files(files: &PartitionFiles, dir: &Path, sim: &Sim) {
     for segment in &files.segments {
         let first = segment.first_offset;
         for (name, path, bytes) in [
@@ -211,26 +225,26 @@ fn lay(files: &Files, dir: &Path, sim: &Sim) {
     }
     if let Some(manifest) = &files.manifest {
         fs::write(dir.join("manifest"), manifest).expect("written");
-        sim.disk().put(place().dir.join("manifest"), manifest).expect("room");
+        sim.disk().put(default_place().dir.join("manifest"), manifest).expect("room");
     }
 }
 
 /// What reading from the first offset to the last brings.
 #[derive(Debug, Default)]
-struct Read {
+struct ReadResult {
     /// The batches that were served, with their base offsets.
     served: Vec<(u64, Vec<u8>)>,
     /// Offsets that an answer named as damaged.
-    named: Vec<Range<u64>>,
+    corrupt_ranges: Vec<Range<u64>>,
     /// The log's end, for the engine.
     end: u64,
 }
 
-async fn read(log: &Log) -> Read {
-    let (mut read, mut at) = (Read::default(), 0);
+async fn read_whole_log(log: &Log) -> ReadResult {
+    let (mut read, mut at) = (ReadResult::default(), 0);
     loop {
         match poll(log, From::Offset(at), u32::MAX, 1 << 20).await {
-            Ok(got) if got.messages == 0 => return Read { end: at, ..read },
+            Ok(got) if got.messages == 0 => return ReadResult { end: at, ..read },
             Ok(got) => {
                 let batches = got.batches();
                 let served = batches.iter().map(|b| (b.header().base_offset, b.bytes().to_vec()));
@@ -240,9 +254,9 @@ async fn read(log: &Log) -> Read {
             Err(PollError::Corrupt { resume_offset, .. }) => {
                 let to = resume_offset.unwrap_or(u64::MAX);
                 assert!(to > at, "stepping over from {at} to {to}");
-                read.named.push(at..to);
+                read.corrupt_ranges.push(at..to);
                 if resume_offset.is_none() {
-                    return Read { end: to, ..read };
+                    return ReadResult { end: to, ..read };
                 }
                 at = to;
             }
@@ -252,7 +266,7 @@ async fn read(log: &Log) -> Read {
 }
 
 /// Damage that is part of the log: what stands behind the end of a sealed segment is read by nobody.
-fn harmed<'v>(files: &Files, said: &'v Verdicts) -> Vec<&'v FileVerdict> {
+fn damaged_files<'v>(files: &PartitionFiles, verified: &'v Verdicts) -> Vec<&'v FileVerdict> {
     let last = files.segments.last().map(|segment| segment.first_offset);
     let counts = |file: &&FileVerdict| {
         let end = files
@@ -263,30 +277,33 @@ fn harmed<'v>(files: &Files, said: &'v Verdicts) -> Vec<&'v FileVerdict> {
         let is_sealed = file.first_offset < last;
         !is_sealed || file.faults.iter().any(|(at, _)| end.is_none_or(|end| *at < end))
     };
-    said.files.iter().filter(|file| file.verdict != Verdict::Clean).filter(counts).collect()
+    verified.files.iter().filter(|file| file.verdict != Verdict::Clean).filter(counts).collect()
 }
 
-fn says_so(report: &OpenReport, read: &Read) -> bool {
+fn engine_reports_damage(report: &OpenReport, read: &ReadResult) -> bool {
     let OpenReport { damage, quarantined, cut_bytes, .. } = report;
-    !damage.is_empty() || !quarantined.is_empty() || *cut_bytes > 0 || !read.named.is_empty()
+    !damage.is_empty()
+        || !quarantined.is_empty()
+        || *cut_bytes > 0
+        || !read.corrupt_ranges.is_empty()
 }
 
 /// One damaged log, and what was said about it.
-struct Case {
-    files: Files,
-    left: Vec<BTreeMap<u64, Written>>,
-    said: Verdicts,
+struct DamageCase {
+    random_partition: PartitionFiles,
+    written: Vec<BTreeMap<u64, WrittenBatch>>,
+    verified: Verdicts,
     report: OpenReport,
-    read: Read,
+    read_whole_log: ReadResult,
     /// What recovery has put aside.
-    aside: Vec<Vec<u8>>,
+    quarantined: Vec<Vec<u8>>,
 }
 
 /// Why a batch that verifies is not served, where that is right.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Excuse {
+enum SkipReason {
     /// It stood above the mark behind a tear, was cut, and a copy is in quarantine.
-    Aside,
+    Quarantined,
     /// It does not stand in its place, which no device does to it: a reader goes by offsets and
     /// places, and serves what fits both. A repair gives it a place. Where its offset
     /// cannot have been given, by the mark or by the bytes that are lost before it, the log ends
@@ -294,141 +311,165 @@ enum Excuse {
     Moved,
     /// `verify` takes it for a batch in a message's payload and names it lost: it does not stand in
     /// its place, and nothing around it tells. Or it calls the damage before it a torn tail.
-    Doubted,
+    UncountedByVerify,
     /// Damage before it has taken the header that says where it begins, and behind it another
     /// header is missing, or not in its place, before the next place that the index names: nothing
     /// tells it from a batch in a message's payload. Named, and stepped over.
-    Between,
+    BetweenLostHeaders,
 }
 
 /// Why the batch with this offset is not served.
-fn excuse(case: &Case, number: usize, offset: u64) -> Option<Excuse> {
-    let batches = &case.left[number];
+fn skip_reason(case: &DamageCase, number: usize, offset: u64) -> Option<SkipReason> {
+    let batches = &case.written[number];
     let batch = &batches[&offset];
     let holds = |copy: &Vec<u8>| copy.windows(batch.bytes.len()).any(|here| here == batch.bytes);
-    if case.aside.iter().any(holds) {
-        return Some(Excuse::Aside);
+    if case.quarantined.iter().any(holds) {
+        return Some(SkipReason::Quarantined);
     }
-    if batch.moved && offset >= case.read.end && !case.report.damage.is_empty() {
-        return Some(Excuse::Moved);
+    if batch.is_moved && offset >= case.read_whole_log.end && !case.report.damage.is_empty() {
+        return Some(SkipReason::Moved);
     }
-    if !case.read.named.iter().any(|named| named.contains(&offset)) {
+    if !case.read_whole_log.corrupt_ranges.iter().any(|named| named.contains(&offset)) {
         return None;
     }
-    if batch.moved {
-        return Some(Excuse::Moved);
+    if batch.is_moved {
+        return Some(SkipReason::Moved);
     }
-    let mut gap = batches.range(..offset).rev().map(|(_, b)| b).skip_while(|b| b.stands);
-    let is_hidden = gap.by_ref().take_while(|b| !b.stands).any(|b| !b.has_header);
-    let is_last = number + 1 == case.left.len();
+    let mut gap = batches.range(..offset).rev().map(|(_, b)| b).skip_while(|b| b.is_intact);
+    let is_hidden = gap.by_ref().take_while(|b| !b.is_intact).any(|b| !b.has_header);
+    let is_last = number + 1 == case.written.len();
     let whole_to_the_end =
-        batches.range(offset..).all(|(_, b)| !b.moved && (b.stands || b.has_header))
-            && (!is_last || batches.values().next_back().is_some_and(|b| b.stands));
-    (is_hidden && !whole_to_the_end).then_some(Excuse::Between)
+        batches.range(offset..).all(|(_, b)| !b.is_moved && (b.is_intact || b.has_header))
+            && (!is_last || batches.values().next_back().is_some_and(|b| b.is_intact));
+    (is_hidden && !whole_to_the_end).then_some(SkipReason::BetweenLostHeaders)
 }
 
 /// Why the two disagree, with each other or with what stands there; otherwise what is excused.
-fn judge(case: &Case) -> Result<Vec<Excuse>, String> {
-    let Case { files, left, said, report, read, .. } = case;
-    let harmed = harmed(files, said);
-    if said.files.iter().all(|f| f.verdict == Verdict::Clean) && says_so(report, read) {
+fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
+    let DamageCase { random_partition, written, verified, report, read_whole_log, .. } = case;
+    let harmed = damaged_files(random_partition, verified);
+    if verified.files.iter().all(|f| f.verdict == Verdict::Clean)
+        && engine_reports_damage(report, read_whole_log)
+    {
         return Err("verify calls it clean, the engine names damage".to_string());
     }
-    if !harmed.is_empty() && !says_so(report, read) {
+    if !harmed.is_empty() && !engine_reports_damage(report, read_whole_log) {
         return Err("verify names damage, the engine does not".to_string());
     }
-    let batches: u64 = said.files.iter().map(|file| file.batches).sum();
-    let stand = left.iter().flat_map(BTreeMap::values).filter(|batch| batch.stands).count();
+    let batches: u64 = verified.files.iter().map(|file| file.batches).sum();
+    let intact_count =
+        written.iter().flat_map(BTreeMap::values).filter(|batch| batch.is_intact).count();
     let is_lost = |offset: &u64| {
-        said.lost.iter().any(|(from, to)| from <= offset && to.is_none_or(|to| *offset < to))
+        verified.lost.iter().any(|(from, to)| from <= offset && to.is_none_or(|to| *offset < to))
     };
     // Behind a tear nothing is named lost: it is a tail that was never durable.
     let is_torn = |segment: &Segment| {
         let same = |file: &&FileVerdict| file.first_offset == Some(segment.first_offset);
-        said.files.iter().find(same).is_some_and(|file| file.verdict == Verdict::TornTail)
+        verified.files.iter().find(same).is_some_and(|file| file.verdict == Verdict::TornTail)
     };
-    let of_segments = left.iter().zip(&files.segments);
+    let of_segments = written.iter().zip(&random_partition.segments);
     let doubted: usize = of_segments
         .map(|(batches, segment)| {
-            let doubted =
-                |(o, batch): &(&u64, &Written)| batch.moved && (is_lost(o) || is_torn(segment));
+            let doubted = |(o, batch): &(&u64, &WrittenBatch)| {
+                batch.is_moved && (is_lost(o) || is_torn(segment))
+            };
             batches.iter().filter(doubted).count()
         })
         .sum();
-    let uncounted = (stand as u64).wrapping_sub(batches);
+    let uncounted = (intact_count as u64).wrapping_sub(batches);
     if uncounted > doubted as u64 {
-        return Err(format!("{stand} batches stand there, verify reads {batches}"));
+        return Err(format!("{intact_count} batches stand there, verify reads {batches}"));
     }
-    let all: BTreeMap<u64, &Written> =
-        left.iter().flatten().map(|(offset, batch)| (*offset, batch)).collect();
+    let all: BTreeMap<u64, &WrittenBatch> =
+        written.iter().flatten().map(|(offset, batch)| (*offset, batch)).collect();
     let mut served = BTreeMap::new();
-    for (offset, bytes) in &read.served {
-        let is_it = all.get(offset).is_some_and(|batch| batch.stands && batch.bytes == *bytes);
+    for (offset, bytes) in &read_whole_log.served {
+        let is_it = all.get(offset).is_some_and(|batch| batch.is_intact && batch.bytes == *bytes);
         if !is_it || served.insert(*offset, ()).is_some() {
             return Err(format!("the engine serves something else, or again, as {offset}"));
         }
     }
-    let mut excused = vec![Excuse::Doubted; uncounted as usize];
-    for (number, batches) in left.iter().enumerate() {
-        for (offset, _) in batches.iter().filter(|(o, b)| b.stands && !served.contains_key(o)) {
-            match excuse(case, number, *offset) {
+    let mut excused = vec![SkipReason::UncountedByVerify; uncounted as usize];
+    for (number, batches) in written.iter().enumerate() {
+        for (offset, _) in batches.iter().filter(|(o, b)| b.is_intact && !served.contains_key(o)) {
+            match skip_reason(case, number, *offset) {
                 Some(excuse) => excused.push(excuse),
                 None => return Err(format!("batch {offset} verifies and is not served")),
             }
         }
     }
     let only_torn = harmed.iter().all(|file| file.verdict == Verdict::TornTail);
-    if !harmed.is_empty() && only_torn && files.manifest.is_some() && report.cut_bytes == 0 {
+    if !harmed.is_empty()
+        && only_torn
+        && random_partition.manifest.is_some()
+        && report.cut_bytes == 0
+    {
         return Err("verify says a torn tail, the engine cuts nothing".to_string());
     }
-    let none_corrupt = said.files.iter().all(|file| file.verdict != Verdict::Corrupt);
-    if none_corrupt && !report.damage.is_empty() && files.manifest.is_some() {
+    let none_corrupt = verified.files.iter().all(|file| file.verdict != Verdict::Corrupt);
+    if none_corrupt && !report.damage.is_empty() && random_partition.manifest.is_some() {
         return Err("verify knows of no corruption, the engine does".to_string());
     }
     Ok(excused)
 }
 
 /// The log of one seed, damaged, verified, opened and read; and what was done to it.
-fn case(seed: u64) -> (Case, Vec<(u64, Harm)>) {
+fn run_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
     let mut rng = Rng::new(seed);
-    let before = files(&mut rng);
+    let before = random_partition(&mut rng);
     let mut files = before.clone();
-    let harms: Vec<_> = (0..rng.below(4)).map(|_| harm(&mut files, &mut rng)).collect();
-    let left = left(&before, &files, &harms);
+    let damages: Vec<_> =
+        (0..rng.below(4)).map(|_| damage_random_segment(&mut files, &mut rng)).collect();
+    let written = batch_states(&before, &files, &damages);
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("partitions").join(PARTITION.to_string());
     fs::create_dir_all(&path).expect("created");
     let sim = Sim::new(seed);
-    lay(&files, &path, &sim);
-    let said = verdicts(&path);
-    assert!(said.unread.is_empty(), "{said:?}");
+    write_files(&files, &path, &sim);
+    let verified = verdicts(&path);
+    assert!(verified.unread.is_empty(), "{verified:?}");
     let (report, read) = sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.expect("it opens");
-        let read = read(&log).await;
+        let read = read_whole_log(&log).await;
         (report, read)
     });
-    let is_aside = |path: &PathBuf| path.parent().is_some_and(|dir| dir.ends_with("quarantine"));
-    let aside = sim.disk().files().into_iter().filter(is_aside);
-    let aside = aside.map(|path| sim.disk().contents(path).expect("it is there")).collect();
-    (Case { files, left, said, report, read, aside }, harms)
+    let is_quarantined =
+        |path: &PathBuf| path.parent().is_some_and(|dir| dir.ends_with("quarantine"));
+    let quarantined = sim.disk().files().into_iter().filter(is_quarantined);
+    let quarantined =
+        quarantined.map(|path| sim.disk().contents(path).expect("it is there")).collect();
+    (
+        DamageCase {
+            random_partition: files,
+            written,
+            verified,
+            report,
+            read_whole_log: read,
+            quarantined,
+        },
+        damages,
+    )
 }
 
 #[test]
-fn verify_and_recovery_never_disagree() {
-    let (mut met, mut excused, mut failures) = ([0_u32; 3], Vec::new(), Vec::new());
-    let seeds = seeds(campaign_seeds(600, ROUNDS));
+fn verify_and_recovery_agree_on_randomly_damaged_logs() {
+    let (mut verdict_counts, mut excused, mut failures) = ([0_u32; 3], Vec::new(), Vec::new());
+    let seeds = seed_range(campaign_seeds(600, VERIFY_SEEDS));
     for seed in seeds.clone() {
-        let (case, harms) = case(seed);
-        let Case { said, report, read, .. } = &case;
-        let worst = said.files.iter().map(|file| file.verdict as usize).max().unwrap_or(0);
-        met[worst] += 1;
-        match judge(&case) {
+        let (case, damages) = run_case(seed);
+        let DamageCase { verified, report, read_whole_log, .. } = &case;
+        let worst = verified.files.iter().map(|file| file.verdict as usize).max().unwrap_or(0);
+        verdict_counts[worst] += 1;
+        match check_agreement(&case) {
             Ok(more) => excused.extend(more),
             Err(why) => {
-                let (served, named) = (read.served.iter().map(|(at, _)| *at), &read.named);
+                let (served, named) = (
+                    read_whole_log.served.iter().map(|(at, _)| *at),
+                    &read_whole_log.corrupt_ranges,
+                );
                 let served: Vec<u64> = served.collect();
                 failures.push(format!(
-                    "seed {seed}: {why}\n  {harms:?}\n  {said:?}\n  {report:?}\n  served \
+                    "seed {seed}: {why}\n  {damages:?}\n  {verified:?}\n  {report:?}\n  served \
                      {served:?}, named {named:?}"
                 ));
             }
@@ -437,21 +478,22 @@ fn verify_and_recovery_never_disagree() {
     let few = failures.iter().take(5).cloned().collect::<Vec<_>>().join("\n");
     assert!(failures.is_empty(), "{} of {seeds:?} disagree, such as\n{few}", failures.len());
     let rounds = seeds.end - seeds.start;
-    if rounds < ROUNDS {
+    if rounds < VERIFY_SEEDS {
         return;
     }
     // Of each verdict there were many, and every excuse is needed.
-    assert!(met.iter().all(|count| *count > 100), "{met:?}");
-    for excuse in [Excuse::Aside, Excuse::Moved, Excuse::Between] {
+    assert!(verdict_counts.iter().all(|count| *count > 100), "{verdict_counts:?}");
+    for excuse in [SkipReason::Quarantined, SkipReason::Moved, SkipReason::BetweenLostHeaders] {
         let count = excused.iter().filter(|one| **one == excuse).count();
         assert!(count > 10, "{excuse:?}: {count}");
     }
-    let doubted = excused.iter().filter(|one| **one == Excuse::Doubted).count() as u64;
+    let doubted =
+        excused.iter().filter(|one| **one == SkipReason::UncountedByVerify).count() as u64;
     assert!(doubted <= rounds / 1_000, "{doubted} batches are taken for others");
 }
 
 /// Appends, perhaps until it rolls; drops old segments; is closed or killed.
-async fn live(sim: &Sim, rng: &mut Rng, rolls: bool) {
+async fn run_workload(sim: &Sim, rng: &mut Rng, rolls: bool) {
     let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
     let (log, _) = try_open(sim.platform(), config).await.expect("it opens");
     let target = if rolls { 2_500_000 } else { rng.below(20_000) };
@@ -474,29 +516,29 @@ async fn live(sim: &Sim, rng: &mut Rng, rolls: bool) {
 
 /// TOOL-1: what an engine has written is clean, and there is nothing to say about it.
 #[test]
-fn healthy_logs_are_clean() {
+fn verify_reports_undamaged_logs_as_clean() {
     let mut rolled = 0;
     let seeds = campaign_seeds(200, 1_000);
     for seed in seeds.clone() {
         let mut rng = Rng::new(seed);
         let sim = Sim::new(seed);
         for _ in 0..rng.between(1, 3) {
-            sim.run(live(&sim, &mut rng, seed % 25 == 0));
+            sim.run(run_workload(&sim, &mut rng, seed % 25 == 0));
             sim.disk().process_kill(seed);
         }
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("partitions").join(PARTITION.to_string());
         fs::create_dir_all(&path).expect("created");
         for file in sim.disk().files() {
-            if file.parent() == Some(&*place().dir) {
+            if file.parent() == Some(&*default_place().dir) {
                 let bytes = sim.disk().contents(&file).expect("it is there");
                 fs::write(path.join(file.file_name().expect("a name")), bytes).expect("written");
             }
         }
-        let said = verdicts(&path);
+        let verified = verdicts(&path);
         let clean = |file: &FileVerdict| file.verdict == Verdict::Clean && file.findings.is_empty();
-        assert!(said.files.iter().all(clean), "seed {seed}: {said:?}");
-        let Verdicts { lost, unread, ignored, files } = said;
+        assert!(verified.files.iter().all(clean), "seed {seed}: {verified:?}");
+        let Verdicts { lost, unread, ignored, files } = verified;
         assert!(lost.is_empty() && unread.is_empty() && ignored.is_empty(), "seed {seed}");
         rolled += usize::from(files.len() > 1);
     }
@@ -504,66 +546,66 @@ fn healthy_logs_are_clean() {
 }
 
 /// What stands in the directory goes to the simulated disk, where recovery opens it.
-fn carry(dir: &Path, sim: &Sim) {
+fn copy_to_sim_disk(dir: &Path, sim: &Sim) {
     for entry in fs::read_dir(dir).expect("listed").flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_file()) {
             let bytes = fs::read(entry.path()).expect("read");
-            sim.disk().put(place().dir.join(entry.file_name()), &bytes).expect("room");
+            sim.disk().put(default_place().dir.join(entry.file_name()), &bytes).expect("room");
         }
     }
 }
 
 #[test]
-fn what_a_repair_leaves_is_served_as_it_said() {
+fn a_repaired_log_is_served_with_only_the_announced_losses() {
     let mut repaired = 0;
-    let seeds = seeds(campaign_seeds(200, REPAIRS));
+    let seeds = seed_range(campaign_seeds(200, REPAIR_SEEDS));
     for seed in seeds.clone() {
         let mut rng = Rng::new(!seed);
-        let mut files = files(&mut rng);
+        let mut files = random_partition(&mut rng);
         for _ in 0..rng.between(1, 3) {
-            harm(&mut files, &mut rng);
+            damage_random_segment(&mut files, &mut rng);
         }
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("partitions").join(PARTITION.to_string());
         fs::create_dir_all(&path).expect("created");
-        lay(&files, &path, &Sim::new(seed));
+        write_files(&files, &path, &Sim::new(seed));
         let plan = repair(&path, false).expect("nobody holds it");
         let done = repair(&path, true).expect("nobody holds it");
         assert_eq!((plan.needed, &plan.lost), (done.needed, &done.lost), "seed {seed}");
         repaired += u32::from(done.needed);
         let again = repair(&path, false).expect("nobody holds it");
         assert!(!again.needed, "seed {seed}: {done:?}\n{again:?}");
-        let said = verdicts(&path);
-        let batches: u64 = said.files.iter().map(|file| file.batches).sum();
+        let verified = verdicts(&path);
+        let batches: u64 = verified.files.iter().map(|file| file.batches).sum();
         let sim = Sim::new(seed);
-        carry(&path, &sim);
+        copy_to_sim_disk(&path, &sim);
         let (report, read, appended) = sim.run(async {
             let (log, report) =
                 try_open(sim.platform(), LogConfig::default()).await.expect("it opens");
-            let read = read(&log).await;
+            let read = read_whole_log(&log).await;
             let appended = append_wait(&log, &batch(seed, &[10]), Ack::Durable).await;
             (report, read, appended.base_offset)
         });
-        let what = || format!("seed {seed}: {done:?}\n{said:?}\n{report:?}\n{read:?}");
+        let what = || format!("seed {seed}: {done:?}\n{verified:?}\n{report:?}\n{read:?}");
         assert_eq!(read.served.len() as u64, batches, "{}", what());
         assert!(report.cut_bytes == 0 && report.quarantined.is_empty(), "{}", what());
         if files.manifest.is_some() {
             assert!(report.damage.is_empty(), "{}", what());
-            assert!(appended >= mark_of(&files), "{}", what());
+            assert!(appended >= durable_end(&files), "{}", what());
         }
         // Every hole that polls name was announced.
-        for named in &read.named {
-            let is_said = done.lost.iter().any(|(from, to)| {
+        for named in &read.corrupt_ranges {
+            let is_announced = done.lost.iter().any(|(from, to)| {
                 *from <= named.start && to.is_none_or(|to| named.end <= to || named.end == u64::MAX)
             });
-            assert!(is_said, "{named:?} was not announced: {}", what());
+            assert!(is_announced, "{named:?} was not announced: {}", what());
         }
     }
     let rounds = seeds.end - seeds.start;
     assert!(rounds < 200 || u64::from(repaired) > rounds / 2, "{repaired}");
 }
 
-fn mark_of(files: &Files) -> u64 {
+fn durable_end(files: &PartitionFiles) -> u64 {
     let manifest = files.manifest.as_deref().expect("one with a manifest");
     let picked = Manifest::pick(&manifest[..SLOT_LEN], &manifest[SLOT_LEN..]);
     picked.ok().flatten().map_or(files.next_offset, |(manifest, _)| manifest.mark.next_offset)

@@ -6,19 +6,20 @@ use corelog_format::Mark;
 use corelog_io::{Disk, IoError, align_up};
 
 use super::Appender;
-use super::prealloc::Space;
-use super::states::{Roll, RollEvent};
+use super::prealloc::Preallocation;
+use super::states::{RollEvent, RollState};
 use super::tail::Tail;
-use super::waiting::{Pending, Ready};
+use super::waiting::{PendingRequest, ReadyResponse};
 use crate::batch::Ack;
 use crate::error::{AppendError, Fault};
 
 impl<D: Disk, A> Appender<D, A> {
     /// A write has landed. True where `written` moved.
-    pub(crate) fn wrote(&mut self, id: u64) -> bool {
-        let Some(position) = self.writes.done(id) else { return false };
-        let (before, answers) = (self.written.position, self.ready.len());
-        while let Some(end) = self.ends.pop_front_if(|end| end.position <= position) {
+    pub(crate) fn on_write_completed(&mut self, id: u64) -> bool {
+        let Some(position) = self.writes.on_completed(id) else { return false };
+        let (before, ready_before) = (self.written.position, self.ready_responses.len());
+        while let Some(end) = self.unwritten_batch_ends.pop_front_if(|end| end.position <= position)
+        {
             self.written = end;
         }
         if self.written.position == before {
@@ -29,22 +30,25 @@ impl<D: Disk, A> Appender<D, A> {
             // Every write of such a topic is durable when it completes.
             self.set_durable(self.written);
         }
-        self.answer();
-        self.regroup.landed(self.ready.len() - answers, self.written.position - before);
+        self.complete_waiters();
+        self.group_commit.on_write_completed(
+            self.ready_responses.len() - ready_before,
+            self.written.position - before,
+        );
         true
     }
 
     /// Number of the first write that has not landed, counted as `Memory` numbers chunks.
-    pub(crate) fn first_unwritten(&self) -> u64 {
-        self.writes.first()
+    pub(crate) fn first_incomplete_write_id(&self) -> u64 {
+        self.writes.first_id()
     }
 
     /// A sync that covered `mark` has returned; with `None` it failed.
-    pub(crate) fn synced(&mut self, mark: Option<Mark>) {
+    pub(crate) fn on_sync_completed(&mut self, mark: Option<Mark>) {
         self.end_step(|busy| &mut busy.syncing);
         if let Some(mark) = mark {
             self.set_durable(mark);
-            self.answer();
+            self.complete_waiters();
         }
     }
 
@@ -55,113 +59,116 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    pub(super) fn answer(&mut self) {
+    pub(super) fn complete_waiters(&mut self) {
         // After a fault nobody is told that anything is safe: it was answered `Poisoned`.
         if self.fault.is_none() {
-            self.ready_journaled();
+            self.complete_journal_waiters();
             let (written, durable) = (self.written.next_offset, self.durable.next_offset);
-            self.waiting.reached(written, durable, &mut self.ready);
+            self.waiters.complete_reached(written, durable, &mut self.ready_responses);
         }
     }
 
     /// The file has space up to `to`; with `None` the attempt was a fault.
-    pub(crate) fn allocated(&mut self, to: Option<u64>) {
+    pub(crate) fn on_allocation_completed(&mut self, to: Option<u64>) {
         self.end_step(|busy| &mut busy.allocating);
         if let Some(to) = to {
-            self.space.granted(to);
+            self.preallocation.on_allocated(to);
         }
     }
 
     /// There is no space up to `to`. Whoever cannot do with less is answered: then it is true.
-    pub(crate) fn full(&mut self, to: u64, error: IoError) -> bool {
+    pub(crate) fn on_disk_full(&mut self, to: u64, error: IoError) -> bool {
         self.end_step(|busy| &mut busy.allocating);
-        let need = self.next_len().map(|len| align_up(self.tail.end() + len));
-        let least = need.filter(|need| *need > self.space.reserved());
-        self.space.refused();
+        let need = self.next_batch_len().map(|len| align_up(self.tail.end() + len));
+        let least = need.filter(|need| *need > self.preallocation.allocated_bytes());
+        self.preallocation.on_disk_full();
         let is_refused = least.is_some_and(|need| to <= need);
         if is_refused {
-            self.refuse_next(AppendError::StorageFull(Arc::new(error)));
+            self.refuse_next_batch(AppendError::StorageFull(Arc::new(error)));
         }
         is_refused
     }
 
     /// The length of the batch that goes to the segment next.
-    fn next_len(&self) -> Option<u64> {
+    fn next_batch_len(&self) -> Option<u64> {
         match (self.next_to_drain(), self.pending.front()) {
-            (Some((place, _)), _) => Some(place.len),
-            (None, Some(Pending::Append { batch, .. })) => Some(batch.len() as u64),
+            (Some((location, _)), _) => Some(location.len),
+            (None, Some(PendingRequest::Append { batch, .. })) => Some(batch.len() as u64),
             _ => None,
         }
     }
 
     /// Refuses the drain or the append that waits for the segment.
-    pub(super) fn refuse_next(&mut self, error: AppendError) {
+    pub(super) fn refuse_next_batch(&mut self, error: AppendError) {
         if self.is_draining() {
             self.abort_drain(error);
-        } else if matches!(self.pending.front(), Some(Pending::Append { .. })) {
-            self.refuse_front(error);
+        } else if matches!(self.pending.front(), Some(PendingRequest::Append { .. })) {
+            self.refuse_first_pending(error);
         }
     }
 
     /// The active file was cut to `mark` and synced.
-    pub(crate) fn sealed(&mut self, mark: Mark) {
+    pub(crate) fn on_sealed(&mut self, mark: Mark) {
         assert!(
-            self.roll == Roll::Sealing || self.is_closed(),
+            self.roll == RollState::Sealing || self.is_closed(),
             "only a roll or a close seals a segment"
         );
         self.set_durable(mark);
         // The cut gave back what was reserved behind the end.
-        self.space = Space::new(mark.position, &self.config);
-        self.answer();
+        self.preallocation = Preallocation::new(mark.position, &self.config);
+        self.complete_waiters();
     }
 
     /// The next segment could not be begun: the append that needed it is answered, the next one
     /// tries again.
-    pub(crate) fn roll_failed(&mut self, error: IoError) {
+    pub(crate) fn on_roll_failed(&mut self, error: IoError) {
         let error = Arc::new(error);
-        self.refuse_next(match error.is_full() {
+        self.refuse_next_batch(match error.is_full() {
             true => AppendError::StorageFull(error),
             false => AppendError::NoSegment(error),
         });
     }
 
     /// The active segment is sealed and durable; the empty one at `mark` is the active one now.
-    pub(crate) fn rolled(&mut self, mark: Mark, reserved: u64) {
-        self.roll.apply(RollEvent::NextBegan);
-        assert!(self.writes.is_empty() && self.ends.is_empty(), "a seal waits for all writes");
+    pub(crate) fn on_rolled(&mut self, mark: Mark, reserved: u64) {
+        self.roll.apply(RollEvent::NextSegmentCreated);
+        assert!(
+            self.writes.is_empty() && self.unwritten_batch_ends.is_empty(),
+            "a seal waits for all writes"
+        );
         assert_eq!(mark.next_offset, self.appended.next_offset);
         (self.appended, self.written) = (mark, mark);
         self.set_durable(mark);
         self.tail = Tail::new(0, &[]);
-        self.space = Space::new(reserved, &self.config);
-        self.answer();
+        self.preallocation = Preallocation::new(reserved, &self.config);
+        self.complete_waiters();
     }
 
     /// The log begins at `start` now: the segments below are dropped.
-    pub(crate) fn trimmed(&mut self, start: u64) {
+    pub(crate) fn on_trimmed(&mut self, start: u64) {
         self.watermarks.set_start(start);
     }
 
     /// The task that sealed is over: index and mark are stored, or it stopped at an error.
-    pub(crate) fn seal_ended(&mut self) {
+    pub(crate) fn on_seal_ended(&mut self) {
         // After a panic, its guard may end it a second time.
         if self.roll.is_in_flight() || (self.fault.is_none() && !std::thread::panicking()) {
             self.roll.apply(RollEvent::SealEnded);
         }
     }
 
-    pub(crate) fn regrouped(&mut self) {
-        self.regroup.end();
+    pub(crate) fn on_yield_ended(&mut self) {
+        self.group_commit.end_yield();
     }
 
-    pub(crate) fn flush_due(&mut self) {
+    pub(crate) fn on_flush_timer(&mut self) {
         self.end_step(|busy| &mut busy.flush_timer);
         self.flush_now = self.tail.is_dirty();
     }
 
-    pub(crate) fn retry(&mut self) {
+    pub(crate) fn on_retry_timer(&mut self) {
         self.end_step(|busy| &mut busy.retrying);
-        self.sync_ahead.waited();
+        self.sync_ahead.on_retry();
     }
 
     /// Step `what` of the disk failed for good: no more appends, nobody is told that anything
@@ -171,17 +178,18 @@ impl<D: Disk, A> Appender<D, A> {
         if self.fault.is_some() {
             return;
         }
-        self.waiting.fail(&fault, &mut self.ready);
-        self.end_shortcut();
+        self.waiters.fail_all(&fault, &mut self.ready_responses);
+        self.leave_fast_path();
         if let Some(journaling) = &mut self.journaling {
-            journaling.waiting.fail(&fault, &mut self.ready);
+            journaling.waiters.fail_all(&fault, &mut self.ready_responses);
         }
-        if let Some((_, answer)) = self.current.take().and_then(|current| current.waiter) {
+        if let Some((_, responder)) = self.current_batch.take().and_then(|current| current.waiter) {
             let error = AppendError::Poisoned(Arc::clone(&fault));
-            self.ready.push_back(Ready::Append(answer, Err(error)));
+            self.ready_responses.push_back(ReadyResponse::Append(responder, Err(error)));
         }
-        for work in self.pending.drain(..) {
-            self.ready.extend(work.failed(AppendError::Poisoned(Arc::clone(&fault))));
+        for request in self.pending.drain(..) {
+            self.ready_responses
+                .extend(request.into_error_response(AppendError::Poisoned(Arc::clone(&fault))));
         }
         self.pending_bytes = 0;
         self.fault = Some(fault);
@@ -189,17 +197,17 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// After a fault, and when nothing is in flight: lets go of the buffers that were to be
     /// written, and says where `written` stands for good. Nobody will read what is above.
-    pub(crate) fn give_up_unwritten(&mut self) -> Option<Mark> {
+    pub(crate) fn discard_unwritten(&mut self) -> Option<Mark> {
         if self.fault.is_none() || self.writes.in_flight() > 0 {
             return None;
         }
-        self.writes.give_up();
-        self.tail.give_up();
+        self.writes.discard_all();
+        self.tail.discard_window();
         Some(self.written)
     }
 
     /// A failed write is no longer in flight.
-    pub(crate) fn write_failed(&mut self, id: u64) {
-        self.writes.failed(id);
+    pub(crate) fn on_write_failed(&mut self, id: u64) {
+        self.writes.on_failed(id);
     }
 }

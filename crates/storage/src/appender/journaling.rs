@@ -10,37 +10,37 @@ use std::rc::Rc;
 use corelog_io::Disk;
 
 use super::Appender;
-use super::routing::Traffic;
-use super::states::Mode;
-use super::waiting::Waiting;
+use super::routing::TrafficStats;
+use super::states::JournalMode;
+use super::waiting::WaitQueues;
 use crate::batch::Ack;
 use crate::error::AppendError;
-use crate::journal::Progress;
+use crate::journal::JournalProgress;
 use crate::journal::backlog::Backlog;
 use crate::watermarks::Watermarks;
 
 /// What an appender keeps for its journal. A journaled append uses only the fields before `progress`.
 #[repr(C)]
-pub(super) struct Journaling<A> {
-    pub(super) mode: Mode,
+pub(super) struct JournalingState<A> {
+    pub(super) mode: JournalMode,
     /// A batch was journaled since the partition was opened, so its consumer offsets are loaded.
-    pub(super) is_used: bool,
+    pub(super) has_journaled: bool,
     /// A drain was asked for, so that the journal can be used again.
-    pub(super) wants_drain: bool,
+    pub(super) is_drain_requested: bool,
     /// The offset after the last journaled batch, and that batch's timestamp.
     pub(super) end: u64,
     pub(super) last_timestamp: u64,
     /// Bytes of the backlog that are not in the tail yet.
-    pub(super) uncopied: usize,
-    pub(super) traffic: Traffic,
+    pub(super) uncopied_bytes: usize,
+    pub(super) traffic: TrafficStats,
     /// Who waits for journaled batches.
-    pub(super) waiting: Waiting<A>,
-    progress: Rc<Progress>,
+    pub(super) waiters: WaitQueues<A>,
+    progress: Rc<JournalProgress>,
     pub(super) backlog: Rc<RefCell<Backlog>>,
     /// The backlog is copied up to this offset.
-    pub(super) drain_to: u64,
+    pub(super) drain_target: u64,
     /// Why the last drain failed. Appends then go to the segment, so each retries it.
-    pub(super) failure: Option<AppendError>,
+    pub(super) drain_failure: Option<AppendError>,
 }
 
 impl<D: Disk, A> Appender<D, A> {
@@ -48,26 +48,27 @@ impl<D: Disk, A> Appender<D, A> {
     /// settled may be empty.
     pub(crate) fn use_journal(
         &mut self,
-        progress: Rc<Progress>,
+        progress: Rc<JournalProgress>,
         backlog: Rc<RefCell<Backlog>>,
         is_replay: bool,
     ) {
-        let (end, uncopied) = (backlog.borrow().end_offset(), backlog.borrow().bytes());
-        let last_timestamp = backlog.borrow().after(0).last().map_or(0, |last| last.base_timestamp);
+        let (end, uncopied_bytes) = (backlog.borrow().end_offset(), backlog.borrow().bytes());
+        let last_timestamp =
+            backlog.borrow().entries_after(0).last().map_or(0, |last| last.base_timestamp);
         self.watermarks.set_appended(end.max(self.watermarks.appended()));
-        self.journaling = Some(Journaling {
-            mode: if is_replay { Mode::Replay } else { Mode::Queued },
-            is_used: false,
-            wants_drain: false,
+        self.journaling = Some(JournalingState {
+            mode: if is_replay { JournalMode::Replay } else { JournalMode::Queued },
+            has_journaled: false,
+            is_drain_requested: false,
             end,
             last_timestamp,
-            uncopied,
-            traffic: Traffic::default(),
-            waiting: Waiting::new(),
+            uncopied_bytes,
+            traffic: TrafficStats::default(),
+            waiters: WaitQueues::new(),
             progress,
             backlog,
-            drain_to: 0,
-            failure: None,
+            drain_target: 0,
+            drain_failure: None,
         });
     }
 
@@ -76,39 +77,39 @@ impl<D: Disk, A> Appender<D, A> {
         let mut marks = self.watermarks;
         if let Some(journaling) = &self.journaling
             && journaling.end > marks.durable()
-            && journaling.mode != Mode::Replay
+            && journaling.mode != JournalMode::Replay
         {
             let (backlog, progress) = (journaling.backlog.borrow(), &journaling.progress);
-            marks.raise(Ack::Written, backlog.end_below(progress.written.get()));
-            marks.raise(Ack::Durable, backlog.end_below(progress.synced.get()));
+            marks.raise(Ack::Written, backlog.end_offset_below_position(progress.written.get()));
+            marks.raise(Ack::Durable, backlog.end_offset_below_position(progress.synced.get()));
         }
         marks
     }
 
-    pub(super) fn journaling(&mut self) -> &mut Journaling<A> {
+    pub(super) fn journaling(&mut self) -> &mut JournalingState<A> {
         self.journaling.as_mut().expect("only an appender with a journal asks for it")
     }
 
-    pub(crate) fn has_shortcut(&self) -> bool {
-        self.is_in(Mode::FastPath)
+    pub(crate) fn is_on_fast_path(&self) -> bool {
+        self.is_in_mode(JournalMode::FastPath)
     }
 
-    pub(super) fn is_in(&self, mode: Mode) -> bool {
+    pub(super) fn is_in_mode(&self, mode: JournalMode) -> bool {
         self.journaling.as_ref().is_some_and(|journaling| journaling.mode == mode)
     }
 
     /// The condition that [`Mode::FastPath`] caches.
     pub(super) fn may_skip_queue(&self) -> bool {
-        self.journaling.as_ref().is_some_and(|j| j.is_used && j.failure.is_none())
+        self.journaling.as_ref().is_some_and(|j| j.has_journaled && j.drain_failure.is_none())
             && self.ends_in_journal()
             && self.pending.is_empty()
-            && self.refusal().is_none()
+            && self.refusal_error().is_none()
     }
 
     /// Recomputes what the appender caches, and panics on a difference.
     pub(crate) fn check_invariants(&self) {
         assert!(
-            !self.has_shortcut() || self.may_skip_queue(),
+            !self.is_on_fast_path() || self.may_skip_queue(),
             "the fast path outlived its condition"
         );
         assert!(self.pending_bytes == 0 || !self.pending.is_empty(), "an empty queue has bytes");
@@ -116,62 +117,68 @@ impl<D: Disk, A> Appender<D, A> {
         assert!(ends.is_sorted(), "durable, written and appended are {ends:?}");
     }
 
-    pub(super) fn end_shortcut(&mut self) {
-        self.journaling.iter_mut().for_each(|journaling| journaling.mode.leave(Mode::FastPath));
+    pub(super) fn leave_fast_path(&mut self) {
+        self.journaling
+            .iter_mut()
+            .for_each(|journaling| journaling.mode.leave(JournalMode::FastPath));
     }
 
     /// Frees the empty queues of a partition that uses the journal. With many partitions, memory that
     /// was just freed is in the CPU's cache and their own is not.
-    pub(crate) fn shed_queues(&mut self) {
-        if self.ends_in_journal() && self.pending.is_empty() && self.ready.is_empty() {
+    pub(crate) fn free_empty_queues(&mut self) {
+        if self.ends_in_journal() && self.pending.is_empty() && self.ready_responses.is_empty() {
             self.pending.shrink_to_fit();
-            self.ready.shrink_to_fit();
+            self.ready_responses.shrink_to_fit();
         }
     }
 
     /// As [`Appender::shed_queues`], for the answers alone.
-    pub(crate) fn shed_answers(&mut self) {
-        self.ready.shrink_to_fit();
+    pub(crate) fn shrink_response_queue(&mut self) {
+        self.ready_responses.shrink_to_fit();
     }
 
     /// Bytes of the log that are only in the backlog.
-    pub(crate) fn uncopied(&self) -> usize {
-        self.journaling.as_ref().map_or(0, |journaling| journaling.uncopied)
+    pub(crate) fn uncopied_bytes(&self) -> usize {
+        self.journaling.as_ref().map_or(0, |journaling| journaling.uncopied_bytes)
     }
 
     /// True if the log's last batch went to the journal.
     pub(crate) fn ends_in_journal(&self) -> bool {
         let end = self.watermarks.appended();
-        self.journaling.as_ref().is_some_and(|j| j.end == end && end > 0 && j.mode != Mode::Replay)
+        self.journaling
+            .as_ref()
+            .is_some_and(|j| j.end == end && end > 0 && j.mode != JournalMode::Replay)
     }
 
     /// The timestamp of the log's last batch.
     pub(crate) fn last_timestamp(&self) -> u64 {
         let journaled = self.journaling.as_ref().map_or(0, |journaling| journaling.last_timestamp);
-        self.appended.last_timestamp.max(journaled).max(self.repaired_us)
+        self.appended.last_timestamp.max(journaled).max(self.last_repaired_timestamp_us)
     }
 
     /// A sealed segment holds a batch of this time. If it has filled a hole, that may be the last batch.
-    pub(crate) fn holds_timestamp(&mut self, timestamp: u64) {
-        self.repaired_us = self.repaired_us.max(timestamp);
+    pub(crate) fn record_repaired_timestamp(&mut self, timestamp: u64) {
+        self.last_repaired_timestamp_us = self.last_repaired_timestamp_us.max(timestamp);
     }
 
     /// The journal has brought the batches below `end` to `level`.
-    pub(crate) fn journal_reached(&mut self, level: Ack, end: u64) {
+    pub(crate) fn on_journal_progress(&mut self, level: Ack, end: u64) {
         self.watermarks.raise(Ack::Written, end);
         self.watermarks.raise(level, end);
-        self.ready_journaled();
+        self.complete_journal_waiters();
     }
 
     /// Moves the answers that the watermarks have reached to `ready`. After a fault nobody waits.
-    pub(super) fn ready_journaled(&mut self) {
+    pub(super) fn complete_journal_waiters(&mut self) {
         if let Some(journaling) = &mut self.journaling {
             let (written, durable) = (self.watermarks.written(), self.watermarks.durable());
-            journaling.waiting.reached(written, durable, &mut self.ready);
+            journaling.waiters.complete_reached(written, durable, &mut self.ready_responses);
         }
     }
 
-    pub(crate) fn journal_admitted(&mut self) {
-        self.journaling.iter_mut().for_each(|journaling| journaling.mode.leave(Mode::AwaitsRoom));
+    pub(crate) fn on_journal_space(&mut self) {
+        self.journaling
+            .iter_mut()
+            .for_each(|journaling| journaling.mode.leave(JournalMode::AwaitsSpace));
     }
 }

@@ -15,14 +15,14 @@
 
 mod completion;
 mod draining;
+mod group_commit;
 mod handle;
 mod journaling;
-mod placing;
 mod prealloc;
-mod regroup;
 mod routing;
 mod scheduling;
 mod sizing;
+mod stamping;
 mod states;
 mod sync_ahead;
 mod syncing;
@@ -39,32 +39,32 @@ use bytes::Bytes;
 use corelog_format::{BATCH_HEADER_LEN, Mark};
 use corelog_io::Disk;
 
-use self::journaling::Journaling;
-use self::prealloc::Space;
-use self::regroup::Regroup;
+use self::group_commit::GroupCommit;
+use self::journaling::JournalingState;
+use self::prealloc::Preallocation;
 use self::routing::Route;
-pub(crate) use self::scheduling::Scheduling;
-use self::sizing::Sizing;
-use self::states::{Lifecycle, Roll, RollEvent};
+pub(crate) use self::scheduling::WriteScheduling;
+use self::sizing::WindowSizing;
+use self::states::{Lifecycle, RollEvent, RollState};
 use self::sync_ahead::SyncAhead;
 use self::tail::Tail;
-use self::waiting::{Pending, Ready, Waiter, Waiting};
-use self::writes::Writes;
+use self::waiting::{PendingRequest, ReadyResponse, WaitQueues, Waiter};
+use self::writes::WriteQueue;
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::config::{LogConfig, SharedLimits};
 use crate::error::{AppendError, Fault};
-use crate::journal::{Offer, Stamped, Urgency};
-use crate::resources::scheduler::Request;
-use crate::resources::tail_cache::{BatchPlace, Chunk, Memory};
+use crate::journal::{FlushUrgency, OfferResult, StampedBatch};
+use crate::resources::scheduler::IoRequest;
+use crate::resources::tail_cache::{BatchLocation, Chunk, TailCache};
 use crate::segment::index::SparseIndex;
-use crate::stats::Tally;
+use crate::stats::PartitionCounters;
 use crate::watermarks::Watermarks;
 
 /// What the partition must do for its appender.
 pub(crate) enum Action<S> {
     /// Write `bytes` at `at` of the active file, then [`Appender::wrote`].
-    Write { id: u64, bytes: S, at: u64, request: Request },
+    Write { id: u64, bytes: S, at: u64, request: IoRequest },
     /// Open the active file again, then [`Appender::file_opened`] or [`Appender::no_file`].
     OpenFile,
     /// Sync the active file, then [`Appender::synced`].
@@ -76,58 +76,58 @@ pub(crate) enum Action<S> {
     /// Nothing is in flight and nothing comes: close the files.
     Close,
     /// Give the answers, let the tasks run that they wake, then [`Appender::regrouped`].
-    Regroup,
+    YieldForGroupCommit,
     /// Come back after `flush_after`: [`Appender::flush_due`].
     FlushTimer { is_awaited: bool },
     /// No buffer, no timestamp, or backpressure: try again shortly ([`Appender::retry`]).
     Retry,
     /// Push this batch into the journal, before anything else.
-    Journal(Stamped, Urgency),
+    PushToJournal(StampedBatch, FlushUrgency),
     /// Have the journal bring the batches below this offset to this level, then
     /// [`Appender::journal_reached`].
     FlushJournal(Ack, u64),
     /// The journal has no room: [`Appender::journal_admitted`] when it has.
-    AwaitJournal,
+    AwaitJournalSpace,
     /// Drain the backlog.
     Drain,
 }
 
 /// What the appender is lent for one step.
-pub(crate) struct Lent<'a, D: Disk> {
+pub(crate) struct StepContext<'a, D: Disk> {
     pub(crate) alloc: &'a dyn Fn(usize) -> Option<D::Buf>,
-    pub(crate) memory: &'a RefCell<Memory<D::Bytes>>,
+    pub(crate) memory: &'a RefCell<TailCache<D::Bytes>>,
     pub(crate) index: &'a RefCell<SparseIndex>,
     /// Asked only for a stamp: most steps need no time.
     pub(crate) now_us: &'a dyn Fn() -> u64,
-    pub(crate) ceiling_us: u64,
+    pub(crate) max_timestamp_us: u64,
     /// No batch below this offset is ever truncated.
-    pub(crate) visible: u64,
-    pub(crate) scheduler: &'a dyn Scheduling,
+    pub(crate) visible_end: u64,
+    pub(crate) scheduler: &'a dyn WriteScheduling,
     /// The active file is open.
     pub(crate) has_file: bool,
     /// Asks the journal to take a small batch: see `Journal::offer`.
-    pub(crate) offer: &'a dyn Fn(u64, bool, &mut u64) -> Offer,
+    pub(crate) offer_to_journal: &'a dyn Fn(u64, bool, &mut u64) -> OfferResult,
 }
 
 /// A stamped batch that is being copied.
-struct Current<A> {
+struct CurrentBatch<A> {
     header: [u8; BATCH_HEADER_LEN],
     bytes: Bytes,
-    copied: usize,
-    place: BatchPlace,
+    copied_bytes: usize,
+    location: BatchLocation,
     /// `None` for a batch of the backlog.
     waiter: Option<(Ack, A)>,
 }
 
 /// Which background step is under way; each at most once.
 #[derive(Default)]
-struct Busy {
+struct InFlightSteps {
     allocating: bool,
     syncing: bool,
     flush_timer: bool,
     retrying: bool,
     opening: bool,
-    parking: bool,
+    closing_idle_file: bool,
 }
 
 /// A journaled append uses only the fields up to `journaling`, which are together for the CPU's cache.
@@ -138,41 +138,41 @@ pub(crate) struct Appender<D: Disk, A> {
     /// With a journal, `written` and `durable` may lag: [`Appender::watermarks`] does not.
     watermarks: Watermarks,
     /// New timestamps are above this, even if the batches that had it were lost or truncated.
-    floor_us: u64,
+    timestamp_floor_us: u64,
     /// The latest timestamp of a batch that a repair has brought.
-    repaired_us: u64,
-    tally: Tally,
+    last_repaired_timestamp_us: u64,
+    counters: PartitionCounters,
     fault: Option<Arc<Fault>>,
-    pub(crate) ready: VecDeque<Ready<A>>,
+    pub(crate) ready_responses: VecDeque<ReadyResponse<A>>,
     appended: Mark,
-    journaling: Option<Journaling<A>>,
-    sizing: Sizing,
-    regroup: Regroup,
-    pending: VecDeque<Pending<A>>,
+    journaling: Option<JournalingState<A>>,
+    sizing: WindowSizing,
+    group_commit: GroupCommit,
+    pending: VecDeque<PendingRequest<A>>,
     pending_bytes: usize,
-    current: Option<Current<A>>,
+    current_batch: Option<CurrentBatch<A>>,
     tail: Tail<D::Buf>,
-    writes: Writes<D::Bytes>,
-    waiting: Waiting<A>,
+    writes: WriteQueue<D::Bytes>,
+    waiters: WaitQueues<A>,
     /// Ends of appended batches that are not written yet; of a drain, only the last in each window.
-    ends: VecDeque<Mark>,
+    unwritten_batch_ends: VecDeque<Mark>,
     written: Mark,
     durable: Mark,
-    space: Space,
+    preallocation: Preallocation,
     sync_ahead: SyncAhead,
-    busy: Busy,
+    in_flight: InFlightSteps,
     /// Messages in the tail that no write covers.
     unsent_messages: u64,
     flush_now: bool,
-    roll: Roll,
+    roll: RollState,
     lifecycle: Lifecycle,
 }
 
 /// What an attempt to place or copy came to.
-enum Step<S> {
-    Moved,
+enum StepResult<S> {
+    Progressed,
     Blocked,
-    Do(Action<S>),
+    Perform(Action<S>),
 }
 
 impl<D: Disk, A> Appender<D, A> {
@@ -180,45 +180,45 @@ impl<D: Disk, A> Appender<D, A> {
         partition_id: u32,
         config: Rc<LogConfig>,
         limits: &SharedLimits,
-        tally: Tally,
+        counters: PartitionCounters,
         start: u64,
         end: Mark,
         last_block: &[u8],
     ) -> Self {
         Appender {
             partition_id,
-            sizing: Sizing::new(limits.write_bytes, config.flush_after),
-            regroup: Regroup::Resting(0),
+            sizing: WindowSizing::new(limits.write_bytes, config.flush_after),
+            group_commit: GroupCommit::Inactive(0),
             pending: VecDeque::new(),
             pending_bytes: 0,
-            current: None,
+            current_batch: None,
             tail: Tail::new(end.position, last_block),
-            writes: Writes::new(limits.writes_in_flight),
-            waiting: Waiting::new(),
-            ends: VecDeque::new(),
+            writes: WriteQueue::new(limits.writes_in_flight),
+            waiters: WaitQueues::new(),
+            unwritten_batch_ends: VecDeque::new(),
             appended: end,
             written: end,
             durable: end,
             watermarks: Watermarks::new(start, end.next_offset),
-            floor_us: 0,
-            repaired_us: 0,
-            space: Space::new(end.position, &config),
+            timestamp_floor_us: 0,
+            last_repaired_timestamp_us: 0,
+            preallocation: Preallocation::new(end.position, &config),
             sync_ahead: SyncAhead::default(),
             config,
-            busy: Busy::default(),
+            in_flight: InFlightSteps::default(),
             unsent_messages: 0,
             flush_now: false,
-            roll: Roll::Open,
+            roll: RollState::Open,
             lifecycle: Lifecycle::Open,
             fault: None,
-            ready: VecDeque::new(),
-            tally,
+            ready_responses: VecDeque::new(),
+            counters,
             journaling: None,
         }
     }
 
     /// This new appender, with a log that is known to be durable only up to `mark`.
-    pub(crate) fn durable_to(mut self, mark: Mark) -> Self {
+    pub(crate) fn with_durable_mark(mut self, mark: Mark) -> Self {
         let (start, end) = (self.watermarks.start(), self.written.next_offset);
         self.watermarks = Watermarks::new(start, mark.next_offset.max(start));
         self.watermarks.set_appended(end);
@@ -228,8 +228,8 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// This new appender, issuing only timestamps above `floor_us`.
-    pub(crate) fn stamping_after(self, floor_us: u64) -> Self {
-        Appender { floor_us, ..self }
+    pub(crate) fn with_timestamp_floor(self, timestamp_floor_us: u64) -> Self {
+        Appender { timestamp_floor_us, ..self }
     }
 
     /// The log's first offset.
@@ -269,13 +269,15 @@ impl<D: Disk, A> Appender<D, A> {
         self.lifecycle == Lifecycle::Closed
     }
 
-    pub(crate) fn wants_zeros(&self) -> bool {
-        self.space.wants_zeros() && self.uncopied() == 0 && !self.ends_in_journal()
+    pub(crate) fn should_zero_fill(&self) -> bool {
+        self.preallocation.should_zero_fill()
+            && self.uncopied_bytes() == 0
+            && !self.ends_in_journal()
     }
 
     /// Bytes of the active file that are allocated.
-    pub(crate) fn reserved(&self) -> u64 {
-        self.space.reserved()
+    pub(crate) fn allocated_bytes(&self) -> u64 {
+        self.preallocation.allocated_bytes()
     }
 
     /// Where polls may end: what a power cut would take back is not shown on an `enforce_fsync`
@@ -289,45 +291,48 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// Takes work at its place in the order, or refuses it at once.
-    pub(crate) fn push(&mut self, work: Pending<A>) {
-        self.end_shortcut();
-        match (self.refusal(), work) {
+    pub(crate) fn push(&mut self, request: PendingRequest<A>) {
+        self.leave_fast_path();
+        match (self.refusal_error(), request) {
             // A poisoned partition still closes: its handles go back.
-            (Some(_), Pending::Close) => self.lifecycle.advance(Lifecycle::Closing),
-            (Some(error), work) => self.ready.extend(work.failed(error)),
-            (None, Pending::Close) => {
-                self.lifecycle.advance(Lifecycle::Closing);
-                self.forget_failure();
-                self.pending.push_back(Pending::Close);
+            (Some(_), PendingRequest::Close) => self.lifecycle.advance(Lifecycle::Closing),
+            (Some(error), request) => {
+                self.ready_responses.extend(request.into_error_response(error))
             }
-            (None, work) => {
-                if let Pending::Append { batch, .. } = &work {
+            (None, PendingRequest::Close) => {
+                self.lifecycle.advance(Lifecycle::Closing);
+                self.clear_drain_failure();
+                self.pending.push_back(PendingRequest::Close);
+            }
+            (None, request) => {
+                if let PendingRequest::Append { batch, .. } = &request {
                     self.pending_bytes += batch.len();
-                    self.regroup.came();
+                    self.group_commit.on_append();
                 }
-                self.pending.push_back(work);
+                self.pending.push_back(request);
             }
         }
     }
 
     pub(crate) fn is_rolling(&self) -> bool {
-        (self.roll.blocks() || self.roll.is_in_flight()) && self.refusal().is_none()
+        (self.roll.blocks_appends() || self.roll.is_in_flight()) && self.refusal_error().is_none()
     }
 
     /// Seals the active segment before it is full, unless it is empty.
     pub(crate) fn roll_early(&mut self) {
-        if self.appended.position > 0 && self.refusal().is_none() && !self.roll.is_in_flight() {
+        if self.appended.position > 0 && self.refusal_error().is_none() && !self.roll.is_in_flight()
+        {
             self.roll.apply(RollEvent::Requested);
         }
     }
 
     /// Refuses work, with `why` where nothing else speaks against it.
-    pub(crate) fn refuse(&mut self, work: Pending<A>, why: AppendError) {
-        let error = self.refusal().unwrap_or(why);
-        self.ready.extend(work.failed(error));
+    pub(crate) fn refuse(&mut self, request: PendingRequest<A>, why: AppendError) {
+        let error = self.refusal_error().unwrap_or(why);
+        self.ready_responses.extend(request.into_error_response(error));
     }
 
-    fn refusal(&self) -> Option<AppendError> {
+    fn refusal_error(&self) -> Option<AppendError> {
         match &self.fault {
             Some(fault) => Some(AppendError::Poisoned(Arc::clone(fault))),
             None if !self.lifecycle.is_open() => Some(AppendError::Closed),
@@ -336,99 +341,102 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// The next thing to do; `None` where only a completion or a new call can move it on.
-    pub(crate) fn next(&mut self, lent: &Lent<'_, D>) -> Option<Action<D::Bytes>> {
+    pub(crate) fn next_action(&mut self, context: &StepContext<'_, D>) -> Option<Action<D::Bytes>> {
         loop {
             if self.fault.is_some() {
-                return self.close_if_quiet();
+                return self.close_if_quiescent();
             }
-            if let Some(index) = self.writes.ready()
-                && let Some(request) = self.admit_write(lent, self.writes.range(index))
+            if let Some(index) = self.writes.next_dispatchable()
+                && let Some(request) = self.admit_write(context, self.writes.range(index))
             {
                 let (id, bytes, at) = self.writes.dispatch(index);
                 return Some(Action::Write { id, bytes, at, request });
             }
-            match self.advance(lent) {
-                Step::Moved => continue,
-                Step::Do(action) => return Some(action),
-                Step::Blocked => {}
+            match self.advance(context) {
+                StepResult::Progressed => continue,
+                StepResult::Perform(action) => return Some(action),
+                StepResult::Blocked => {}
             }
-            if self.regroup.begin() {
-                return Some(Action::Regroup);
+            if self.group_commit.begin_yield() {
+                return Some(Action::YieldForGroupCommit);
             }
-            if self.partial_is_due()
-                && self.admit_write(lent, self.tail.sent()..self.tail.end()).is_some()
+            if self.is_partial_write_due()
+                && self.admit_write(context, self.tail.dispatched_end()..self.tail.end()).is_some()
             {
-                self.cut(lent.memory);
+                self.queue_tail_write(context.memory);
                 self.flush_now = false;
                 continue;
             }
-            if self.sync_is_due(lent.has_file) {
-                if !lent.has_file {
+            if self.is_sync_due(context.has_file) {
+                if !context.has_file {
                     return self.open_file();
                 }
-                self.busy.syncing = true;
-                self.sync_ahead.began(self.tail.end(), self.segment_left());
+                self.in_flight.syncing = true;
+                self.sync_ahead.on_sync_started(self.tail.end(), self.remaining_segment_bytes());
                 return Some(Action::Sync(self.written));
             }
-            if self.roll == Roll::Due && self.is_quiet() {
-                if !lent.has_file {
+            if self.roll == RollState::Due && self.is_quiescent() {
+                if !context.has_file {
                     return self.open_file();
                 }
                 self.roll.apply(RollEvent::SealBegan);
                 return Some(Action::Seal);
             }
             self.flush_now &= self.tail.is_dirty();
-            if self.tail.is_dirty() && !self.busy.flush_timer && !self.flush_now {
-                self.busy.flush_timer = true;
-                return Some(Action::FlushTimer { is_awaited: !self.waiting.is_empty() });
+            if self.tail.is_dirty() && !self.in_flight.flush_timer && !self.flush_now {
+                self.in_flight.flush_timer = true;
+                return Some(Action::FlushTimer { is_awaited: !self.waiters.is_empty() });
             }
-            if !self.tail.is_dirty() && self.current.is_none() {
-                self.tail.release();
+            if !self.tail.is_dirty() && self.current_batch.is_none() {
+                self.tail.release_if_clean();
             }
-            return self.close_if_quiet();
+            return self.close_if_quiescent();
         }
     }
 
     /// Copies what is stamped, or stamps what is next.
-    fn advance(&mut self, lent: &Lent<'_, D>) -> Step<D::Bytes> {
-        if self.current.as_ref().is_some_and(|current| current.waiter.is_some()) {
-            return self.copy(lent);
+    fn advance(&mut self, context: &StepContext<'_, D>) -> StepResult<D::Bytes> {
+        if self.current_batch.as_ref().is_some_and(|current| current.waiter.is_some()) {
+            return self.copy_current_batch(context);
         }
-        self.check_condition();
+        self.check_conditional_append();
         // The journal takes batches while a drain or a roll is under way.
-        let is_direct = match self.route(lent) {
-            Route::Taken(step) => return step,
-            route => matches!(route, Route::Direct),
+        let is_direct = match self.route_first_pending(context) {
+            Route::Handled(step) => return step,
+            route => matches!(route, Route::Segment),
         };
-        if self.current.is_some() {
-            return self.copy(lent);
+        if self.current_batch.is_some() {
+            return self.copy_current_batch(context);
         }
-        if self.roll.blocks() {
-            return Step::Blocked;
+        if self.roll.blocks_appends() {
+            return StepResult::Blocked;
         }
-        if let Some(step) = self.drain(lent) {
+        if let Some(step) = self.drain(context) {
             return step;
         }
         match self.pending.front().filter(|_| is_direct) {
-            None | Some(Pending::Close) if !lent.has_file => Step::Blocked,
-            None | Some(Pending::Close) => self.allocate_ahead(),
-            Some(Pending::Flush { .. }) => {
-                if let Some(Pending::Flush { ack, waiter }) = self.pending.pop_front() {
-                    self.wait(self.raise(ack), waiter);
+            None | Some(PendingRequest::Close) if !context.has_file => StepResult::Blocked,
+            None | Some(PendingRequest::Close) => self.allocate_ahead(),
+            Some(PendingRequest::Flush { .. }) => {
+                if let Some(PendingRequest::Flush { ack, waiter }) = self.pending.pop_front() {
+                    self.acknowledge_or_wait(self.effective_ack(ack), waiter);
                 }
-                Step::Moved
+                StepResult::Progressed
             }
-            Some(Pending::Append { .. }) if !lent.has_file => {
-                self.open_file().map_or(Step::Blocked, Step::Do)
+            Some(PendingRequest::Append { .. }) if !context.has_file => {
+                self.open_file().map_or(StepResult::Blocked, StepResult::Perform)
             }
-            Some(Pending::Append { batch, .. }) => {
+            Some(PendingRequest::Append { batch, .. }) => {
                 let (len, count) = (batch.len() as u64, batch.message_count());
-                let continues = |header| self.continues(header, self.appended.next_offset);
-                match batch.kept_header().map(continues).transpose() {
-                    Ok(kept_us) => self.place(lent, len, count, kept_us),
+                let continues =
+                    |header| self.check_continues_log(header, self.appended.next_offset);
+                match batch.stamped_header().map(continues).transpose() {
+                    Ok(existing_timestamp) => {
+                        self.stamp_first_pending(context, len, count, existing_timestamp)
+                    }
                     Err(error) => {
-                        self.refuse_front(error);
-                        Step::Moved
+                        self.refuse_first_pending(error);
+                        StepResult::Progressed
                     }
                 }
             }
@@ -437,16 +445,19 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Ends a step of [`Busy`]. After a panic, its guard may already have ended it.
     #[track_caller]
-    fn end_step(&mut self, step: fn(&mut Busy) -> &mut bool) {
+    fn end_step(&mut self, step: fn(&mut InFlightSteps) -> &mut bool) {
         let has_failed = self.fault.is_some() || std::thread::panicking();
-        assert!(std::mem::take(step(&mut self.busy)) || has_failed, "the step was not in flight");
+        assert!(
+            std::mem::take(step(&mut self.in_flight)) || has_failed,
+            "the step was not in flight"
+        );
     }
 
-    fn raise(&self, ack: Ack) -> Ack {
+    fn effective_ack(&self, ack: Ack) -> Ack {
         if self.config.enforce_fsync { Ack::Durable } else { ack }
     }
 
-    fn wait(&mut self, ack: Ack, waiter: Waiter<A>) {
+    fn acknowledge_or_wait(&mut self, ack: Ack, waiter: Waiter<A>) {
         let end = self.appended.next_offset;
         let reached = match ack {
             Ack::Appended => true,
@@ -455,81 +466,86 @@ impl<D: Disk, A> Appender<D, A> {
             Ack::Durable => end <= self.durable.next_offset,
         };
         if reached {
-            self.ready.push_back(waiter.fine());
+            self.ready_responses.push_back(waiter.into_response());
         } else {
-            self.waiting.push(ack, end, waiter);
+            self.waiters.push(ack, end, waiter);
         }
     }
 
-    fn refuse_front(&mut self, error: AppendError) {
-        if let Some(work) = self.pending.pop_front() {
-            if let Pending::Append { batch, .. } = &work {
+    fn refuse_first_pending(&mut self, error: AppendError) {
+        if let Some(request) = self.pending.pop_front() {
+            if let PendingRequest::Append { batch, .. } = &request {
                 self.pending_bytes -= batch.len();
             }
-            self.ready.extend(work.failed(error));
+            self.ready_responses.extend(request.into_error_response(error));
         }
     }
 
-    fn retry_later(&mut self) -> Step<D::Bytes> {
-        if self.busy.retrying {
-            return Step::Blocked;
+    fn retry_later(&mut self) -> StepResult<D::Bytes> {
+        if self.in_flight.retrying {
+            return StepResult::Blocked;
         }
-        self.busy.retrying = true;
-        Step::Do(Action::Retry)
+        self.in_flight.retrying = true;
+        StepResult::Perform(Action::Retry)
     }
 
-    fn allocate_ahead(&mut self) -> Step<D::Bytes> {
-        let Some(to) = self.space.ahead(self.tail.end()) else { return Step::Blocked };
+    fn allocate_ahead(&mut self) -> StepResult<D::Bytes> {
+        let Some(to) = self.preallocation.advance_allocation(self.tail.end()) else {
+            return StepResult::Blocked;
+        };
         // No append waits for a drain's allocation.
-        if self.busy.allocating || !self.lifecycle.is_open() || self.ends_in_journal() {
-            return Step::Blocked;
+        if self.in_flight.allocating || !self.lifecycle.is_open() || self.ends_in_journal() {
+            return StepResult::Blocked;
         }
-        self.busy.allocating = true;
-        Step::Do(Action::Allocate(to))
+        self.in_flight.allocating = true;
+        StepResult::Perform(Action::Allocate(to))
     }
 
-    fn partial_is_due(&self) -> bool {
+    fn is_partial_write_due(&self) -> bool {
         // The end of a lone batch need not wait for its beginning.
-        let is_lone = self.ends.len() == 1
-            && self.current.is_none()
+        let is_lone = self.unwritten_batch_ends.len() == 1
+            && self.current_batch.is_none()
             && self.pending.is_empty()
-            && !self.waiting.is_empty();
-        if !self.tail.is_dirty() || !(self.writes.is_empty() || is_lone) || self.regroup.holds() {
+            && !self.waiters.is_empty();
+        if !self.tail.is_dirty()
+            || !(self.writes.is_empty() || is_lone)
+            || self.group_commit.delays_partial_write()
+        {
             return false;
         }
-        let unsent_bytes = self.tail.end() - self.tail.sent();
+        let unsent_bytes = self.tail.end() - self.tail.dispatched_end();
         // A request that waits for more than `written` waits for the tail.
-        self.waiting.wanted() > self.written.next_offset
+        self.waiters.highest_awaited_offset() > self.written.next_offset
             || self.flush_now
             || self.awaits_sync()
-            || self.roll.blocks()
+            || self.roll.blocks_appends()
             || !self.lifecycle.is_open()
             || self.unsent_messages >= u64::from(self.config.messages_required_to_save)
             || unsent_bytes >= self.config.size_of_messages_required_to_save
     }
 
     /// Nothing to copy, nothing on its way: the active file is still.
-    fn is_quiet(&self) -> bool {
-        let busy = &self.busy;
+    fn is_quiescent(&self) -> bool {
+        let busy = &self.in_flight;
         // After a fault nothing more is sent: what is queued stays there.
         let written = match self.fault {
             Some(_) => self.writes.in_flight() == 0,
             None => self.writes.is_empty() && !self.tail.is_dirty(),
         };
-        let handle = busy.opening || busy.parking;
+        let handle = busy.opening || busy.closing_idle_file;
         let busy = handle || busy.allocating || busy.syncing || self.roll.is_in_flight();
-        self.current.is_none() && written && !busy
+        self.current_batch.is_none() && written && !busy
     }
 
-    fn close_if_quiet(&mut self) -> Option<Action<D::Bytes>> {
+    fn close_if_quiescent(&mut self) -> Option<Action<D::Bytes>> {
         let drained = match self.pending.front() {
             None => self.fault.is_some(),
-            Some(work) => matches!(work, Pending::Close),
+            Some(request) => matches!(request, PendingRequest::Close),
         };
         if self.lifecycle != Lifecycle::Closing
             || !drained
-            || !self.is_quiet()
-            || !self.is_backlog_settled()
+            || !self.is_quiescent()
+            || !self.backlog_allows_close()
         {
             return None;
         }
@@ -539,17 +555,25 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// Moves the tail's new bytes to the write queue and to the memory that readers use.
-    fn cut(&mut self, memory: &RefCell<Memory<D::Bytes>>) {
+    fn queue_tail_write(&mut self, memory: &RefCell<TailCache<D::Bytes>>) {
         let was_full = self.tail.is_full();
-        let Some(cut) = self.tail.cut() else { return };
-        let (start, from, end, held) = (cut.start, cut.from, cut.end, cut.held);
-        self.sizing.cut(end - from, held, was_full);
-        let chunk = Chunk { bytes: cut.bytes.clone(), start, from, end, held, charge: None };
+        let Some(write) = self.tail.take_write() else { return };
+        let (buffer_start, from, end, memory_bytes) =
+            (write.start, write.from, write.end, write.buffer_len);
+        self.sizing.record_window(end - from, memory_bytes, was_full);
+        let chunk = Chunk {
+            bytes: write.bytes.clone(),
+            buffer_start,
+            from,
+            end,
+            memory_bytes,
+            charge: None,
+        };
         memory.borrow_mut().push_chunk(chunk);
         // What stands in front of the new bytes was copied out of the block before.
-        self.tally.add(|c| &c.bytes_carried, from - start);
+        self.counters.add(|c| &c.bytes_carried, from - buffer_start);
         self.unsent_messages = 0;
-        self.writes.push(cut);
+        self.writes.push(write);
     }
 }
 
@@ -561,9 +585,11 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "the step was not in flight")]
-    fn a_completion_without_its_step_is_a_bug() {
+    fn completing_a_step_that_is_not_in_flight_panics() {
         let end = Mark { segment: 0, position: 0, next_offset: 0, last_timestamp: 0 };
-        let (limits, tally) = (SharedLimits::default(), Tally::beside(&Rc::default()));
-        Appender::<SimDisk, ()>::new(0, Rc::default(), &limits, tally, 0, end, &[]).synced(None);
+        let (limits, counters) =
+            (SharedLimits::default(), PartitionCounters::with_shard_totals(&Rc::default()));
+        Appender::<SimDisk, ()>::new(0, Rc::default(), &limits, counters, 0, end, &[])
+            .on_sync_completed(None);
     }
 }

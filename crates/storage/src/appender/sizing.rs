@@ -11,59 +11,69 @@ use std::time::Duration;
 use corelog_io::BLOCK;
 
 /// Longest buffer that is taken on the guess that a burst comes again, bytes.
-const BURST_MAX: u64 = 64 << 10;
+const BURST_BYTES_MAX: u64 = 64 << 10;
 
 /// A wrong guess holds its buffer for `flush_after`, while other partitions may wait for one: there
 /// is none where that is longer than this.
-const GUESS_FOR: Duration = Duration::from_millis(20);
+const SPECULATION_FLUSH_AFTER_MAX: Duration = Duration::from_millis(20);
 
-pub(super) struct Sizing {
-    largest: usize,
-    burst_max: u64,
+pub(super) struct WindowSizing {
+    max_write_bytes: usize,
+    max_burst_bytes: u64,
     /// Bytes cut since the last partial window.
-    gathered: u64,
+    current_burst_bytes: u64,
     /// What the next window is to hold behind its carry; 0 behind a full one.
-    burst: usize,
+    expected_burst_bytes: usize,
     /// Twice the last window, where that was full.
-    doubled: usize,
+    doubled_window_bytes: usize,
 }
 
-impl Sizing {
+impl WindowSizing {
     /// For writes of up to `largest` bytes, a power of two.
-    pub(super) fn new(largest: usize, flush_after: Duration) -> Sizing {
-        let burst_max = if flush_after <= GUESS_FOR { BURST_MAX } else { 0 };
-        Sizing { largest, burst_max, gathered: 0, burst: 0, doubled: 0 }
+    pub(super) fn new(max_write_bytes: usize, flush_after: Duration) -> WindowSizing {
+        let max_burst_bytes =
+            if flush_after <= SPECULATION_FLUSH_AFTER_MAX { BURST_BYTES_MAX } else { 0 };
+        WindowSizing {
+            max_write_bytes,
+            max_burst_bytes,
+            current_burst_bytes: 0,
+            expected_burst_bytes: 0,
+            doubled_window_bytes: 0,
+        }
     }
 
     /// A window in a buffer of `held` bytes was cut, with `new` bytes in it.
-    pub(super) fn cut(&mut self, new: u64, held: usize, was_full: bool) {
-        self.gathered += new;
-        (self.burst, self.doubled) = match was_full {
+    pub(super) fn record_window(&mut self, new: u64, held: usize, was_full: bool) {
+        self.current_burst_bytes += new;
+        (self.expected_burst_bytes, self.doubled_window_bytes) = match was_full {
             true => (0, held * 2),
-            false => (std::mem::take(&mut self.gathered).min(self.burst_max) as usize, 0),
+            false => (
+                std::mem::take(&mut self.current_burst_bytes).min(self.max_burst_bytes) as usize,
+                0,
+            ),
         };
     }
 
     /// The longest write within `limit`, a power of two.
-    pub(super) fn largest(&self, limit: usize) -> usize {
-        self.largest.min(limit)
+    pub(super) fn max_write_bytes(&self, limit: usize) -> usize {
+        self.max_write_bytes.min(limit)
     }
 
     /// Bytes of the buffer for a window at position `start`, with `carry` bytes in front and `known`
     /// ones waiting; and how many of them the window may use.
-    pub(super) fn next(
+    pub(super) fn next_window_size(
         &self,
         start: u64,
         carry: usize,
         known: usize,
         limit: usize,
     ) -> (usize, usize) {
-        let largest = self.largest(limit);
-        let guessed = (carry + self.burst).min(BURST_MAX as usize);
-        let wanted = (carry + known).max(guessed).max(self.doubled);
+        let largest = self.max_write_bytes(limit);
+        let guessed = (carry + self.expected_burst_bytes).min(BURST_BYTES_MAX as usize);
+        let wanted = (carry + known).max(guessed).max(self.doubled_window_bytes);
         let buffer = wanted.clamp(BLOCK, largest).next_power_of_two();
         // What fits one write is not made two.
-        if (carry + known).max(self.doubled) <= largest {
+        if (carry + known).max(self.doubled_window_bytes) <= largest {
             return (buffer, buffer);
         }
         (buffer, largest - (start % largest as u64) as usize)

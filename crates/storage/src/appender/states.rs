@@ -2,7 +2,7 @@
 
 /// Progress from one segment to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Roll {
+pub(super) enum RollState {
     /// The active segment takes batches.
     Open,
     /// It is sealed once nothing is in flight.
@@ -20,36 +20,37 @@ pub(super) enum Roll {
 pub(super) enum RollEvent {
     Requested,
     /// The active file could not be opened.
-    NoFile,
+    OpenFailed,
     SealBegan,
-    NextBegan,
+    NextSegmentCreated,
     SealEnded,
 }
 
-impl Roll {
+impl RollState {
     #[track_caller]
     pub(super) fn apply(&mut self, event: RollEvent) {
         *self = match (*self, event) {
-            (Roll::Open | Roll::Due | Roll::Failed, RollEvent::Requested)
-            | (Roll::StoringAndDue, RollEvent::SealEnded) => Roll::Due,
-            (Roll::Storing, RollEvent::Requested) => Roll::StoringAndDue,
-            (Roll::Due, RollEvent::SealBegan) => Roll::Sealing,
-            (Roll::Sealing, RollEvent::NextBegan) => Roll::Storing,
-            (Roll::Storing, RollEvent::SealEnded) | (Roll::Open, RollEvent::NoFile) => Roll::Open,
-            (Roll::Sealing, RollEvent::SealEnded)
-            | (Roll::Due | Roll::Failed, RollEvent::NoFile) => Roll::Failed,
+            (RollState::Open | RollState::Due | RollState::Failed, RollEvent::Requested)
+            | (RollState::StoringAndDue, RollEvent::SealEnded) => RollState::Due,
+            (RollState::Storing, RollEvent::Requested) => RollState::StoringAndDue,
+            (RollState::Due, RollEvent::SealBegan) => RollState::Sealing,
+            (RollState::Sealing, RollEvent::NextSegmentCreated) => RollState::Storing,
+            (RollState::Storing, RollEvent::SealEnded)
+            | (RollState::Open, RollEvent::OpenFailed) => RollState::Open,
+            (RollState::Sealing, RollEvent::SealEnded)
+            | (RollState::Due | RollState::Failed, RollEvent::OpenFailed) => RollState::Failed,
             (state, event) => panic!("{event:?} in roll state {state:?}"),
         };
     }
 
     /// True while batches wait for the next segment.
-    pub(super) fn blocks(self) -> bool {
-        matches!(self, Roll::Due | Roll::Sealing | Roll::StoringAndDue)
+    pub(super) fn blocks_appends(self) -> bool {
+        matches!(self, RollState::Due | RollState::Sealing | RollState::StoringAndDue)
     }
 
     /// True while the task that seals is running.
     pub(super) fn is_in_flight(self) -> bool {
-        matches!(self, Roll::Sealing | Roll::Storing | Roll::StoringAndDue)
+        matches!(self, RollState::Sealing | RollState::Storing | RollState::StoringAndDue)
     }
 }
 
@@ -75,7 +76,7 @@ impl Lifecycle {
 
 /// How the next batch of a partition with a journal is routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum JournalMode {
     /// To the segment: the backlog is being replayed, and no batch may follow it into the journal.
     Replay,
     /// Through the queue.
@@ -83,24 +84,25 @@ pub(super) enum Mode {
     /// Past the queue: the log ends in the journal, and nothing is queued or wrong.
     FastPath,
     /// It waits for room in the journal.
-    AwaitsRoom,
+    AwaitsSpace,
     /// It waits until the segment is durable.
     AwaitsSync,
 }
 
-impl Mode {
+impl JournalMode {
     /// Every change leads from or to `Queued`, and a replay never begins again.
     #[track_caller]
-    pub(super) fn change(&mut self, to: Mode) {
-        let is_allowed = to != Mode::Replay && (*self == Mode::Queued || to == Mode::Queued);
+    pub(super) fn change(&mut self, to: JournalMode) {
+        let is_allowed = to != JournalMode::Replay
+            && (*self == JournalMode::Queued || to == JournalMode::Queued);
         assert!(is_allowed, "{to:?} after {self:?}");
         *self = to;
     }
 
     /// Ends `mode` if it is the current one.
-    pub(super) fn leave(&mut self, mode: Mode) {
+    pub(super) fn leave(&mut self, mode: JournalMode) {
         if *self == mode {
-            self.change(Mode::Queued);
+            self.change(JournalMode::Queued);
         }
     }
 }

@@ -9,40 +9,41 @@ use corelog_io::Disk;
 use super::Appender;
 
 /// The fewest bytes between two syncs.
-const STEP_MIN: u64 = 8 << 20;
+const SYNC_INTERVAL_BYTES_MIN: u64 = 8 << 20;
 /// Bytes that a paced partition gains per retry, which is about one per millisecond.
-const PACE_BYTES: u64 = 128 << 10;
+const THROTTLED_BYTES_PER_RETRY: u64 = 128 << 10;
 
 #[derive(Default)]
 pub(super) struct SyncAhead {
     /// During a sync, batches that begin after this position are paced.
-    limit: u64,
+    throttle_position: u64,
     /// The scheduler wants the device flushed.
     is_requested: bool,
 }
 
 impl SyncAhead {
     /// A sync begins while the log ends at `end`, `left` bytes before the end of the segment.
-    pub(super) fn began(&mut self, end: u64, left: u64) {
-        self.limit = end + (left / 3).max(STEP_MIN);
+    pub(super) fn on_sync_started(&mut self, end: u64, left: u64) {
+        self.throttle_position = end + (left / 3).max(SYNC_INTERVAL_BYTES_MIN);
         self.is_requested = false;
     }
 
-    pub(super) fn waited(&mut self) {
-        self.limit += PACE_BYTES;
+    pub(super) fn on_retry(&mut self) {
+        self.throttle_position += THROTTLED_BYTES_PER_RETRY;
     }
 }
 
 impl<D: Disk, A> Appender<D, A> {
-    pub(super) fn segment_left(&self) -> u64 {
+    pub(super) fn remaining_segment_bytes(&self) -> u64 {
         self.config.segment_bytes.saturating_sub(self.tail.end())
     }
 
     /// A flush slows the writes beside it, so a burst is first synced after a third of the segment.
     pub(super) fn is_sync_ahead_due(&self) -> bool {
         let unsynced = self.written.position.saturating_sub(self.durable.position);
-        let is_growing = self.lifecycle.is_open() && !self.roll.blocks();
-        let is_large = unsynced >= (self.segment_left() / 2).max(STEP_MIN);
+        let is_growing = self.lifecycle.is_open() && !self.roll.blocks_appends();
+        let is_large =
+            unsynced >= (self.remaining_segment_bytes() / 2).max(SYNC_INTERVAL_BYTES_MIN);
         is_growing && (is_large || self.sync_ahead.is_requested)
     }
 
@@ -50,7 +51,7 @@ impl<D: Disk, A> Appender<D, A> {
         self.sync_ahead.is_requested = true;
     }
 
-    pub(super) fn outruns_sync(&self) -> bool {
-        self.busy.syncing && self.tail.end() > self.sync_ahead.limit
+    pub(super) fn is_throttled_by_sync(&self) -> bool {
+        self.in_flight.syncing && self.tail.end() > self.sync_ahead.throttle_position
     }
 }

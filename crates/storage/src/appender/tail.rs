@@ -10,7 +10,7 @@ use corelog_io::{BLOCK, Buf, align_down, align_up};
 
 /// A buffer is rarely in the CPU's cache, and the hardware's prefetcher stops at each page. Bytes are
 /// therefore copied in pieces of this length, while the buffer is prefetched two pieces ahead.
-const PIECE_BYTES: usize = 1024;
+const COPY_PIECE_BYTES: usize = 1024;
 
 /// The undispatched end of the active segment. Positions are bytes in the segment's file.
 pub(crate) struct Tail<B> {
@@ -18,27 +18,27 @@ pub(crate) struct Tail<B> {
     /// Logical end: the next byte goes here.
     end: u64,
     /// First byte that no dispatched write covers; `sent <= end`.
-    sent: u64,
+    dispatched_end: u64,
     /// Bytes of the block that holds `sent`, up to `sent`: an idle partition keeps this much and
     /// no buffer.
-    carry: Vec<u8>,
+    partial_block: Vec<u8>,
 }
 
 struct Window<B> {
-    buf: B,
+    junk_buffer: B,
     /// File position of the buffer's first byte, a multiple of the block.
     start: u64,
     capacity: usize,
 }
 
 /// A piece cut off the tail, ready to be written: `bytes` go to `start`; `from..end` is new.
-pub(crate) struct Cut<S> {
+pub(crate) struct TailWrite<S> {
     pub(crate) bytes: S,
     pub(crate) start: u64,
     pub(crate) from: u64,
     pub(crate) end: u64,
     /// Memory that the bytes hold on to: the whole buffer, however little of it is used.
-    pub(crate) held: usize,
+    pub(crate) buffer_len: usize,
 }
 
 impl<B: Buf> Tail<B> {
@@ -47,7 +47,7 @@ impl<B: Buf> Tail<B> {
     pub(crate) fn new(end: u64, last_block: &[u8]) -> Self {
         let kept = (end - align_down(end)) as usize;
         assert_eq!(last_block.len(), kept, "the carry must end at the logical end {end}");
-        Tail { window: None, end, sent: end, carry: last_block.to_vec() }
+        Tail { window: None, end, dispatched_end: end, partial_block: last_block.to_vec() }
     }
 
     pub(crate) fn end(&self) -> u64 {
@@ -55,17 +55,17 @@ impl<B: Buf> Tail<B> {
     }
 
     /// First position that no dispatched write covers.
-    pub(crate) fn sent(&self) -> u64 {
-        self.sent
+    pub(crate) fn dispatched_end(&self) -> u64 {
+        self.dispatched_end
     }
 
     /// True where bytes wait to be dispatched.
     pub(crate) fn is_dirty(&self) -> bool {
-        self.end > self.sent
+        self.end > self.dispatched_end
     }
 
     /// Bytes that fit before the window is full; 0 without a window.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn free_bytes(&self) -> usize {
         match &self.window {
             Some(window) => window.capacity - (self.end - window.start) as usize,
             None => 0,
@@ -74,47 +74,50 @@ impl<B: Buf> Tail<B> {
 
     /// True where there is a window and it is full: it must be cut before anything else.
     pub(crate) fn is_full(&self) -> bool {
-        self.window.is_some() && self.room() == 0
+        self.window.is_some() && self.free_bytes() == 0
     }
 
     /// Bytes that a window opened now would hold before any new byte.
-    pub(crate) fn carry_len(&self) -> usize {
+    pub(crate) fn partial_block_len(&self) -> usize {
         (self.end - align_down(self.end)) as usize
     }
 
     /// Opens a window on up to `usable` bytes of `buf`, whole blocks, at the block of the logical end.
     /// Only with a clean tail: a window that holds nothing new may be replaced by a larger one.
-    pub(crate) fn open(&mut self, mut buf: B, usable: usize) {
+    pub(crate) fn open_window(&mut self, mut junk_buffer: B, usable: usize) {
         assert!(!self.is_dirty(), "a window with undispatched bytes cannot be replaced");
-        let (start, carry) = (align_down(self.end), self.carry_len());
-        let bytes = buf.as_mut();
-        bytes[..carry].copy_from_slice(&self.carry[..carry]);
+        let (start, carry) = (align_down(self.end), self.partial_block_len());
+        let bytes = junk_buffer.as_mut();
+        bytes[..carry].copy_from_slice(&self.partial_block[..carry]);
         let capacity = bytes.len().min(usable);
-        self.window = Some(Window { buf, start, capacity });
+        self.window = Some(Window { junk_buffer, start, capacity });
     }
 
     /// The length of the window's buffer; 0 without a window.
-    pub(crate) fn held(&self) -> usize {
-        self.window.as_ref().map_or(0, |window| window.buf.as_ref().len())
+    pub(crate) fn buffer_len(&self) -> usize {
+        self.window.as_ref().map_or(0, |window| window.junk_buffer.as_ref().len())
     }
 
     /// Moves the window into `buf`, which is longer, and returns the bytes copied.
     pub(crate) fn grow(&mut self, mut buf: B) -> usize {
         let window = self.window.as_mut().expect("only an open window grows");
         let used = (self.end - window.start) as usize;
-        buf.as_mut()[..used].copy_from_slice(&window.buf.as_ref()[..used]);
-        (window.capacity, window.buf) = (buf.as_ref().len(), buf);
+        buf.as_mut()[..used].copy_from_slice(&window.junk_buffer.as_ref()[..used]);
+        (window.capacity, window.junk_buffer) = (buf.as_ref().len(), buf);
         used
     }
 
     /// Copies as much of `bytes` as fits, and returns that length.
     pub(crate) fn copy(&mut self, bytes: &[u8]) -> usize {
-        let count = bytes.len().min(self.room());
+        let count = bytes.len().min(self.free_bytes());
         if let Some(window) = &mut self.window {
             let at = (self.end - window.start) as usize;
-            let pieces = window.buf.as_mut()[at..at + count].chunks_mut(PIECE_BYTES);
-            for (to, from) in pieces.zip(bytes[..count].chunks(PIECE_BYTES)) {
-                corelog_io::prefetch_bytes(to.as_ptr().wrapping_add(2 * PIECE_BYTES), to.len());
+            let pieces = window.junk_buffer.as_mut()[at..at + count].chunks_mut(COPY_PIECE_BYTES);
+            for (to, from) in pieces.zip(bytes[..count].chunks(COPY_PIECE_BYTES)) {
+                corelog_io::prefetch_bytes(
+                    to.as_ptr().wrapping_add(2 * COPY_PIECE_BYTES),
+                    to.len(),
+                );
                 to.copy_from_slice(from);
             }
             self.end += count as u64;
@@ -123,12 +126,12 @@ impl<B: Buf> Tail<B> {
     }
 
     /// Undispatched bytes, for readers: they begin at [`Tail::sent`].
-    pub(crate) fn unsent(&self) -> &[u8] {
+    pub(crate) fn undispatched_bytes(&self) -> &[u8] {
         match &self.window {
             Some(window) => {
-                let from = (self.sent - window.start) as usize;
+                let from = (self.dispatched_end - window.start) as usize;
                 let to = (self.end - window.start) as usize;
-                &window.buf.as_ref()[from..to]
+                &window.junk_buffer.as_ref()[from..to]
             }
             None => &[],
         }
@@ -136,37 +139,37 @@ impl<B: Buf> Tail<B> {
 
     /// Cuts everything off for dispatch, zero-padded to the block, and keeps the partial last
     /// block as carry. `None` where nothing is new.
-    pub(crate) fn cut(&mut self) -> Option<Cut<B::Bytes>> {
+    pub(crate) fn take_write(&mut self) -> Option<TailWrite<B::Bytes>> {
         if !self.is_dirty() {
             return None;
         }
-        let Window { mut buf, start, .. } = self.window.take()?;
+        let Window { mut junk_buffer, start, .. } = self.window.take()?;
         let used = (self.end - start) as usize;
         let padded = (align_up(self.end) - start) as usize;
         // Buffers come with another write's bytes in them: they must not reach the file.
-        buf.as_mut()[used..padded].fill(0);
-        let kept = self.carry_len();
-        self.carry.clear();
-        self.carry.reserve_exact(BLOCK);
-        self.carry.extend_from_slice(&buf.as_ref()[used - kept..used]);
-        let (from, end, held) = (self.sent, self.end, buf.as_ref().len());
-        let cut = Cut { bytes: buf.freeze(padded), start, from, end, held };
-        self.sent = self.end;
-        Some(cut)
+        junk_buffer.as_mut()[used..padded].fill(0);
+        let kept = self.partial_block_len();
+        self.partial_block.clear();
+        self.partial_block.reserve_exact(BLOCK);
+        self.partial_block.extend_from_slice(&junk_buffer.as_ref()[used - kept..used]);
+        let (from, end, buffer_len) = (self.dispatched_end, self.end, junk_buffer.as_ref().len());
+        let write = TailWrite { bytes: junk_buffer.freeze(padded), start, from, end, buffer_len };
+        self.dispatched_end = self.end;
+        Some(write)
     }
 
     /// Gives back the memory that the carry does not use.
     pub(crate) fn shrink(&mut self) {
-        self.carry = self.carry.to_vec();
+        self.partial_block = self.partial_block.to_vec();
     }
 
     /// Gives the window back with all that is in it: nothing of it will be dispatched or read.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn discard_window(&mut self) {
         self.window = None;
     }
 
     /// Gives the window back where it holds nothing new.
-    pub(crate) fn release(&mut self) {
+    pub(crate) fn release_if_clean(&mut self) {
         if !self.is_dirty() {
             self.window = None;
         }
@@ -177,70 +180,70 @@ impl<B: Buf> Tail<B> {
 mod tests {
     use super::*;
 
-    struct Plain(Vec<u8>);
-    impl AsRef<[u8]> for Plain {
+    struct VecBuf(Vec<u8>);
+    impl AsRef<[u8]> for VecBuf {
         fn as_ref(&self) -> &[u8] {
             &self.0
         }
     }
-    impl AsMut<[u8]> for Plain {
+    impl AsMut<[u8]> for VecBuf {
         fn as_mut(&mut self) -> &mut [u8] {
             &mut self.0
         }
     }
-    impl Buf for Plain {
+    impl Buf for VecBuf {
         type Bytes = std::rc::Rc<[u8]>;
         fn freeze(mut self, len: usize) -> Self::Bytes {
             self.0.truncate(len);
             self.0.into()
         }
     }
-    fn buf(blocks: usize) -> Plain {
-        Plain(vec![0xA5; blocks * BLOCK])
+    fn junk_buffer(blocks: usize) -> VecBuf {
+        VecBuf(vec![0xA5; blocks * BLOCK])
     }
 
     #[test]
-    fn the_worked_example_of_4094_and_10() {
+    fn a_write_across_a_block_boundary_is_padded_and_carries_its_last_block() {
         let mut tail = Tail::new(4094, &[7; 4094]);
-        assert_eq!((tail.room(), tail.is_dirty()), (0, false));
-        tail.open(buf(2), usize::MAX);
-        assert_eq!(tail.room(), 8192 - 4094);
+        assert_eq!((tail.free_bytes(), tail.is_dirty()), (0, false));
+        tail.open_window(junk_buffer(2), usize::MAX);
+        assert_eq!(tail.free_bytes(), 8192 - 4094);
         assert_eq!(tail.copy(&[9; 10]), 10);
-        assert_eq!(tail.unsent(), &[9; 10]);
-        let cut = tail.cut().unwrap();
-        assert_eq!((cut.start, cut.from, cut.end, cut.bytes.len()), (0, 4094, 4104, 8192));
-        assert_eq!(&cut.bytes[..4094], &[7; 4094]);
-        assert_eq!(&cut.bytes[4094..4104], &[9; 10]);
-        assert!(cut.bytes[4104..].iter().all(|b| *b == 0), "padding is zeroed");
-        assert_eq!((tail.carry_len(), tail.sent(), tail.end()), (8, 4104, 4104));
-        tail.open(buf(1), usize::MAX);
+        assert_eq!(tail.undispatched_bytes(), &[9; 10]);
+        let write = tail.take_write().unwrap();
+        assert_eq!((write.start, write.from, write.end, write.bytes.len()), (0, 4094, 4104, 8192));
+        assert_eq!(&write.bytes[..4094], &[7; 4094]);
+        assert_eq!(&write.bytes[4094..4104], &[9; 10]);
+        assert!(write.bytes[4104..].iter().all(|b| *b == 0), "padding is zeroed");
+        assert_eq!((tail.partial_block_len(), tail.dispatched_end(), tail.end()), (8, 4104, 4104));
+        tail.open_window(junk_buffer(1), usize::MAX);
         tail.copy(&[3]);
-        let cut = tail.cut().unwrap();
-        assert_eq!((cut.start, cut.from, cut.end), (4096, 4104, 4105));
-        assert_eq!(&cut.bytes[..9], &[9, 9, 9, 9, 9, 9, 9, 9, 3]);
+        let write = tail.take_write().unwrap();
+        assert_eq!((write.start, write.from, write.end), (4096, 4104, 4105));
+        assert_eq!(&write.bytes[..9], &[9, 9, 9, 9, 9, 9, 9, 9, 3]);
     }
 
     #[test]
-    fn a_full_window_carries_nothing() {
+    fn a_full_window_leaves_no_partial_block_to_carry() {
         let mut tail = Tail::new(0, &[]);
-        tail.open(buf(1), usize::MAX);
+        tail.open_window(junk_buffer(1), usize::MAX);
         assert_eq!(tail.copy(&[1; 5000]), 4096);
         assert!(tail.is_full());
-        let cut = tail.cut().unwrap();
-        assert_eq!((cut.start, cut.end, cut.bytes.len()), (0, 4096, 4096));
-        assert_eq!(tail.carry_len(), 0);
-        assert!(tail.cut().is_none());
+        let write = tail.take_write().unwrap();
+        assert_eq!((write.start, write.end, write.bytes.len()), (0, 4096, 4096));
+        assert_eq!(tail.partial_block_len(), 0);
+        assert!(tail.take_write().is_none());
     }
 
     #[test]
     fn a_clean_window_may_be_replaced_by_a_larger_one() {
         let mut tail = Tail::new(10, &[1; 10]);
-        tail.open(buf(1), usize::MAX);
-        tail.open(buf(4), usize::MAX);
-        assert_eq!(tail.room(), 4 * 4096 - 10);
+        tail.open_window(junk_buffer(1), usize::MAX);
+        tail.open_window(junk_buffer(4), usize::MAX);
+        assert_eq!(tail.free_bytes(), 4 * 4096 - 10);
         tail.copy(&[2; 5]);
         assert_eq!(
-            &tail.cut().unwrap().bytes[..15],
+            &tail.take_write().unwrap().bytes[..15],
             &[1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2]
         );
     }

@@ -8,11 +8,11 @@ use crate::error::AppendError;
 use crate::signal::Promise;
 
 /// Work in the order in which it was called.
-pub(crate) enum Pending<A> {
+pub(crate) enum PendingRequest<A> {
     Append {
         batch: AdmittedBatch,
         ack: Ack,
-        answer: A,
+        responder: A,
     },
     /// Everything before it must reach `ack`.
     Flush {
@@ -32,64 +32,68 @@ pub(crate) enum Waiter<A> {
 }
 
 /// An answer that is due. Given outside of every borrow of the partition's state.
-pub(crate) enum Ready<A> {
+pub(crate) enum ReadyResponse<A> {
     Append(A, Result<Appended, AppendError>),
     Flush(Promise<Result<(), AppendError>>, Result<(), AppendError>),
 }
 
-impl<A: Answer> Ready<A> {
+impl<A: Answer> ReadyResponse<A> {
     /// An append that has failed. A conflict is a result, not a failure.
     pub(crate) fn is_refused_append(&self) -> bool {
-        matches!(self, Ready::Append(_, Err(error)) if !matches!(error, AppendError::Conflict(_)))
+        matches!(self, ReadyResponse::Append(_, Err(error)) if !matches!(error, AppendError::Conflict(_)))
     }
 
-    pub(crate) fn give(self) {
+    pub(crate) fn send(self) {
         match self {
-            Ready::Append(answer, result) => answer.answer(result),
-            Ready::Flush(promise, result) => promise.give(result),
+            ReadyResponse::Append(responder, result) => responder.answer(result),
+            ReadyResponse::Flush(promise, result) => promise.resolve(result),
         }
     }
 }
 
 impl<A> Waiter<A> {
-    pub(crate) fn fine(self) -> Ready<A> {
+    pub(crate) fn into_response(self) -> ReadyResponse<A> {
         match self {
-            Waiter::Append(answer, appended) => Ready::Append(answer, Ok(appended)),
-            Waiter::Conflict(answer, end) => Ready::Append(answer, Err(AppendError::Conflict(end))),
-            Waiter::Flush(promise) => Ready::Flush(promise, Ok(())),
+            Waiter::Append(responder, appended) => ReadyResponse::Append(responder, Ok(appended)),
+            Waiter::Conflict(responder, end) => {
+                ReadyResponse::Append(responder, Err(AppendError::Conflict(end)))
+            }
+            Waiter::Flush(promise) => ReadyResponse::Flush(promise, Ok(())),
         }
     }
 
-    pub(crate) fn failed(self, error: AppendError) -> Ready<A> {
+    pub(crate) fn into_error_response(self, error: AppendError) -> ReadyResponse<A> {
         match self {
-            Waiter::Append(answer, _) | Waiter::Conflict(answer, _) => {
-                Ready::Append(answer, Err(error))
+            Waiter::Append(responder, _) | Waiter::Conflict(responder, _) => {
+                ReadyResponse::Append(responder, Err(error))
             }
-            Waiter::Flush(promise) => Ready::Flush(promise, Err(error)),
+            Waiter::Flush(promise) => ReadyResponse::Flush(promise, Err(error)),
         }
     }
 }
 
-impl<A> Pending<A> {
+impl<A> PendingRequest<A> {
     /// The refusal of work that was not begun; a close needs none.
-    pub(crate) fn failed(self, error: AppendError) -> Option<Ready<A>> {
+    pub(crate) fn into_error_response(self, error: AppendError) -> Option<ReadyResponse<A>> {
         match self {
-            Pending::Append { answer, .. } => Some(Ready::Append(answer, Err(error))),
-            Pending::Flush { waiter, .. } => Some(waiter.failed(error)),
-            Pending::Close => None,
+            PendingRequest::Append { responder, .. } => {
+                Some(ReadyResponse::Append(responder, Err(error)))
+            }
+            PendingRequest::Flush { waiter, .. } => Some(waiter.into_error_response(error)),
+            PendingRequest::Close => None,
         }
     }
 }
 
 /// Stamped appends and flushes, in offset order for each watermark.
-pub(crate) struct Waiting<A> {
+pub(crate) struct WaitQueues<A> {
     written: VecDeque<(u64, Waiter<A>)>,
     durable: VecDeque<(u64, Waiter<A>)>,
 }
 
-impl<A> Waiting<A> {
+impl<A> WaitQueues<A> {
     pub(crate) fn new() -> Self {
-        Waiting { written: VecDeque::new(), durable: VecDeque::new() }
+        WaitQueues { written: VecDeque::new(), durable: VecDeque::new() }
     }
 
     /// Gives back the memory that nobody waits in.
@@ -109,18 +113,18 @@ impl<A> Waiting<A> {
     }
 
     /// The highest offset anyone waits to see written (or durable, which needs written first).
-    pub(crate) fn wanted(&self) -> u64 {
+    pub(crate) fn highest_awaited_offset(&self) -> u64 {
         let last = |queue: &VecDeque<(u64, Waiter<A>)>| queue.back().map_or(0, |w| w.0);
         last(&self.written).max(last(&self.durable))
     }
 
     /// The highest offset anyone waits to see durable.
-    pub(crate) fn wanted_durable(&self) -> u64 {
+    pub(crate) fn highest_awaited_durable_offset(&self) -> u64 {
         self.durable.back().map_or(0, |waiter| waiter.0)
     }
 
     /// The lowest offset anyone waits to see durable.
-    pub(crate) fn first_durable(&self) -> u64 {
+    pub(crate) fn lowest_awaited_durable_offset(&self) -> u64 {
         self.durable.front().map_or(0, |waiter| waiter.0)
     }
 
@@ -134,25 +138,36 @@ impl<A> Waiting<A> {
         &mut self,
         end: u64,
         why: &AppendError,
-        ready: &mut VecDeque<Ready<A>>,
+        ready: &mut VecDeque<ReadyResponse<A>>,
     ) {
         let kept = self.durable.partition_point(|waiter| waiter.0 <= end);
-        ready.extend(self.durable.drain(kept..).map(|(_, waiter)| waiter.failed(why.clone())));
+        ready.extend(
+            self.durable.drain(kept..).map(|(_, waiter)| waiter.into_error_response(why.clone())),
+        );
     }
 
     /// Moves those who are satisfied to `ready`.
-    pub(crate) fn reached(&mut self, written: u64, durable: u64, ready: &mut VecDeque<Ready<A>>) {
+    pub(crate) fn complete_reached(
+        &mut self,
+        written: u64,
+        durable: u64,
+        ready: &mut VecDeque<ReadyResponse<A>>,
+    ) {
         for (queue, level) in [(&mut self.written, written), (&mut self.durable, durable)] {
             while let Some((_, waiter)) = queue.pop_front_if(|waiter| waiter.0 <= level) {
-                ready.push_back(waiter.fine());
+                ready.push_back(waiter.into_response());
             }
         }
     }
 
     /// Fails everyone.
-    pub(crate) fn fail(&mut self, fault: &Arc<crate::Fault>, ready: &mut VecDeque<Ready<A>>) {
+    pub(crate) fn fail_all(
+        &mut self,
+        fault: &Arc<crate::Fault>,
+        ready: &mut VecDeque<ReadyResponse<A>>,
+    ) {
         for (_, waiter) in self.written.drain(..).chain(self.durable.drain(..)) {
-            ready.push_back(waiter.failed(AppendError::Poisoned(Arc::clone(fault))));
+            ready.push_back(waiter.into_error_response(AppendError::Poisoned(Arc::clone(fault))));
         }
     }
 }

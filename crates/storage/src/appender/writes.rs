@@ -7,36 +7,36 @@ use std::collections::VecDeque;
 
 use corelog_io::align_up;
 
-use super::tail::Cut;
+use super::tail::TailWrite;
 
 /// One write's way. The only transitions are downwards.
-enum State<S> {
+enum WriteState<S> {
     Queued(S),
     Dispatched,
     Done,
 }
 
-struct Write<S> {
+struct SegmentWrite<S> {
     start: u64,
     /// Logical end; the padded end is the next block boundary.
     end: u64,
-    state: State<S>,
+    state: WriteState<S>,
 }
 
 /// The queue of one partition's writes.
-pub(crate) struct Writes<S> {
-    queue: VecDeque<Write<S>>,
+pub(crate) struct WriteQueue<S> {
+    queue: VecDeque<SegmentWrite<S>>,
     /// Id of the queue's first write; ids count up for ever.
-    first: u64,
+    first_id: u64,
     in_flight: usize,
-    limit: usize,
+    in_flight_limit: usize,
 }
 
-impl<S> Writes<S> {
+impl<S> WriteQueue<S> {
     /// A queue that lets `limit` writes be in flight.
-    pub(crate) fn new(limit: usize) -> Self {
-        assert!(limit > 0, "at least one write must be allowed in flight");
-        Writes { queue: VecDeque::new(), first: 0, in_flight: 0, limit }
+    pub(crate) fn new(in_flight_limit: usize) -> Self {
+        assert!(in_flight_limit > 0, "at least one write must be allowed in flight");
+        WriteQueue { queue: VecDeque::new(), first_id: 0, in_flight: 0, in_flight_limit }
     }
 
     /// True where nothing is queued or in flight.
@@ -48,7 +48,7 @@ impl<S> Writes<S> {
     /// shard's buffers. A write that never comes back would get hold of all of them otherwise, and
     /// the shard's other partitions would find none.
     pub(crate) fn is_backed_up(&self) -> bool {
-        self.queue.len() >= 2 * self.limit
+        self.queue.len() >= 2 * self.in_flight_limit
     }
 
     pub(crate) fn in_flight(&self) -> usize {
@@ -56,8 +56,8 @@ impl<S> Writes<S> {
     }
 
     /// Id of the first write that has not landed.
-    pub(crate) fn first(&self) -> u64 {
-        self.first
+    pub(crate) fn first_id(&self) -> u64 {
+        self.first_id
     }
 
     /// Gives back the memory that no write stands in.
@@ -66,24 +66,24 @@ impl<S> Writes<S> {
     }
 
     /// Puts a cut at the end.
-    pub(crate) fn push(&mut self, cut: Cut<S>) {
+    pub(crate) fn push(&mut self, write: TailWrite<S>) {
         if let Some(last) = self.queue.back() {
-            assert!(cut.start >= last.start && cut.from == last.end, "cuts must be contiguous");
+            assert!(write.start >= last.start && write.from == last.end, "cuts must be contiguous");
         }
-        let Cut { bytes, start, end, .. } = cut;
-        self.queue.push_back(Write { start, end, state: State::Queued(bytes) });
+        let TailWrite { bytes, start, end, .. } = write;
+        self.queue.push_back(SegmentWrite { start, end, state: WriteState::Queued(bytes) });
     }
 
     /// The index of the next write that may be dispatched.
     ///
     /// A write waits only for the one before it, and only where they share a block: if three share
     /// one, the second went out after the first was done.
-    pub(crate) fn ready(&self) -> Option<usize> {
-        if self.in_flight == self.limit {
+    pub(crate) fn next_dispatchable(&self) -> Option<usize> {
+        if self.in_flight == self.in_flight_limit {
             return None;
         }
-        let is_queued = |write: &Write<S>| matches!(write.state, State::Queued(_));
-        (0..self.queue.len()).find(|&i| is_queued(&self.queue[i]) && self.is_free(i))
+        let is_queued = |write: &SegmentWrite<S>| matches!(write.state, WriteState::Queued(_));
+        (0..self.queue.len()).find(|&i| is_queued(&self.queue[i]) && self.is_unblocked(i))
     }
 
     /// The bytes of the file that write `index` covers, without its padding.
@@ -92,48 +92,49 @@ impl<S> Writes<S> {
     }
 
     /// No write in flight touches a block of write `index`.
-    fn is_free(&self, index: usize) -> bool {
+    fn is_unblocked(&self, index: usize) -> bool {
         let Some(before) = index.checked_sub(1).map(|index| &self.queue[index]) else {
             return true;
         };
-        align_up(before.end) <= self.queue[index].start || matches!(before.state, State::Done)
+        align_up(before.end) <= self.queue[index].start || matches!(before.state, WriteState::Done)
     }
 
     /// Returns the id, the bytes and the position of a write that is ready.
     pub(crate) fn dispatch(&mut self, index: usize) -> (u64, S, u64) {
         let write = &mut self.queue[index];
-        let State::Queued(bytes) = std::mem::replace(&mut write.state, State::Dispatched) else {
+        let WriteState::Queued(bytes) = std::mem::replace(&mut write.state, WriteState::Dispatched)
+        else {
             panic!("only a queued write is dispatched");
         };
         self.in_flight += 1;
-        (self.first + index as u64, bytes, write.start)
+        (self.first_id + index as u64, bytes, write.start)
     }
 
     /// Write `id` has failed: it is no longer in flight, and the prefix never passes it.
-    pub(crate) fn failed(&mut self, _id: u64) {
+    pub(crate) fn on_failed(&mut self, _id: u64) {
         self.in_flight -= 1;
     }
 
     /// Lets go of what is not sent, where nothing is in flight and nothing will be sent any more.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn discard_all(&mut self) {
         assert_eq!(self.in_flight, 0, "what is in flight is still needed");
         self.queue.clear();
     }
 
     /// Write `id` has landed. Says how far the contiguous prefix reaches now, where it moved.
-    pub(crate) fn done(&mut self, id: u64) -> Option<u64> {
-        let index = usize::try_from(id - self.first).expect("ids count from the queue's front");
+    pub(crate) fn on_completed(&mut self, id: u64) -> Option<u64> {
+        let index = usize::try_from(id - self.first_id).expect("ids count from the queue's front");
         let state = &mut self.queue[index].state;
-        assert!(matches!(state, State::Dispatched), "a completion for a write not in flight");
-        *state = State::Done;
+        assert!(matches!(state, WriteState::Dispatched), "a completion for a write not in flight");
+        *state = WriteState::Done;
         self.in_flight -= 1;
         let mut end = None;
         while let Some(write) = self.queue.front()
-            && matches!(write.state, State::Done)
+            && matches!(write.state, WriteState::Done)
         {
             end = Some(write.end);
             self.queue.pop_front();
-            self.first += 1;
+            self.first_id += 1;
         }
         end
     }
@@ -143,55 +144,55 @@ impl<S> Writes<S> {
 mod tests {
     use super::*;
 
-    fn cut(start: u64, from: u64, end: u64) -> Cut<u64> {
-        Cut { bytes: end, start, from, end, held: 4096 }
+    fn tail_write(start: u64, from: u64, end: u64) -> TailWrite<u64> {
+        TailWrite { bytes: end, start, from, end, buffer_len: 4096 }
     }
 
     /// The id of the next write that may go out.
-    fn next(writes: &mut Writes<u64>) -> Option<u64> {
-        writes.ready().map(|index| writes.dispatch(index).0)
+    fn dispatch_next(writes: &mut WriteQueue<u64>) -> Option<u64> {
+        writes.next_dispatchable().map(|index| writes.dispatch(index).0)
     }
 
     #[test]
-    fn full_blocks_go_out_together_and_done_is_a_prefix() {
-        let mut writes = Writes::new(8);
+    fn disjoint_writes_run_concurrently_and_only_a_completed_prefix_counts() {
+        let mut writes = WriteQueue::new(8);
         for i in 0..3 {
-            writes.push(cut(i * 4096, i * 4096, (i + 1) * 4096));
+            writes.push(tail_write(i * 4096, i * 4096, (i + 1) * 4096));
         }
-        let ids: Vec<u64> = std::iter::from_fn(|| next(&mut writes)).collect();
+        let ids: Vec<u64> = std::iter::from_fn(|| dispatch_next(&mut writes)).collect();
         assert_eq!(ids, [0, 1, 2]);
-        assert_eq!(writes.done(2), None);
-        assert_eq!(writes.done(0), Some(4096));
-        assert_eq!(writes.done(1), Some(3 * 4096));
+        assert_eq!(writes.on_completed(2), None);
+        assert_eq!(writes.on_completed(0), Some(4096));
+        assert_eq!(writes.on_completed(1), Some(3 * 4096));
         assert!(writes.is_empty());
     }
 
     #[test]
-    fn writes_of_one_block_follow_each_other() {
-        let mut writes = Writes::new(8);
-        writes.push(cut(0, 0, 100));
-        writes.push(cut(0, 100, 200));
-        writes.push(cut(0, 200, 8192));
-        writes.push(cut(8192, 8192, 9000));
-        assert_eq!(next(&mut writes), Some(0));
-        assert_eq!(next(&mut writes), Some(3), "what shares no block need not wait");
-        assert_eq!(next(&mut writes), None);
-        assert_eq!(writes.done(0), Some(100));
-        assert_eq!(next(&mut writes), Some(1));
-        assert_eq!(next(&mut writes), None);
-        assert_eq!(writes.done(3), None);
-        assert_eq!(writes.done(1), Some(200));
-        assert_eq!(next(&mut writes), Some(2));
-        assert_eq!(writes.done(2), Some(9000));
+    fn writes_that_share_a_block_are_dispatched_one_at_a_time() {
+        let mut writes = WriteQueue::new(8);
+        writes.push(tail_write(0, 0, 100));
+        writes.push(tail_write(0, 100, 200));
+        writes.push(tail_write(0, 200, 8192));
+        writes.push(tail_write(8192, 8192, 9000));
+        assert_eq!(dispatch_next(&mut writes), Some(0));
+        assert_eq!(dispatch_next(&mut writes), Some(3), "what shares no block need not wait");
+        assert_eq!(dispatch_next(&mut writes), None);
+        assert_eq!(writes.on_completed(0), Some(100));
+        assert_eq!(dispatch_next(&mut writes), Some(1));
+        assert_eq!(dispatch_next(&mut writes), None);
+        assert_eq!(writes.on_completed(3), None);
+        assert_eq!(writes.on_completed(1), Some(200));
+        assert_eq!(dispatch_next(&mut writes), Some(2));
+        assert_eq!(writes.on_completed(2), Some(9000));
     }
 
     #[test]
-    fn the_limit_holds() {
-        let mut writes = Writes::new(1);
-        writes.push(cut(0, 0, 4096));
-        writes.push(cut(4096, 4096, 8192));
-        assert_eq!(next(&mut writes), Some(0));
-        assert_eq!(next(&mut writes), None);
+    fn no_write_is_dispatched_beyond_the_in_flight_limit() {
+        let mut writes = WriteQueue::new(1);
+        writes.push(tail_write(0, 0, 4096));
+        writes.push(tail_write(4096, 4096, 8192));
+        assert_eq!(dispatch_next(&mut writes), Some(0));
+        assert_eq!(dispatch_next(&mut writes), None);
         assert_eq!(writes.in_flight(), 1);
     }
 }

@@ -3,83 +3,106 @@
 use super::Condition::{self, *};
 use super::Operation::{self, *};
 use super::{Event, Verdict};
-use Fact::*;
+use Precondition::*;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Fact {
+enum Precondition {
     /// The partition is open.
     Open,
     /// It is not about to close.
     Running,
     /// It can reach its evicted segments.
-    Store,
+    StoreReachable,
     /// The disk accepts writes.
-    Disk,
+    DiskWritable,
     /// The open files are at their paths.
-    Paths,
+    FilesAtTheirPaths,
     /// The directory was not lost.
-    Directory,
+    DirectoryIntact,
     /// No batch was lost with a journal.
-    Journal,
+    JournalIntact,
     /// The consumer offsets are known.
-    Offsets,
+    OffsetsKnown,
     /// Nothing suggests that the bucket holds the next offset.
-    End,
+    NextOffsetUnused,
     /// Nothing suggests that the directory was superseded.
-    Current,
+    NotSuperseded,
     /// The comparison of the files with the bucket is not pending.
-    Compared,
+    ComparedWithBucket,
     /// No messages have yet to be copied from other replicas.
-    Filled,
+    ReplicaComplete,
 }
 
-fn lacks(condition: Condition) -> &'static [Fact] {
+fn violated_preconditions(condition: Condition) -> &'static [Precondition] {
     match condition {
         Serving => &[],
-        NoStore => &[Store],
-        Reconciling => &[Compared],
-        Starting => &[Compared, End, Current],
-        Refilling => &[Filled],
+        NoStore => &[StoreReachable],
+        Reconciling => &[ComparedWithBucket],
+        Starting => &[ComparedWithBucket, NextOffsetUnused, NotSuperseded],
+        Refilling => &[ReplicaComplete],
         Stopping => &[Running],
         Closed => &[Open, Running],
-        OffsetsUnread => &[Offsets],
-        RestoredBackup | BehindBucket => &[End, Current],
-        Diverged => &[Current],
-        Poisoned => &[Disk],
-        JournalLost => &[Journal],
-        DirectoryLost => &[Directory],
-        FilesRemoved => &[Paths],
+        OffsetsUnread => &[OffsetsKnown],
+        RestoredBackup | BehindBucket => &[NextOffsetUnused, NotSuperseded],
+        Diverged => &[NotSuperseded],
+        Poisoned => &[DiskWritable],
+        JournalLost => &[JournalIntact],
+        DirectoryLost => &[DirectoryIntact],
+        FilesRemoved => &[FilesAtTheirPaths],
     }
 }
 
-fn needs() -> [(Operation, Vec<Fact>); Retain as usize + 1] {
-    let writing = |facts: &[Fact]| [&[Open, Disk, Paths, Directory, Journal], facts].concat();
+fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize + 1] {
+    let writing = |facts: &[Precondition]| {
+        [&[Open, DiskWritable, FilesAtTheirPaths, DirectoryIntact, JournalIntact], facts].concat()
+    };
     [
         (Poll, vec![Open]),
-        (Fetch, vec![Running, Store]),
+        (Fetch, vec![Running, StoreReachable]),
         (LongRead, vec![Running]),
         (Maintain, writing(&[Running])),
         // Rule 1.
-        (Append, writing(&[Offsets, End])),
-        (Trim, writing(&[Current])),
-        (Retain, writing(&[Current, Compared, Offsets])),
+        (Append, writing(&[OffsetsKnown, NextOffsetUnused])),
+        (Trim, writing(&[NotSuperseded])),
+        (Retain, writing(&[NotSuperseded, ComparedWithBucket, OffsetsKnown])),
         // Rule 2.
-        (Ready, writing(&[Running, Offsets, End, Current, Filled])),
+        (
+            Ready,
+            writing(&[Running, OffsetsKnown, NextOffsetUnused, NotSuperseded, ReplicaComplete]),
+        ),
         // Rule 3. The search for losses also checks the other copies of each range.
-        (ConfirmLoss, vec![Running, Paths, Compared]),
-        (AcceptLoss, vec![Running, Paths, Compared, Current, Disk]),
+        (ConfirmLoss, vec![Running, FilesAtTheirPaths, ComparedWithBucket]),
+        (
+            AcceptLoss,
+            vec![Running, FilesAtTheirPaths, ComparedWithBucket, NotSuperseded, DiskWritable],
+        ),
         // Rule 4. After a lost journal, a backup saves the rest and then reports what is missing.
-        (Backup, vec![Open, Paths, Directory, Offsets, Filled]),
-        (HandOver, writing(&[Running, Store, Offsets, Current, Compared, Filled])),
+        (Backup, vec![Open, FilesAtTheirPaths, DirectoryIntact, OffsetsKnown, ReplicaComplete]),
+        (
+            HandOver,
+            writing(&[
+                Running,
+                StoreReachable,
+                OffsetsKnown,
+                NotSuperseded,
+                ComparedWithBucket,
+                ReplicaComplete,
+            ]),
+        ),
     ]
 }
 
 #[test]
-fn every_cell_follows_from_the_rules() {
-    for (operation, needed) in needs() {
+fn every_verdict_in_the_table_follows_from_the_preconditions() {
+    for (operation, needed) in required_preconditions() {
         for &condition in Condition::ALL {
             let expected = match (condition, operation) {
-                _ if !lacks(condition).iter().any(|fact| needed.contains(fact)) => Verdict::Proceed,
+                _ if !violated_preconditions(condition)
+                    .iter()
+                    .any(|fact| needed.contains(fact)) =>
+                {
+                    Verdict::Proceed
+                }
                 // These concern the node, which outlives one open instance of a partition.
                 (Stopping | Closed, Ready | HandOver) => Verdict::Wait(Event::Replaced),
                 (Reconciling | Starting, _) if operation != Ready => {

@@ -9,7 +9,7 @@ use corelog_format::{
 };
 use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, found};
 
-use crate::dir::manifest::WRITE;
+use crate::dir::manifest::OPEN_FOR_SLOT_WRITE;
 use crate::dir::{PartitionDir, read_range, write_padded};
 use crate::resources::scheduler::{IoClass, Transfer};
 use crate::resources::{FileOf, Shared};
@@ -24,56 +24,61 @@ pub(crate) const CONSUMERS_PARTIAL: &str = "consumer_offsets.partial";
 pub(crate) const REFERENCE_DIR: &str = "offsets";
 
 /// Most bytes read at once.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// A table with this many entries ends in its first sector, which a device writes atomically.
 const ENTRIES_IN_SECTOR: usize = (512 - offset_table::LEN) / offset_entry::LEN;
 
 /// Where the next table goes.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
+pub(crate) struct OffsetsFile {
     sequence: u64,
-    next: Slot,
+    next_slot: Slot,
     /// Bytes of each slot; 0 where there is no file.
     slot_len: usize,
     /// The file was found at startup. A killed process may have left it unsynced.
     needs_sync: bool,
     /// The number of entries that slot A had at startup, while slot B is blank. Releases up to 0.1.4 left B sparse.
-    only_slot: Option<usize>,
+    sole_slot_entries: Option<usize>,
 }
 
 /// What stands in a partition's directory.
 #[derive(Debug)]
-pub(crate) enum Found {
-    Nothing,
+pub(crate) enum LoadedOffsets {
+    Absent,
     Stored(Vec<OffsetEntry>),
     /// The reference server's.
-    Adopted(Vec<OffsetEntry>),
+    Imported(Vec<OffsetEntry>),
     /// The disk does not say.
-    Unread(IoError),
+    Unreadable(IoError),
     /// A newer release wrote it.
-    Newer(IoError),
+    NewerFormat(IoError),
 }
 
 /// What of it the partition's directory lists.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Listed {
+pub(crate) struct OffsetFileListing {
     /// The offsets could not be read when the partition was opened.
     is_retry: bool,
     /// [`CONSUMERS_FILE`].
-    pub(crate) own: bool,
+    pub(crate) has_offsets_file: bool,
     /// [`CONSUMERS_TEMPORARY`]: the name of the file may not be durable.
-    pub(crate) temporary: bool,
+    pub(crate) has_temporary_file: bool,
     /// [`CONSUMERS_PARTIAL`].
-    pub(crate) partial: bool,
+    pub(crate) has_partial_marker: bool,
     /// [`REFERENCE_DIR`].
-    pub(crate) reference: bool,
+    pub(crate) has_reference_dir: bool,
 }
 
-impl Listed {
+impl OffsetFileListing {
     /// Nobody has looked.
-    pub(crate) const PERHAPS: Listed =
-        Listed { is_retry: true, own: true, temporary: false, partial: false, reference: true };
+    pub(crate) const FOR_RETRY: OffsetFileListing = OffsetFileListing {
+        is_retry: true,
+        has_offsets_file: true,
+        has_temporary_file: false,
+        has_partial_marker: false,
+        has_reference_dir: true,
+    };
 }
 
 /// Reads what is stored in `dir`, as far as it is `listed` there: of ten thousand partitions most
@@ -83,48 +88,54 @@ pub(crate) async fn load<P: Platform>(
     shared: &Shared<P>,
     dir: &Path,
     incarnation: u64,
-    listed: Listed,
-) -> (Found, Table, bool) {
+    listed: OffsetFileListing,
+) -> (LoadedOffsets, OffsetsFile, bool) {
     let (disk, path) = (shared.platform().disk(), dir.join(CONSUMERS_FILE));
-    let (mut table, mut is_damaged) = (Table::default(), false);
+    let (mut table, mut is_damaged) = (OffsetsFile::default(), false);
     let mut read = async || {
-        let bytes = if listed.own { read_own(disk, dir, listed.is_retry).await? } else { None };
+        let bytes = if listed.has_offsets_file {
+            read_offsets_file(disk, dir, listed.is_retry).await?
+        } else {
+            None
+        };
         Ok(match bytes.as_deref().map(OffsetTable::pick) {
-            None if listed.own || listed.reference => adopt(disk, dir).await?,
-            None | Some(Ok(None)) => Found::Nothing,
+            None if listed.has_offsets_file || listed.has_reference_dir => {
+                import_reference_offsets(disk, dir).await?
+            }
+            None | Some(Ok(None)) => LoadedOffsets::Absent,
             Some(Ok(Some((stored, slot, slot_len)))) if stored.incarnation == incarnation => {
                 let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
-                let slot_len = if listed.temporary { 0 } else { slot_len };
-                table = Table {
+                let slot_len = if listed.has_temporary_file { 0 } else { slot_len };
+                table = OffsetsFile {
                     sequence: stored.sequence,
-                    next: slot.other(),
+                    next_slot: slot.other(),
                     slot_len,
                     needs_sync: true,
-                    only_slot: is_blank.then_some(stored.entries.len()),
+                    sole_slot_entries: is_blank.then_some(stored.entries.len()),
                 };
-                Found::Stored(stored.entries)
+                LoadedOffsets::Stored(stored.entries)
             }
             // The offsets of another incarnation do not apply.
             Some(Ok(Some(_)) | Err(SlotError::BothDamaged { .. })) => {
                 is_damaged = true;
-                Found::Nothing
+                LoadedOffsets::Absent
             }
             Some(Err(newer)) => {
                 let source =
                     std::io::Error::new(std::io::ErrorKind::Unsupported, newer.to_string());
-                Found::Newer(IoError::new(IoOp::Read, &path, source))
+                LoadedOffsets::NewerFormat(IoError::new(IoOp::Read, &path, source))
             }
         })
     };
     let found = match read().await {
-        Err(error) if shared.gave_back(&error).await => read().await,
+        Err(error) if shared.reclaim_descriptors(&error).await => read().await,
         found => found,
     };
-    (found.unwrap_or_else(Found::Unread), table, is_damaged)
+    (found.unwrap_or_else(LoadedOffsets::Unreadable), table, is_damaged)
 }
 
 /// The bytes of [`CONSUMERS_FILE`], if it exists.
-pub(super) async fn read_own<D: Disk>(
+pub(super) async fn read_offsets_file<D: Disk>(
     disk: &D,
     dir: &Path,
     is_retry: bool,
@@ -145,7 +156,7 @@ async fn read_file<D: Disk>(
     let len = file.len().await?;
     let mut bytes = Vec::new();
     while len <= max && (bytes.len() as u64) < len {
-        let (at, step) = (bytes.len() as u64, READ_BYTES.min(SLOT_LEN.max(bytes.len())));
+        let (at, step) = (bytes.len() as u64, READ_BYTES_MAX.min(SLOT_LEN.max(bytes.len())));
         match read_range(&file, at..at + step as u64).await {
             Ok(read) if read.is_empty() => break,
             Ok(read) => bytes.extend(read),
@@ -162,7 +173,7 @@ async fn read_file<D: Disk>(
 
 /// The reference server's files: one a consumer, named by its id. One that is damaged is left out:
 /// that consumer begins again, as it would there.
-async fn adopt<D: Disk>(disk: &D, dir: &Path) -> Result<Found, IoError> {
+async fn import_reference_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffsets, IoError> {
     let mut entries = Vec::new();
     for (kind, name) in
         [(ConsumerKind::Consumer, "consumers"), (ConsumerKind::ConsumerGroup, "groups")]
@@ -179,26 +190,28 @@ async fn adopt<D: Disk>(disk: &D, dir: &Path) -> Result<Found, IoError> {
             }
         }
     }
-    Ok(if entries.is_empty() { Found::Nothing } else { Found::Adopted(entries) })
+    Ok(if entries.is_empty() { LoadedOffsets::Absent } else { LoadedOffsets::Imported(entries) })
 }
 
-impl Table {
+impl OffsetsFile {
     /// Makes durable what was found at the opening. After a failed sync nobody knows what the disk
     /// has: the next store makes a new file then.
-    pub(crate) async fn settle<P: Platform>(
+    pub(crate) async fn sync_after_startup<P: Platform>(
         &mut self,
         dir: &PartitionDir<P>,
     ) -> Result<(), IoError> {
         if !self.needs_sync {
             return Ok(());
         }
-        let opened =
-            dir.shared.open(&dir.path(CONSUMERS_FILE), Open { dsync: false, ..WRITE }).await;
+        let opened = dir
+            .shared
+            .open(&dir.path(CONSUMERS_FILE), Open { dsync: false, ..OPEN_FOR_SLOT_WRITE })
+            .await;
         if opened.as_ref().is_err_and(IoError::is_not_found) {
             self.abandon_file();
         }
         let file = opened?;
-        if self.only_slot.is_some() && self.slot_len > 0 {
+        if self.sole_slot_entries.is_some() && self.slot_len > 0 {
             // If the disk is already full, `store` may still be able to use slot A.
             let _ = file.allocate(2 * self.slot_len as u64).await;
         }
@@ -220,13 +233,13 @@ impl Table {
         let need = OffsetTable::slot_len(entries.len());
         if self.slot_len > 0 {
             // Before the only slot is written over that a power cut would surely leave.
-            self.settle(dir).await?;
+            self.sync_after_startup(dir).await?;
         }
         let sequence = self.sequence + 1;
-        let stored = OffsetTable { sequence, incarnation: dir.place.incarnation, entries };
+        let stored = OffsetTable { sequence, incarnation: dir.location.incarnation, entries };
         let (path, slot_len) = (dir.path(CONSUMERS_FILE), need.max(self.slot_len));
         let write = async |file: &FileOf<P>, slot| {
-            let mut buf = dir.shared.alloc_soon(slot_len, &path).await?;
+            let mut buf = dir.shared.alloc_with_retry(slot_len, &path).await?;
             stored.encode(&mut buf.as_mut()[..slot_len]);
             let at = if slot == Slot::A { 0 } else { slot_len as u64 };
             let kind = (IoClass::Metadata, Transfer::SyncedWrite);
@@ -234,12 +247,12 @@ impl Table {
         };
         // A file that was removed is created again.
         if need <= self.slot_len
-            && let Some(file) = found(dir.shared.open(&path, WRITE).await)?
+            && let Some(file) = found(dir.shared.open(&path, OPEN_FOR_SLOT_WRITE).await)?
         {
             let is_atomic = self
-                .only_slot
+                .sole_slot_entries
                 .is_some_and(|old| old.max(stored.entries.len()) <= ENTRIES_IN_SECTOR);
-            match write(&file, self.next).await {
+            match write(&file, self.next_slot).await {
                 Err(error) if error.is_full() && is_atomic => {
                     // Even a failed write may store this sequence, and a later slot B must exceed it.
                     self.sequence = sequence;
@@ -249,11 +262,14 @@ impl Table {
                 written => written?,
             }
             file.close().await?;
-            (self.sequence, self.next, self.only_slot) = (sequence, self.next.other(), None);
+            (self.sequence, self.next_slot, self.sole_slot_entries) =
+                (sequence, self.next_slot.other(), None);
             return Ok(());
         }
         let drafted = async {
-            let file = dir.recreate(CONSUMERS_TEMPORARY, Open { dsync: false, ..WRITE }).await?;
+            let file = dir
+                .recreate(CONSUMERS_TEMPORARY, Open { dsync: false, ..OPEN_FOR_SLOT_WRITE })
+                .await?;
             // Slot B gets its blocks now, so that later stores work on a full disk.
             let mut slots = vec![0; 2 * slot_len];
             stored.encode(&mut slots[..slot_len]);
@@ -264,15 +280,15 @@ impl Table {
         if let Err(error) = drafted.await {
             if self.slot_len > 0 {
                 // The old file stays in use. A leftover would make the next startup replace it.
-                dir.abandon(CONSUMERS_TEMPORARY).await;
+                dir.remove_incomplete(CONSUMERS_TEMPORARY).await;
             }
             return Err(error);
         }
         // After an error it is unknown which file has the name, and how long its slots are.
         self.abandon_file();
         dir.rename(CONSUMERS_TEMPORARY, CONSUMERS_FILE).await?;
-        dir.or_leave(dir.sync().await, CONSUMERS_TEMPORARY).await?;
-        *self = Table { sequence, next: Slot::B, slot_len, ..Table::default() };
+        dir.leave_marker_on_error(dir.sync().await, CONSUMERS_TEMPORARY).await?;
+        *self = OffsetsFile { sequence, next_slot: Slot::B, slot_len, ..OffsetsFile::default() };
         Ok(())
     }
 

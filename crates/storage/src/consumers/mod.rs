@@ -12,8 +12,8 @@
 
 mod error;
 mod file;
+mod reread;
 mod store;
-mod unread;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,62 +28,79 @@ use crate::signal::{Promise, Signal};
 
 pub use error::OffsetError;
 pub(crate) use file::{CONSUMERS_FILE, CONSUMERS_PARTIAL, CONSUMERS_TEMPORARY, REFERENCE_DIR};
-pub(crate) use file::{Found, Listed, Table, load};
-pub(crate) use store::{Owner, StoresOffsets};
-pub(crate) use unread::RereadsOffsets;
-use unread::Unread;
+pub(crate) use file::{LoadedOffsets, OffsetFileListing, OffsetsFile, load};
+use reread::OffsetsReadFailure;
+pub(crate) use reread::RereadsOffsets;
+pub(crate) use store::{OffsetsOwner, StoresOffsets};
 
 /// The stored offsets of one partition.
-pub(crate) struct Consumers {
-    state: RefCell<State>,
+pub(crate) struct ConsumerOffsets {
+    state: RefCell<OffsetsState>,
     /// Raised when somebody waits for the next store.
-    hurry: Rc<Signal>,
+    store_requested: Rc<Signal>,
     /// Raised when no task stores any more.
-    idle: Rc<Signal>,
+    writer_finished: Rc<Signal>,
 }
 
 #[derive(Default)]
-struct State {
+struct OffsetsState {
     offsets: BTreeMap<ConsumerKey, u64>,
     /// The task that stores borrows it, through [`store::Storing`].
-    table: Table,
+    file: OffsetsFile,
     /// Why stored offsets cannot be used: nobody knows them.
-    unread: Option<Unread>,
+    read_failure: Option<OffsetsReadFailure>,
     /// Where the log ended when it was opened: what is above was stored for messages that are gone.
-    end: u64,
-    groups: Groups,
+    initial_log_end: u64,
+    groups: KnownGroups,
     /// [`CONSUMERS_PARTIAL`] exists.
     is_marked_partial: bool,
     /// Number of the last change, and of the last one that is durable.
-    changed: u64,
-    stored: u64,
+    last_change: u64,
+    last_durable_change: u64,
     /// Number of the last change that the file has, durably or not.
-    in_file: u64,
+    last_written_change: u64,
     /// The lowest offset that a crash leaves; `None` where it leaves none.
-    lowest_stored: Option<u64>,
-    waiting: Vec<(u64, Promise<Result<(), OffsetError>>)>,
+    lowest_durable_offset: Option<u64>,
+    waiters: Vec<(u64, Promise<Result<(), OffsetError>>)>,
     /// A task stores, or waits for its time.
-    storing: bool,
-    ended: bool,
+    has_writer: bool,
+    is_closed: bool,
 }
 
-impl Consumers {
+impl ConsumerOffsets {
     /// Takes what startup has found for a log whose messages end at `end`. Also returns whether that must be
     /// stored before the log is used.
-    pub(crate) fn new(found: Found, table: Table, listed: Listed, end: u64) -> (Self, bool) {
+    pub(crate) fn new(
+        loaded: LoadedOffsets,
+        file: OffsetsFile,
+        listed: OffsetFileListing,
+        initial_log_end: u64,
+    ) -> (Self, bool) {
         // The lowest durable offset is unknown so far.
-        let mut state = State { table, end, lowest_stored: Some(0), ..State::default() };
-        state.is_marked_partial = listed.partial;
-        let must = state.take_over(found) == Some(true);
+        let mut state = OffsetsState {
+            file,
+            initial_log_end,
+            lowest_durable_offset: Some(0),
+            ..OffsetsState::default()
+        };
+        state.is_marked_partial = listed.has_partial_marker;
+        let must_store = state.apply_loaded(loaded) == Some(true);
         let state = RefCell::new(state);
-        (Consumers { state, hurry: Rc::default(), idle: Rc::default() }, must)
+        (
+            ConsumerOffsets {
+                state,
+                store_requested: Rc::default(),
+                writer_finished: Rc::default(),
+            },
+            must_store,
+        )
     }
 
     /// The lowest offset that is in force: what lies above it must not be deleted. 0 where nobody
     /// knows.
-    pub(crate) fn lowest(&self) -> Option<u64> {
+    pub(crate) fn lowest_offset(&self) -> Option<u64> {
         let state = self.state.borrow();
-        match state.unread {
+        match state.read_failure {
             Some(_) => Some(0),
             None => state.offsets.values().copied().min(),
         }
@@ -97,120 +114,122 @@ impl Consumers {
 
     /// Every consumer and group with its stored offset.
     pub(crate) fn all(&self) -> Vec<(ConsumerKey, u64)> {
-        self.state.borrow().offsets.iter().map(|(who, offset)| (*who, *offset)).collect()
+        self.state.borrow().offsets.iter().map(|(key, offset)| (*key, *offset)).collect()
     }
 
     pub(crate) fn group_ids(&self) -> Vec<u32> {
-        let keys = self.all().into_iter().map(|(who, _)| who);
-        keys.filter(|who| who.kind == ConsumerKind::ConsumerGroup).map(|who| who.id).collect()
+        let keys = self.all().into_iter().map(|(key, _)| key);
+        keys.filter(|key| key.kind == ConsumerKind::ConsumerGroup).map(|key| key.id).collect()
     }
 
     /// The lowest offset that is in force now, or would be again after a crash.
-    pub(crate) fn lowest_for_good(&self) -> Option<u64> {
-        let stored = self.state.borrow().lowest_stored;
-        [self.lowest(), stored].into_iter().flatten().min()
+    pub(crate) fn lowest_current_or_durable_offset(&self) -> Option<u64> {
+        let stored = self.state.borrow().lowest_durable_offset;
+        [self.lowest_offset(), stored].into_iter().flatten().min()
     }
 
-    pub(crate) fn get(&self, who: ConsumerKey) -> Result<Option<u64>, Arc<IoError>> {
-        self.unread().map_or_else(|| Ok(self.state.borrow().offsets.get(&who).copied()), Err)
+    pub(crate) fn get(&self, key: ConsumerKey) -> Result<Option<u64>, Arc<IoError>> {
+        self.read_error().map_or_else(|| Ok(self.state.borrow().offsets.get(&key).copied()), Err)
     }
 }
 
 /// What a partition knows of its topic's consumer groups, whose ids are never used again.
 #[derive(Default)]
-struct Groups {
+struct KnownGroups {
     /// `None` until they are told.
-    alive: Option<Arc<[u32]>>,
+    existing_ids: Option<Arc<[u32]>>,
     /// A group with this id or a higher one may be there, without having been heard of so far.
-    next: u32,
+    next_id: u32,
 }
 
-impl Groups {
-    fn is_gone(&self, id: u32) -> bool {
-        id < self.next && self.alive.as_ref().is_none_or(|alive| !alive.contains(&id))
+impl KnownGroups {
+    fn is_deleted(&self, id: u32) -> bool {
+        id < self.next_id && self.existing_ids.as_ref().is_none_or(|alive| !alive.contains(&id))
     }
 }
 
-impl State {
+impl OffsetsState {
     /// True if every change is durable.
-    fn is_stored(&self) -> bool {
-        self.changed == self.stored
+    fn is_durable(&self) -> bool {
+        self.last_change == self.last_durable_change
     }
 
-    fn check(&self) -> Result<(), OffsetError> {
-        if self.ended {
+    fn check_usable(&self) -> Result<(), OffsetError> {
+        if self.is_closed {
             return Err(OffsetError::Closed);
         }
-        match &self.unread {
-            Some(unread) => Err(OffsetError::Unreadable(Arc::clone(&unread.why))),
+        match &self.read_failure {
+            Some(unread) => Err(OffsetError::Unreadable(Arc::clone(&unread.error))),
             None => Ok(()),
         }
     }
 
     /// Takes what was found, none of it above the end; says whether it has to be stored before
     /// anything is appended, or `None` where nobody knows what there is.
-    fn take_over(&mut self, found: Found) -> Option<bool> {
+    fn apply_loaded(&mut self, loaded: LoadedOffsets) -> Option<bool> {
         // What a killed process has stored last may not be durable yet.
-        let settled = !matches!(found, Found::Stored(_));
-        let again = !matches!(found, Found::Newer(_));
-        let (entries, mut must) = match found {
-            Found::Nothing => {
-                self.lowest_stored = None;
+        let settled = !matches!(loaded, LoadedOffsets::Stored(_));
+        let is_retryable = !matches!(loaded, LoadedOffsets::NewerFormat(_));
+        let (entries, mut must_store) = match loaded {
+            LoadedOffsets::Absent => {
+                self.lowest_durable_offset = None;
                 (Vec::new(), false)
             }
-            Found::Stored(entries) => (entries, false),
-            Found::Adopted(entries) => (entries, true),
-            Found::Unread(error) | Found::Newer(error) => {
-                self.unread = Some(Unread { why: Arc::new(error), again });
+            LoadedOffsets::Stored(entries) => (entries, false),
+            LoadedOffsets::Imported(entries) => (entries, true),
+            LoadedOffsets::Unreadable(error) | LoadedOffsets::NewerFormat(error) => {
+                self.read_failure =
+                    Some(OffsetsReadFailure { error: Arc::new(error), is_retryable });
                 return None;
             }
         };
         self.offsets.clear();
         for OffsetEntry { kind, id, offset } in entries {
             // In an empty log there is nothing that could have been consumed.
-            if let Some(last) = self.end.checked_sub(1) {
+            if let Some(last) = self.initial_log_end.checked_sub(1) {
                 self.offsets.insert(ConsumerKey { kind, id }, offset.min(last));
             }
-            must |= offset >= self.end;
+            must_store |= offset >= self.initial_log_end;
         }
-        self.changed = self.stored + u64::from(must || !settled);
-        self.in_file = if must { self.stored } else { self.changed };
-        Some(must)
+        self.last_change = self.last_durable_change + u64::from(must_store || !settled);
+        self.last_written_change =
+            if must_store { self.last_durable_change } else { self.last_change };
+        Some(must_store)
     }
 
     /// Forgets what groups have stored that are gone; true where there was something.
-    fn drop_groups(&mut self) -> bool {
-        let Some(alive) = self.groups.alive.clone() else { return false };
+    fn remove_deleted_groups(&mut self) -> bool {
+        let Some(alive) = self.groups.existing_ids.clone() else { return false };
         let before = self.offsets.len();
-        self.offsets.retain(|who, _| who.kind == ConsumerKind::Consumer || alive.contains(&who.id));
+        self.offsets.retain(|key, _| key.kind == ConsumerKind::Consumer || alive.contains(&key.id));
         let is_changed = self.offsets.len() < before;
-        self.changed += u64::from(is_changed);
+        self.last_change += u64::from(is_changed);
         is_changed
     }
 }
 
-impl Consumers {
+impl ConsumerOffsets {
     /// What `who` has stored, unless the offsets are unknown or closed.
-    pub(crate) fn offset(&self, who: ConsumerKey) -> Result<Option<u64>, OffsetError> {
+    pub(crate) fn offset(&self, key: ConsumerKey) -> Result<Option<u64>, OffsetError> {
         let state = self.state.borrow();
-        state.check()?;
-        Ok(state.offsets.get(&who).copied())
+        state.check_usable()?;
+        Ok(state.offsets.get(&key).copied())
     }
 
     /// Forgets what `who` has stored, and returns the number of the change.
-    pub(crate) fn remove(&self, who: ConsumerKey) -> Result<u64, OffsetError> {
+    pub(crate) fn remove(&self, key: ConsumerKey) -> Result<u64, OffsetError> {
         let mut state = self.state.borrow_mut();
-        state.check()?;
-        state.offsets.remove(&who).ok_or(OffsetError::NothingStored)?;
-        state.changed += 1;
-        Ok(state.changed)
+        state.check_usable()?;
+        state.offsets.remove(&key).ok_or(OffsetError::NothingStored)?;
+        state.last_change += 1;
+        Ok(state.last_change)
     }
 
     /// Forgets the offsets of groups that are not `alive`. True if there were any.
-    pub(crate) fn keep_groups(&self, alive: &Arc<[u32]>, next: u32) -> bool {
+    pub(crate) fn retain_groups(&self, alive: &Arc<[u32]>, next_id: u32) -> bool {
         let mut state = self.state.borrow_mut();
-        state.groups = Groups { alive: Some(Arc::clone(alive)), next };
+        state.groups = KnownGroups { existing_ids: Some(Arc::clone(alive)), next_id };
         // Offsets that are not read yet are filtered when they are.
-        state.check().is_ok() && state.drop_groups()
+        state.check_usable().is_ok() && state.remove_deleted_groups()
     }
 }

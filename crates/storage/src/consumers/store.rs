@@ -6,7 +6,7 @@ use std::time::Duration;
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
 use corelog_io::{Clock, IoError, Platform};
 
-use super::{CONSUMERS_PARTIAL, Consumers, OffsetError, State, Table};
+use super::{CONSUMERS_PARTIAL, ConsumerOffsets, OffsetError, OffsetsFile, OffsetsState};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
@@ -17,10 +17,10 @@ use crate::signal::{Promise, first_of};
 const STORE_WITHIN: Duration = Duration::from_secs(1);
 
 /// What stored offsets need of their partition.
-pub(crate) trait Owner: Sized + 'static {
+pub(crate) trait OffsetsOwner: Sized + 'static {
     type Platform: Platform;
 
-    fn consumers(&self) -> &Consumers;
+    fn consumers(&self) -> &ConsumerOffsets;
     /// The offset at which polls end.
     fn end_offset(&self) -> u64;
     /// True if every offset is durable before it is acknowledged.
@@ -28,57 +28,57 @@ pub(crate) trait Owner: Sized + 'static {
     /// Runs a task whose panic poisons the partition.
     fn spawn_guarded(self: &Rc<Self>, task: impl Future<Output = ()> + 'static);
     /// Reports whether the stored offsets are unreadable.
-    fn set_unread(&self, is_unread: bool);
+    fn set_offsets_unreadable(&self, is_unread: bool);
     /// Reports that offsets which were unreadable have turned out to be damaged.
-    fn set_lost(&self);
+    fn report_offsets_lost(&self);
     /// True while lost offsets have yet to be restored from the bucket.
-    fn awaits_offsets(&self) -> bool;
+    fn awaits_offset_restore(&self) -> bool;
     fn dir(&self) -> &PartitionDir<Self::Platform>;
 }
 
 /// Changes offsets and writes them to their file, on behalf of an [`Owner`].
-pub(crate) trait StoresOffsets: Owner {
+pub(crate) trait StoresOffsets: OffsetsOwner {
     /// As a poll with auto-commit does: never goes back, and nobody waits.
-    fn commit_offset(self: &Rc<Self>, who: ConsumerKey, offset: u64) {
-        let before = self.consumers().get(who);
+    fn commit_offset(self: &Rc<Self>, key: ConsumerKey, offset: u64) {
+        let before = self.consumers().get(key);
         if before.is_ok_and(|before| before.is_none_or(|before| before < offset)) {
             // Too many consumers, or a log that closes: the next poll begins there again.
-            if self.put_offset(who, offset).is_ok() {
+            if self.put_offset(key, offset).is_ok() {
                 self.store_offsets_soon();
             }
         }
     }
 
     /// Requests a store even if no offset has changed, so that it removes [`CONSUMERS_PARTIAL`].
-    fn offsets_restored(self: &Rc<Self>) {
-        self.consumers().state.borrow_mut().changed += 1;
+    fn on_offsets_restored(self: &Rc<Self>) {
+        self.consumers().state.borrow_mut().last_change += 1;
         self.store_offsets_soon();
     }
 
     /// The number of the change.
-    fn put_offset(&self, who: ConsumerKey, offset: u64) -> Result<u64, OffsetError> {
+    fn put_offset(&self, key: ConsumerKey, offset: u64) -> Result<u64, OffsetError> {
         let end = self.end_offset();
         let max = self.dir().shared.limits().consumers;
         let mut state = self.consumers().state.borrow_mut();
-        state.check()?;
+        state.check_usable()?;
         if offset >= end {
             return Err(OffsetError::OutOfRange { offset, last: end.checked_sub(1) });
         }
-        if !state.offsets.contains_key(&who) {
-            if who.kind == ConsumerKind::ConsumerGroup && state.groups.is_gone(who.id) {
-                return Err(OffsetError::GroupIsGone { id: who.id });
+        if !state.offsets.contains_key(&key) {
+            if key.kind == ConsumerKind::ConsumerGroup && state.groups.is_deleted(key.id) {
+                return Err(OffsetError::GroupIsGone { id: key.id });
             }
             if state.offsets.len() >= max {
                 return Err(OffsetError::TooMany { max });
             }
         }
-        state.offsets.insert(who, offset);
-        state.changed += 1;
-        Ok(state.changed)
+        state.offsets.insert(key, offset);
+        state.last_change += 1;
+        Ok(state.last_change)
     }
 
     /// The answer to a change, when `ack` is reached.
-    fn answer_offset(
+    fn acknowledge_offset_change(
         self: &Rc<Self>,
         changed: Result<u64, OffsetError>,
         ack: Ack,
@@ -87,7 +87,7 @@ pub(crate) trait StoresOffsets: Owner {
         let waits = changed.map(|change| {
             self.store_offsets_soon();
             (is_durable && !canary::is(Canary::EarlyOffset))
-                .then(|| self.consumers().stored(change))
+                .then(|| self.consumers().wait_until_durable(change))
         });
         async move {
             match waits? {
@@ -100,23 +100,23 @@ pub(crate) trait StoresOffsets: Owner {
     /// Sees that a task stores what has changed.
     fn store_offsets_soon(self: &Rc<Self>) {
         let state = self.consumers().state.borrow();
-        if state.storing || state.is_stored() || state.ended {
+        if state.has_writer || state.is_durable() || state.is_closed {
             return;
         }
         drop(state);
-        let mut storing = Storing::begin(self);
+        let mut writer = OffsetWriter::begin(self);
         self.spawn_guarded(async move {
-            let inner = Rc::clone(&storing.inner);
+            let inner = Rc::clone(&writer.owner);
             loop {
-                let hurry = inner.consumers().hurry.wait();
-                if inner.consumers().state.borrow().waiting.is_empty() {
+                let store_requested = inner.consumers().store_requested.wait();
+                if inner.consumers().state.borrow().waiters.is_empty() {
                     let sleep = inner.dir().shared.platform().clock().sleep(STORE_WITHIN);
-                    first_of(sleep, hurry).await;
+                    first_of(sleep, store_requested).await;
                 }
                 // After a failure it is tried again in its time.
-                let _ = storing.store().await;
+                let _ = writer.store().await;
                 let state = inner.consumers().state.borrow();
-                if state.ended || state.is_stored() {
+                if state.is_closed || state.is_durable() {
                     break;
                 }
             }
@@ -125,90 +125,94 @@ pub(crate) trait StoresOffsets: Owner {
 
     /// Stores what an opening has found to need it.
     async fn store_offsets_now(self: &Rc<Self>) -> Result<(), IoError> {
-        Storing::begin(self).store().await
+        OffsetWriter::begin(self).store().await
     }
 
     /// Ends when what is in force now is durable, or cannot be made so now.
-    async fn offsets_stored(self: &Rc<Self>) {
+    async fn flush_offset_changes(self: &Rc<Self>) {
         let state = &self.consumers().state;
-        if state.borrow().check().is_ok() && !state.borrow().is_stored() {
-            let change = state.borrow().changed;
+        if state.borrow().check_usable().is_ok() && !state.borrow().is_durable() {
+            let change = state.borrow().last_change;
             self.store_offsets_soon();
-            self.consumers().stored(change).await;
+            self.consumers().wait_until_durable(change).await;
         }
     }
 
     /// Replaces the file if it is damaged or missing, unless it is being written. True if it did.
     async fn scrub_offsets(self: &Rc<Self>) -> Result<bool, IoError> {
-        self.offsets_stored().await;
+        self.flush_offset_changes().await;
         let state = &self.consumers().state;
-        let (stored, must_exist) = (state.borrow().stored, !state.borrow().offsets.is_empty());
+        let (stored, must_exist) =
+            (state.borrow().last_durable_change, !state.borrow().offsets.is_empty());
         let disk = self.dir().shared.platform().disk();
-        let bytes = super::file::read_own(disk, &self.dir().place.dir, false).await?;
+        let bytes = super::file::read_offsets_file(disk, &self.dir().location.dir, false).await?;
         let is_damaged = bytes.map_or(must_exist, |bytes| !OffsetTable::is_sound(&bytes));
         {
             let mut state = state.borrow_mut();
-            if !is_damaged || state.check().is_err() || state.changed != stored {
+            if !is_damaged || state.check_usable().is_err() || state.last_change != stored {
                 return Ok(false);
             }
-            state.table.abandon_file();
-            state.changed += 1;
+            state.file.abandon_file();
+            state.last_change += 1;
         }
-        self.offsets_stored().await;
-        Ok(state.borrow().stored > stored)
+        self.flush_offset_changes().await;
+        Ok(state.borrow().last_durable_change > stored)
     }
 
     /// The partition closes: takes no more changes, and stores what is not stored.
     async fn close_offsets(self: &Rc<Self>) -> Result<(), IoError> {
-        let Consumers { state, hurry, idle } = self.consumers();
-        state.borrow_mut().ended = true;
-        while state.borrow().storing {
-            let idle = idle.wait();
-            hurry.raise();
-            idle.await;
+        let ConsumerOffsets { state, store_requested, writer_finished } = self.consumers();
+        state.borrow_mut().is_closed = true;
+        while state.borrow().has_writer {
+            let writer_finished = writer_finished.wait();
+            store_requested.raise();
+            writer_finished.await;
         }
-        let is_stored = state.borrow().is_stored() || state.borrow().unread.is_some();
+        let is_stored = state.borrow().is_durable() || state.borrow().read_failure.is_some();
         if is_stored { Ok(()) } else { self.store_offsets_now().await }
     }
 }
 
-impl<O: Owner> StoresOffsets for O {}
+impl<O: OffsetsOwner> StoresOffsets for O {}
 
-impl Consumers {
+impl ConsumerOffsets {
     /// Requests an immediate store. The future ends when `change` is durable, or the attempt has failed.
-    fn stored(&self, change: u64) -> impl Future<Output = Option<Result<(), OffsetError>>> + use<> {
+    fn wait_until_durable(
+        &self,
+        change: u64,
+    ) -> impl Future<Output = Option<Result<(), OffsetError>>> + use<> {
         let (promise, done) = Promise::new();
-        self.state.borrow_mut().waiting.push((change, promise));
-        self.hurry.raise();
+        self.state.borrow_mut().waiters.push((change, promise));
+        self.store_requested.raise();
         done
     }
 }
 
 /// The one who stores. Dropped, by a panic too, it lets the next one, and whoever waits for it is
 /// not left waiting.
-pub(super) struct Storing<O: Owner> {
-    inner: Rc<O>,
-    pub(super) table: Table,
+pub(super) struct OffsetWriter<O: OffsetsOwner> {
+    owner: Rc<O>,
+    pub(super) file: OffsetsFile,
 }
 
-impl<O: Owner> Storing<O> {
+impl<O: OffsetsOwner> OffsetWriter<O> {
     pub(super) fn begin(owner: &Rc<O>) -> Self {
         let mut state = owner.consumers().state.borrow_mut();
-        state.storing = true;
-        Storing { inner: Rc::clone(owner), table: std::mem::take(&mut state.table) }
+        state.has_writer = true;
+        OffsetWriter { owner: Rc::clone(owner), file: std::mem::take(&mut state.file) }
     }
 
     /// Writes `entries`. A new file removes the evidence that offsets were lost, so a marker replaces that
     /// evidence until the file is complete again.
     async fn write(&mut self, entries: Vec<OffsetEntry>) -> Result<(), IoError> {
-        let (dir, state) = (self.inner.dir(), &self.inner.consumers().state);
+        let (dir, state) = (self.owner.dir(), &self.owner.consumers().state);
         let (is_partial, is_marked) =
-            (self.inner.awaits_offsets(), state.borrow().is_marked_partial);
+            (self.owner.awaits_offset_restore(), state.borrow().is_marked_partial);
         if is_partial && !is_marked {
-            Box::pin(dir.record(CONSUMERS_PARTIAL)).await?;
+            Box::pin(dir.create_marker_file(CONSUMERS_PARTIAL)).await?;
             state.borrow_mut().is_marked_partial = true;
         }
-        self.table.store(dir, entries).await?;
+        self.file.store(dir, entries).await?;
         if is_marked && !is_partial {
             dir.remove(CONSUMERS_PARTIAL).await?;
             dir.sync().await?;
@@ -219,36 +223,36 @@ impl<O: Owner> Storing<O> {
 
     /// Stores all current offsets durably, and responds to the requests that wait for that.
     pub(super) async fn store(&mut self) -> Result<(), IoError> {
-        let inner = Rc::clone(&self.inner);
+        let inner = Rc::clone(&self.owner);
         let (state, entries) = (&inner.consumers().state, inner.consumers().entries());
-        let State { changed: change, in_file, .. } = *state.borrow();
+        let OffsetsState { last_change: change, last_written_change, .. } = *state.borrow();
         let lowest = entries.iter().map(|entry| entry.offset).min();
-        let result = match change == in_file {
-            true => self.table.settle(self.inner.dir()).await,
+        let result = match change == last_written_change {
+            true => self.file.sync_after_startup(self.owner.dir()).await,
             false => self.write(entries).await,
         };
         let mut state = state.borrow_mut();
         if result.is_ok() {
-            (state.stored, state.lowest_stored) = (change, lowest);
+            (state.last_durable_change, state.lowest_durable_offset) = (change, lowest);
         }
-        state.in_file = state.stored;
-        let answered: Vec<_> = state.waiting.extract_if(.., |(it, _)| *it <= change).collect();
+        state.last_written_change = state.last_durable_change;
+        let completed: Vec<_> = state.waiters.extract_if(.., |(it, _)| *it <= change).collect();
         drop(state);
-        for (_, promise) in answered {
-            promise.give(result.as_ref().copied().map_err(|it| OffsetError::Io(it.duplicate())));
+        for (_, promise) in completed {
+            promise.resolve(result.as_ref().copied().map_err(|it| OffsetError::Io(it.duplicate())));
         }
         result
     }
 }
 
-impl<O: Owner> Drop for Storing<O> {
+impl<O: OffsetsOwner> Drop for OffsetWriter<O> {
     fn drop(&mut self) {
-        let mut state = self.inner.consumers().state.borrow_mut();
-        (state.storing, state.table) = (false, std::mem::take(&mut self.table));
+        let mut state = self.owner.consumers().state.borrow_mut();
+        (state.has_writer, state.file) = (false, std::mem::take(&mut self.file));
         // After a panic no task would respond to these requests, so they fail.
-        let abandoned = (!state.is_stored()).then(|| std::mem::take(&mut state.waiting));
+        let abandoned = (!state.is_durable()).then(|| std::mem::take(&mut state.waiters));
         drop(state);
         drop(abandoned);
-        self.inner.consumers().idle.raise();
+        self.owner.consumers().writer_finished.raise();
     }
 }

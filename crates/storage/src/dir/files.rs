@@ -10,7 +10,7 @@ use crate::resources::{BytesOf, FileOf, Shared};
 use crate::segment::audit::READ_BYTES;
 
 /// What a new file holds.
-pub(crate) enum Content<'a, F> {
+pub(crate) enum FileContent<'a, F> {
     Bytes(&'a [u8]),
     /// A range of another file.
     Copy(&'a F, Range<u64>),
@@ -18,10 +18,10 @@ pub(crate) enum Content<'a, F> {
 
 impl<P: Platform> PartitionDir<P> {
     /// Creates or replaces the file `name` atomically. The next sync of its folder makes that durable.
-    pub(crate) async fn install(
+    pub(crate) async fn write_atomically(
         &self,
         name: &str,
-        content: Content<'_, FileOf<P>>,
+        content: FileContent<'_, FileOf<P>>,
     ) -> Result<(), IoError> {
         let temporary = format!("{name}.tmp");
         self.write(&temporary, content).await?;
@@ -32,19 +32,19 @@ impl<P: Platform> PartitionDir<P> {
     pub(crate) async fn write(
         &self,
         name: &str,
-        content: Content<'_, FileOf<P>>,
+        content: FileContent<'_, FileOf<P>>,
     ) -> Result<(), IoError> {
         let file = self.recreate(name, Open { write: true, ..Open::default() }).await?;
         let len = match &content {
-            Content::Bytes(bytes) => bytes.len() as u64,
-            Content::Copy(_, range) => range.end - range.start,
+            FileContent::Bytes(bytes) => bytes.len() as u64,
+            FileContent::Copy(_, range) => range.end - range.start,
         };
         let written = async {
             for at in (0..len).step_by(READ_BYTES as usize) {
                 let end = len.min(at + READ_BYTES);
                 let piece = match &content {
-                    Content::Bytes(bytes) => &bytes[at as usize..end as usize],
-                    Content::Copy(from, range) => {
+                    FileContent::Bytes(bytes) => &bytes[at as usize..end as usize],
+                    FileContent::Copy(from, range) => {
                         &read_range(*from, range.start + at..range.start + end).await?
                     }
                 };
@@ -56,7 +56,7 @@ impl<P: Platform> PartitionDir<P> {
         };
         let written = written.await;
         if written.is_err() {
-            self.abandon(name).await;
+            self.remove_incomplete(name).await;
         }
         written
     }
@@ -85,11 +85,11 @@ pub(crate) async fn write_padded<P: Platform>(
 pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<Vec<u8>, IoError> {
     let start = align_down(range.start);
     let read = || file.read_at(start, (align_up(range.end) - start) as usize);
-    let mut bytes = unaligned(read().await?.as_ref(), range.clone()).to_vec();
-    let second = unaligned(read().await?.as_ref(), range.clone()).to_vec();
+    let mut bytes = slice_of_blocks(read().await?.as_ref(), range.clone()).to_vec();
+    let second = slice_of_blocks(read().await?.as_ref(), range.clone()).to_vec();
     if bytes != second {
         let third = read().await?;
-        let votes = bytes.iter_mut().zip(second).zip(unaligned(third.as_ref(), range));
+        let votes = bytes.iter_mut().zip(second).zip(slice_of_blocks(third.as_ref(), range));
         votes.filter(|((a, b), _)| **a != *b).for_each(|((a, _), c)| *a = *c);
     }
     Ok(bytes)
@@ -102,17 +102,21 @@ pub(crate) async fn read_lossy<F: File>(
     from: u64,
     len: usize,
 ) -> Result<(Vec<u8>, Vec<u64>), IoError> {
-    const STEP: usize = 4 << 20;
+    const READ_STEP_BYTES: usize = 4 << 20;
     let (mut bytes, mut unreadable) = (Vec::with_capacity(len.next_multiple_of(BLOCK)), Vec::new());
     // Below `careful_to` it reads single blocks, to find those that fail.
-    let (mut at, mut careful_to) = (0, 0);
+    let (mut at, mut single_blocks_end) = (0, 0);
     while at < len && at == bytes.len() {
-        let step = if at < careful_to { BLOCK } else { STEP.min(len - at).next_multiple_of(BLOCK) };
+        let step = if at < single_blocks_end {
+            BLOCK
+        } else {
+            READ_STEP_BYTES.min(len - at).next_multiple_of(BLOCK)
+        };
         match read_range(file, from + at as u64..from + (at + step) as u64).await {
             Ok(read) => bytes.extend(read),
             Err(error) if !error.is_unreadable() => return Err(error),
-            Err(_) if at >= careful_to => {
-                careful_to = at + step;
+            Err(_) if at >= single_blocks_end => {
+                single_blocks_end = at + step;
                 continue;
             }
             Err(_) => {
@@ -126,7 +130,7 @@ pub(crate) async fn read_lossy<F: File>(
 }
 
 /// The bytes of `range` within the `blocks` that were read for it.
-pub(crate) fn unaligned(blocks: &[u8], range: Range<u64>) -> &[u8] {
+pub(crate) fn slice_of_blocks(blocks: &[u8], range: Range<u64>) -> &[u8] {
     let bytes = blocks.get((range.start - align_down(range.start)) as usize..).unwrap_or_default();
     &bytes[..bytes.len().min((range.end - range.start) as usize)]
 }

@@ -16,17 +16,17 @@ use crate::resources::scheduler::{IoClass, Transfer};
 pub const MANIFEST_FILE: &str = "manifest";
 
 /// How a file with two slots is opened to store one durably.
-pub(crate) const WRITE: Open =
+pub(crate) const OPEN_FOR_SLOT_WRITE: Open =
     Open { write: true, dsync: true, create_new: false, lock: false, short: true };
 
 /// The end of an empty segment that begins at `offset`, after a batch with `last_timestamp`.
-pub(crate) fn empty_at(offset: u64, last_timestamp: u64) -> Mark {
+pub(crate) fn empty_segment_mark(offset: u64, last_timestamp: u64) -> Mark {
     Mark { segment: offset, position: 0, next_offset: offset, last_timestamp }
 }
 
 /// What a manifest records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Bounds {
+pub(crate) struct ManifestBounds {
     /// The first retained offset.
     pub(crate) start: u64,
     /// The first offset that was not evicted.
@@ -37,28 +37,33 @@ pub(crate) struct Bounds {
     pub(crate) mark: Mark,
 }
 
-impl Bounds {
+impl ManifestBounds {
     /// A log without batches, which continues at `mark`.
-    pub(crate) fn empty(mark: Mark) -> Bounds {
-        Bounds { start: mark.next_offset, local_start: mark.next_offset, adopted_end: 0, mark }
+    pub(crate) fn empty(mark: Mark) -> ManifestBounds {
+        ManifestBounds {
+            start: mark.next_offset,
+            local_start: mark.next_offset,
+            adopted_end: 0,
+            mark,
+        }
     }
 
-    pub(crate) fn starting_at(self, start: u64) -> Bounds {
-        Bounds { start, local_start: self.local_start.max(start), ..self }
+    pub(crate) fn starting_at(self, start: u64) -> ManifestBounds {
+        ManifestBounds { start, local_start: self.local_start.max(start), ..self }
     }
 
     /// The same log, truncated or extended to `mark`.
-    pub(crate) fn ending_at(self, mark: Mark) -> Bounds {
+    pub(crate) fn ending_at(self, mark: Mark) -> ManifestBounds {
         let is_empty = self.local_start == mark.next_offset;
-        Bounds {
+        ManifestBounds {
             adopted_end: if is_empty { 0 } else { self.adopted_end.min(mark.next_offset) },
             mark,
             ..self
         }
     }
 
-    fn of(TieredManifest { local, log_start }: TieredManifest) -> Bounds {
-        Bounds {
+    fn from_manifest(TieredManifest { local, log_start }: TieredManifest) -> ManifestBounds {
+        ManifestBounds {
             start: log_start,
             local_start: local.first_offset,
             adopted_end: local.adopted_end,
@@ -67,34 +72,34 @@ impl Bounds {
     }
 
     /// True if this is `older`, or an ordinary advance of it. A mark at the start of a segment may follow a gap.
-    fn follows(self, older: Bounds) -> bool {
+    fn equals_or_advances(self, older: ManifestBounds) -> bool {
         let is_ahead = self.mark.position > 0 && self.mark.next_offset > older.mark.next_offset;
-        self == older || (is_ahead && self == Bounds { mark: self.mark, ..older })
+        self == older || (is_ahead && self == ManifestBounds { mark: self.mark, ..older })
     }
 }
 
 /// The state of the manifest file. Storing it requires exclusive access to this.
 #[derive(Debug, Default)]
-pub(crate) struct Marker {
-    bounds: Bounds,
+pub(crate) struct ManifestState {
+    bounds: ManifestBounds,
     sequence: u64,
-    next: Slot,
+    next_slot: Slot,
     is_settled: bool,
     /// The older slot holds an earlier mark.
-    is_older_behind: bool,
+    is_older_slot_stale: bool,
     /// This run has stored the last advance durably.
     is_advance_flushed: bool,
     /// A commit has failed, and the file may hold its bounds.
     needs_rollback: bool,
 }
 
-impl Marker {
+impl ManifestState {
     /// For a manifest that is yet to be stored.
-    pub(crate) fn new(bounds: Bounds) -> Marker {
-        Marker { bounds, is_settled: true, ..Marker::default() }
+    pub(crate) fn new(bounds: ManifestBounds) -> ManifestState {
+        ManifestState { bounds, is_settled: true, ..ManifestState::default() }
     }
 
-    pub(crate) fn bounds(&self) -> Bounds {
+    pub(crate) fn bounds(&self) -> ManifestBounds {
         self.bounds
     }
 
@@ -104,138 +109,166 @@ impl Marker {
 }
 
 /// What a directory has of a manifest.
-pub(crate) enum Found {
+pub(crate) enum LoadedManifest {
     /// No file, or one that was never written.
-    None,
+    Missing,
     /// Neither slot is valid.
     Damaged,
-    Some(Marker),
+    Valid(ManifestState),
 }
 
 impl<P: Platform> PartitionDir<P> {
     /// Reads the manifest. A newer version or another incarnation is an error; damage is not.
-    pub(crate) async fn load_manifest(&self) -> Result<Found, OpenError> {
+    pub(crate) async fn load_manifest(&self) -> Result<LoadedManifest, OpenError> {
         let path = self.path(MANIFEST_FILE);
         let opened = self.shared.open(&path, Open { short: true, ..Open::default() }).await;
-        let Some(file) = found(opened)? else { return Ok(Found::None) };
+        let Some(file) = found(opened)? else { return Ok(LoadedManifest::Missing) };
         let (slots, _) = read_lossy(&file, 0, 2 * SLOT_LEN).await?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         file.close().await?;
         let (newer, slot) = match TieredManifest::pick(a, b) {
             Ok(Some(picked)) => picked,
-            Ok(None) => return Ok(Found::None),
-            Err(ManifestError::BothDamaged { .. }) => return Ok(Found::Damaged),
+            Ok(None) => return Ok(LoadedManifest::Missing),
+            Err(ManifestError::BothDamaged { .. }) => return Ok(LoadedManifest::Damaged),
             Err(why) => return Err(OpenError::Manifest { path, why }),
         };
-        let (found, expected) = (newer.local.incarnation, self.place.incarnation);
+        let (found, expected) = (newer.local.incarnation, self.location.incarnation);
         if found != expected {
             return Err(OpenError::OtherIncarnation {
-                dir: self.place.dir.clone(),
+                dir: self.location.dir.clone(),
                 found,
                 expected,
             });
         }
-        let (bounds, older) =
-            (Bounds::of(newer), TieredManifest::pick(if slot == Slot::A { b } else { a }, &[]));
-        let older = older.ok().flatten().map(|(older, _)| Bounds::of(older));
-        Ok(Found::Some(Marker {
+        let (bounds, older) = (
+            ManifestBounds::from_manifest(newer),
+            TieredManifest::pick(if slot == Slot::A { b } else { a }, &[]),
+        );
+        let older = older.ok().flatten().map(|(older, _)| ManifestBounds::from_manifest(older));
+        Ok(LoadedManifest::Valid(ManifestState {
             bounds,
             sequence: newer.local.sequence,
-            next: slot.other(),
-            is_settled: older.is_some_and(|older| bounds.follows(older)),
-            is_older_behind: older != Some(bounds),
-            ..Marker::default()
+            next_slot: slot.other(),
+            is_settled: older.is_some_and(|older| bounds.equals_or_advances(older)),
+            is_older_slot_stale: older != Some(bounds),
+            ..ManifestState::default()
         }))
     }
 
     /// Creates an empty manifest. Its name must be synced before a slot is written.
     pub(crate) async fn create_manifest(&self) -> Result<(), IoError> {
-        let file = self.recreate(MANIFEST_FILE, WRITE).await?;
+        let file = self.recreate(MANIFEST_FILE, OPEN_FOR_SLOT_WRITE).await?;
         file.set_len(2 * SLOT_LEN as u64).await?;
         file.sync().await?;
         file.close().await
     }
 
     /// Makes what was read from the manifest durable, in both slots.
-    pub(crate) async fn rewrite_manifest(&self, marker: &mut Marker) -> Result<(), IoError> {
-        marker.is_settled = false;
-        self.settle(marker).await
+    pub(crate) async fn rewrite_manifest(
+        &self,
+        manifest: &mut ManifestState,
+    ) -> Result<(), IoError> {
+        manifest.is_settled = false;
+        self.settle_manifest(manifest).await
     }
 
     /// Overwrites what a failed commit may have stored.
-    pub(crate) async fn roll_back(&self, marker: &mut Marker) -> Result<(), IoError> {
-        if marker.needs_rollback { self.write_both(marker, marker.bounds).await } else { Ok(()) }
+    pub(crate) async fn roll_back_manifest(
+        &self,
+        manifest: &mut ManifestState,
+    ) -> Result<(), IoError> {
+        if manifest.needs_rollback {
+            self.write_both_slots(manifest, manifest.bounds).await
+        } else {
+            Ok(())
+        }
     }
 
-    async fn settle(&self, marker: &mut Marker) -> Result<(), IoError> {
-        self.roll_back(marker).await?;
-        if !marker.is_settled && !canary::is(Canary::OneSlot) {
+    async fn settle_manifest(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
+        self.roll_back_manifest(manifest).await?;
+        if !manifest.is_settled && !canary::is(Canary::OneSlot) {
             // The same bytes as before, so a torn write changes nothing.
-            self.write_slot(marker.next.other(), marker.sequence, marker.bounds, WRITE).await?;
-            self.write_next(marker, marker.bounds, WRITE).await?;
-            (marker.is_settled, marker.is_older_behind) = (true, false);
+            self.write_slot(
+                manifest.next_slot.other(),
+                manifest.sequence,
+                manifest.bounds,
+                OPEN_FOR_SLOT_WRITE,
+            )
+            .await?;
+            self.write_next_slot(manifest, manifest.bounds, OPEN_FOR_SLOT_WRITE).await?;
+            (manifest.is_settled, manifest.is_older_slot_stale) = (true, false);
         }
         Ok(())
     }
 
     /// Moves the mark over batches that were synced. After an error, or a power cut unless `is_flushed`, the
     /// stored mark lags.
-    pub(crate) async fn advance(
+    pub(crate) async fn advance_mark(
         &self,
-        marker: &mut Marker,
+        manifest: &mut ManifestState,
         mark: Mark,
         is_flushed: bool,
     ) -> Result<(), IoError> {
-        self.settle(marker).await?;
-        self.write_next(
-            marker,
-            Bounds { mark, ..marker.bounds },
-            Open { dsync: is_flushed, ..WRITE },
+        self.settle_manifest(manifest).await?;
+        self.write_next_slot(
+            manifest,
+            ManifestBounds { mark, ..manifest.bounds },
+            Open { dsync: is_flushed, ..OPEN_FOR_SLOT_WRITE },
         )
         .await?;
-        (marker.bounds.mark, marker.is_older_behind) = (mark, true);
-        marker.is_advance_flushed = is_flushed;
+        (manifest.bounds.mark, manifest.is_older_slot_stale) = (mark, true);
+        manifest.is_advance_flushed = is_flushed;
         Ok(())
     }
 
     /// Copies the last advance to the other slot, so that damage to one slot cannot move the mark back.
-    pub(crate) async fn mirror(&self, marker: &mut Marker) -> Result<(), IoError> {
-        if marker.is_older_behind && marker.is_settled {
-            if !marker.is_advance_flushed {
-                return self.rewrite_manifest(marker).await;
+    pub(crate) async fn mirror_mark(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
+        if manifest.is_older_slot_stale && manifest.is_settled {
+            if !manifest.is_advance_flushed {
+                return self.rewrite_manifest(manifest).await;
             }
-            self.write_next(marker, marker.bounds, WRITE).await?;
-            marker.is_older_behind = false;
+            self.write_next_slot(manifest, manifest.bounds, OPEN_FOR_SLOT_WRITE).await?;
+            manifest.is_older_slot_stale = false;
         }
         Ok(())
     }
 
     /// Stores `bounds` durably, in both slots. After an error `marker` has the old bounds, but until the
     /// rollback the next recovery may find the new ones.
-    pub(crate) async fn commit(&self, marker: &mut Marker, bounds: Bounds) -> Result<(), IoError> {
-        self.check()?;
-        self.settle(marker).await?;
-        self.write_both(marker, bounds).await
+    pub(crate) async fn commit_manifest(
+        &self,
+        manifest: &mut ManifestState,
+        bounds: ManifestBounds,
+    ) -> Result<(), IoError> {
+        self.check_not_failed()?;
+        self.settle_manifest(manifest).await?;
+        self.write_both_slots(manifest, bounds).await
     }
 
-    async fn write_both(&self, marker: &mut Marker, bounds: Bounds) -> Result<(), IoError> {
-        marker.needs_rollback = true;
+    async fn write_both_slots(
+        &self,
+        manifest: &mut ManifestState,
+        bounds: ManifestBounds,
+    ) -> Result<(), IoError> {
+        manifest.needs_rollback = true;
         for _slot in 0..2 - usize::from(canary::is(Canary::OneSlot)) {
-            self.write_next(marker, bounds, WRITE).await?;
+            self.write_next_slot(manifest, bounds, OPEN_FOR_SLOT_WRITE).await?;
         }
-        (marker.bounds, marker.needs_rollback, marker.is_older_behind) = (bounds, false, false);
+        (manifest.bounds, manifest.needs_rollback, manifest.is_older_slot_stale) =
+            (bounds, false, false);
         Ok(())
     }
 
     /// Writes the older slot. After an error the next write takes the same one.
-    async fn write_next(
+    async fn write_next_slot(
         &self,
-        marker: &mut Marker,
-        bounds: Bounds,
+        manifest: &mut ManifestState,
+        bounds: ManifestBounds,
         how: Open,
     ) -> Result<(), IoError> {
-        self.write_slot(marker.next, marker.sequence + 1, bounds, how).await?;
-        (marker.next, marker.sequence) = (marker.next.other(), marker.sequence + 1);
+        self.write_slot(manifest.next_slot, manifest.sequence + 1, bounds, how).await?;
+        (manifest.next_slot, manifest.sequence) =
+            (manifest.next_slot.other(), manifest.sequence + 1);
         Ok(())
     }
 
@@ -243,10 +276,11 @@ impl<P: Platform> PartitionDir<P> {
         &self,
         slot: Slot,
         sequence: u64,
-        bounds: Bounds,
+        bounds: ManifestBounds,
         how: Open,
     ) -> Result<(), IoError> {
-        let Bounds { start: log_start, local_start: first_offset, adopted_end, mark } = bounds;
+        let ManifestBounds { start: log_start, local_start: first_offset, adopted_end, mark } =
+            bounds;
         assert!(log_start <= first_offset, "only retained offsets are local");
         assert!(first_offset <= mark.next_offset, "only durable offsets are trimmed or evicted");
         let (shared, path) = (&self.shared, self.path(MANIFEST_FILE));
@@ -260,12 +294,12 @@ impl<P: Platform> PartitionDir<P> {
         };
         let local = Manifest {
             sequence,
-            incarnation: self.place.incarnation,
+            incarnation: self.location.incarnation,
             first_offset,
             adopted_end,
             mark,
         };
-        let mut buf = shared.alloc_soon(SLOT_LEN, &path).await?;
+        let mut buf = shared.alloc_with_retry(SLOT_LEN, &path).await?;
         buf.as_mut().copy_from_slice(&TieredManifest { local, log_start }.encode());
         let kind = (IoClass::Metadata, Transfer::write(how.dsync));
         shared.write_at(kind, &file, buf.freeze(SLOT_LEN), slot.position()).await?;

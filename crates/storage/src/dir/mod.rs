@@ -12,9 +12,9 @@ mod reader;
 mod segment;
 pub(crate) mod swap;
 
-pub(crate) use files::{Content, read_lossy, read_range, unaligned, write_padded};
+pub(crate) use files::{FileContent, read_lossy, read_range, slice_of_blocks, write_padded};
 pub(crate) use reader::DirReader;
-pub(crate) use segment::Create;
+pub(crate) use segment::CreateSegmentError;
 
 use std::cell::OnceCell;
 use std::io::ErrorKind;
@@ -28,40 +28,48 @@ use crate::config::Place;
 use crate::resources::{FileOf, Shared};
 
 /// Ends the temporary name of a record that replaces another.
-pub(crate) const RECORD_SUFFIX: &str = ".record.tmp";
+pub(crate) const MARKER_TEMPORARY_SUFFIX: &str = ".record.tmp";
 
 /// A partition's directory, for one recovery or one open partition. Names are relative to it.
 pub(crate) struct PartitionDir<P: Platform> {
     pub(crate) shared: Shared<P>,
-    pub(crate) place: Rc<Place>,
+    pub(crate) location: Rc<Place>,
     failure: OnceCell<Box<IoError>>,
-    poison: OnceCell<Box<dyn Fn(IoError)>>,
+    failure_callback: OnceCell<Box<dyn Fn(IoError)>>,
 }
 
 impl<P: Platform> PartitionDir<P> {
-    pub(crate) fn new(shared: Shared<P>, place: Rc<Place>) -> Self {
-        PartitionDir { shared, place, failure: OnceCell::new(), poison: OnceCell::new() }
+    pub(crate) fn new(shared: Shared<P>, location: Rc<Place>) -> Self {
+        PartitionDir {
+            shared,
+            location,
+            failure: OnceCell::new(),
+            failure_callback: OnceCell::new(),
+        }
     }
 
     /// Calls `poison` when a sync fails, before any other task runs.
     pub(crate) fn on_failure(&self, poison: impl Fn(IoError) + 'static) {
-        assert!(self.poison.set(Box::new(poison)).is_ok(), "a directory has one partition");
+        assert!(
+            self.failure_callback.set(Box::new(poison)).is_ok(),
+            "a directory has one partition"
+        );
     }
 
     /// Refuses every later change with `error`.
-    pub(crate) fn latch(&self, error: &IoError) {
+    pub(crate) fn latch_failure(&self, error: &IoError) {
         if !canary::is(Canary::NoLatch) && self.failure.set(Box::new(error.duplicate())).is_ok() {
-            self.poison.get().inspect(|poison| poison(error.duplicate()));
+            self.failure_callback.get().inspect(|poison| poison(error.duplicate()));
         }
     }
 
     /// Returns the latched failure, if there is one.
-    pub(crate) fn check(&self) -> Result<(), IoError> {
+    pub(crate) fn check_not_failed(&self) -> Result<(), IoError> {
         self.failure.get().map_or(Ok(()), |error| Err(error.duplicate()))
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.place.dir.join(name)
+        self.location.dir.join(name)
     }
 
     fn disk(&self) -> &P::Disk {
@@ -70,23 +78,23 @@ impl<P: Platform> PartitionDir<P> {
 
     /// Makes all earlier changes of names durable.
     pub(crate) async fn sync(&self) -> Result<(), IoError> {
-        self.sync_folder(&self.place.dir).await
+        self.sync_folder(&self.location.dir).await
     }
 
     async fn sync_folder(&self, folder: &Path) -> Result<(), IoError> {
-        self.check()?;
+        self.check_not_failed()?;
         let synced = self.disk().sync_dir(folder).await;
         // A failure to open the folder has lost nothing.
         if let Some(error) = synced.as_ref().err().filter(|error| error.op == IoOp::SyncDir) {
-            self.latch(error);
+            self.latch_failure(error);
         }
         // A concurrent sync may have failed with the same changes pending.
-        synced.and(self.check())
+        synced.and(self.check_not_failed())
     }
 
     /// Creates a file that must not exist. After an error it may exist, even if descriptors have run out.
     pub(crate) async fn create(&self, name: &str, how: Open) -> Result<FileOf<P>, IoError> {
-        self.check()?;
+        self.check_not_failed()?;
         self.disk().open(&self.path(name), Open { create_new: true, ..how }).await
     }
 
@@ -97,23 +105,23 @@ impl<P: Platform> PartitionDir<P> {
             self.create(name, how).await
         };
         match attempt().await {
-            Err(error) if self.shared.gave_back(&error).await => attempt().await,
+            Err(error) if self.shared.reclaim_descriptors(&error).await => attempt().await,
             created => created,
         }
     }
 
     /// Creates an empty file, unless the name exists.
     pub(crate) async fn touch(&self, name: &str) -> Result<(), IoError> {
-        self.check()?;
+        self.check_not_failed()?;
         self.create_empty(name).await.map(drop)
     }
 
     /// Creates an empty file, durably. One from an earlier attempt is replaced, because its sync may have failed.
     /// The replacement is atomic, because that attempt may also have succeeded and acted on its record.
-    pub(crate) async fn record(&self, name: &str) -> Result<(), IoError> {
-        self.check()?;
+    pub(crate) async fn create_marker_file(&self, name: &str) -> Result<(), IoError> {
+        self.check_not_failed()?;
         if !self.create_empty(name).await? {
-            let temporary = format!("{name}{RECORD_SUFFIX}");
+            let temporary = format!("{name}{MARKER_TEMPORARY_SUFFIX}");
             self.recreate(&temporary, Open { short: true, ..Open::default() })
                 .await?
                 .close()
@@ -123,14 +131,14 @@ impl<P: Platform> PartitionDir<P> {
         }
         let synced = self.sync().await;
         if synced.is_err() {
-            self.abandon(name).await;
+            self.remove_incomplete(name).await;
         }
         synced
     }
 
     /// Returns `synced`. After a failure it leaves the empty file `trace`, which makes the next recovery repeat the
     /// change.
-    pub(crate) async fn or_leave(
+    pub(crate) async fn leave_marker_on_error(
         &self,
         synced: Result<(), IoError>,
         trace: &str,
@@ -151,18 +159,18 @@ impl<P: Platform> PartitionDir<P> {
     }
 
     pub(crate) async fn rename(&self, from: &str, to: &str) -> Result<(), IoError> {
-        self.check()?;
+        self.check_not_failed()?;
         self.disk().rename(&self.path(from), &self.path(to)).await
     }
 
     /// Removes a file, if it exists.
     pub(crate) async fn remove(&self, name: &str) -> Result<(), IoError> {
-        self.check()?;
+        self.check_not_failed()?;
         found(self.disk().remove(&self.path(name)).await).map(drop)
     }
 
     /// Tries to remove a file whose creation was not completed, even after a failed sync.
-    pub(crate) async fn abandon(&self, name: &str) {
+    pub(crate) async fn remove_incomplete(&self, name: &str) {
         let _ = self.disk().remove(&self.path(name)).await;
     }
 
@@ -170,7 +178,7 @@ impl<P: Platform> PartitionDir<P> {
     /// earlier attempt may have been interrupted.
     pub(crate) async fn create_all(&self) -> Result<(), IoError> {
         let folders: Vec<&Path> =
-            self.place.dir.ancestors().take_while(|it| *it != self.place.root).collect();
+            self.location.dir.ancestors().take_while(|it| *it != self.location.root).collect();
         for folder in folders.into_iter().rev() {
             self.create_folder(folder).await?;
         }
@@ -178,7 +186,7 @@ impl<P: Platform> PartitionDir<P> {
     }
 
     async fn create_folder(&self, folder: &Path) -> Result<(), IoError> {
-        self.check()?;
+        self.check_not_failed()?;
         self.disk().create_dir(folder).await?;
         let Some(parent) = folder.parent() else { return Ok(()) };
         let synced = self.sync_folder(parent).await;

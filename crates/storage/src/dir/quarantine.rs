@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use corelog_format::{QUARANTINE_DIR, altered_file_name, earlier_altered_stem};
 use corelog_io::{Disk, File, IoError, Platform, found};
 
-use super::{Content, DirReader, PartitionDir, read_range};
+use super::{DirReader, FileContent, PartitionDir, read_range};
 use crate::resources::FileOf;
 use crate::segment::audit::READ_BYTES;
 
@@ -28,19 +28,19 @@ impl<P: Platform> PartitionDir<P> {
     }
 
     /// Stores `content` in quarantine as `name`, in place of an earlier copy.
-    pub(crate) async fn keep(
+    pub(crate) async fn quarantine_content(
         &self,
         name: &str,
-        content: Content<'_, FileOf<P>>,
+        content: FileContent<'_, FileOf<P>>,
     ) -> Result<PathBuf, IoError> {
         self.create_quarantine().await?;
         let name = format!("{QUARANTINE_DIR}/{name}");
-        self.install(&name, content).await?;
+        self.write_atomically(&name, content).await?;
         self.sync_quarantine().await.map(|()| self.path(&name))
     }
 
     /// Stores an altered tail. The copy of an earlier one at this `offset` gets a number.
-    pub(crate) async fn keep_altered(
+    pub(crate) async fn quarantine_altered_tail(
         &self,
         offset: u64,
         tail: Option<(&FileOf<P>, Range<u64>)>,
@@ -52,35 +52,39 @@ impl<P: Platform> PartitionDir<P> {
         {
             // An interrupted recovery has stored this copy durably, and then truncated the tail.
             let Some((file, at)) = &tail else { return Ok(self.path(&name)) };
-            if !is_copy(copy, file, at).await? {
-                let (_, numbered) = self.copies(&earlier_altered_stem(offset)).await?;
+            if !is_identical_copy(copy, file, at).await? {
+                let (_, numbered) =
+                    self.list_quarantined_copies(&earlier_altered_stem(offset)).await?;
                 self.rename(&name, &numbered).await?;
             }
         }
-        let tail = tail.map_or(Content::Bytes(&[]), |(file, at)| Content::Copy(file, at));
-        self.keep(&altered_file_name(offset), tail).await
+        let tail = tail.map_or(FileContent::Bytes(&[]), |(file, at)| FileContent::Copy(file, at));
+        self.quarantine_content(&altered_file_name(offset), tail).await
     }
 
     /// Stores `range` of `file` as a numbered copy of `stem`. Copies of other bytes stay.
-    pub(crate) async fn keep_part(
+    pub(crate) async fn quarantine_range(
         &self,
         stem: &str,
         file: &FileOf<P>,
         range: Range<u64>,
     ) -> Result<PathBuf, IoError> {
-        let (copies, mut name) = self.copies(stem).await?;
+        let (copies, mut name) = self.list_quarantined_copies(stem).await?;
         for copy in copies {
             // It is written again, because the sync of its name may have failed.
-            if is_copy(&DirReader::new(self).open(&copy).await?, file, &range).await? {
+            if is_identical_copy(&DirReader::new(self).open(&copy).await?, file, &range).await? {
                 name = copy;
             }
         }
-        self.install(&name, Content::Copy(file, range)).await?;
+        self.write_atomically(&name, FileContent::Copy(file, range)).await?;
         self.sync_quarantine().await.map(|()| self.path(&name))
     }
 
     /// The names of the numbered copies of `stem` in quarantine, and the name for the next.
-    pub(crate) async fn copies(&self, stem: &str) -> Result<(Vec<String>, String), IoError> {
+    pub(crate) async fn list_quarantined_copies(
+        &self,
+        stem: &str,
+    ) -> Result<(Vec<String>, String), IoError> {
         self.create_quarantine().await?;
         let names = self.disk().list(&self.path(QUARANTINE_DIR)).await?;
         let number = |name: &str| name.strip_prefix(stem)?.strip_prefix('.')?.parse::<u32>().ok();
@@ -90,7 +94,11 @@ impl<P: Platform> PartitionDir<P> {
     }
 }
 
-async fn is_copy<F: File>(copy: &F, original: &F, range: &Range<u64>) -> Result<bool, IoError> {
+async fn is_identical_copy<F: File>(
+    copy: &F,
+    original: &F,
+    range: &Range<u64>,
+) -> Result<bool, IoError> {
     for at in range.clone().step_by(READ_BYTES as usize) {
         let end = range.end.min(at + READ_BYTES);
         let ours = read_range(copy, at - range.start..end - range.start).await;

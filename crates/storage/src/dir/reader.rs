@@ -16,12 +16,12 @@ use crate::segment::index::{self, SparseIndex};
 /// It exposes neither the disk nor any method that changes a name or the manifest.
 pub(crate) struct DirReader<'a, P: Platform> {
     dir: &'a PartitionDir<P>,
-    pub(crate) place: &'a Place,
+    pub(crate) location: &'a Place,
 }
 
 impl<'a, P: Platform> DirReader<'a, P> {
     pub(crate) fn new(dir: &'a PartitionDir<P>) -> Self {
-        DirReader { dir, place: &dir.place }
+        DirReader { dir, location: &dir.location }
     }
 
     pub(crate) async fn list(&self, folder: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
@@ -49,7 +49,7 @@ impl<'a, P: Platform> DirReader<'a, P> {
         if !error.is_read_only() {
             return false;
         }
-        let how = Open { dsync: false, ..manifest::WRITE };
+        let how = Open { dsync: false, ..manifest::OPEN_FOR_SLOT_WRITE };
         match self.dir.shared.open(&self.dir.path(manifest::MANIFEST_FILE), how).await {
             Ok(file) => {
                 let _ = file.close().await;
@@ -59,17 +59,19 @@ impl<'a, P: Platform> DirReader<'a, P> {
         }
     }
 
-    pub(crate) async fn manifest(&self) -> Result<manifest::Found, OpenError> {
+    pub(crate) async fn manifest(&self) -> Result<manifest::LoadedManifest, OpenError> {
         self.dir.load_manifest().await
     }
 
     pub(crate) async fn remote_manifest(&self) -> Result<Option<RemoteManifest>, IoError> {
-        copy::load(self.dir.disk(), &self.place.dir, self.place.incarnation).await
+        copy::load(self.dir.disk(), &self.location.dir, self.location.incarnation).await
     }
 
     /// The index of `segment`; empty if it cannot be read.
     pub(crate) async fn index(&self, segment: u64, step: u64) -> SparseIndex {
         let path = self.dir.path(&index_file_name(segment));
-        index::load(self.dir.shared.open(&path, index::OPEN).await, step).await.unwrap_or_default()
+        index::load(self.dir.shared.open(&path, index::OPEN_OPTIONS).await, step)
+            .await
+            .unwrap_or_default()
     }
 }

@@ -9,11 +9,11 @@ use super::PartitionDir;
 use crate::resources::FileOf;
 
 /// Why a segment was not created.
-pub(crate) enum Create {
+pub(crate) enum CreateSegmentError {
     /// Nothing has changed; the next attempt may succeed.
-    NotNow(IoError),
+    Retryable(IoError),
     /// It is unknown what a crash would leave.
-    Fault(IoError),
+    Fatal(IoError),
 }
 
 impl<P: Platform> PartitionDir<P> {
@@ -32,24 +32,25 @@ impl<P: Platform> PartitionDir<P> {
         &self,
         segment: u64,
         dsync: bool,
-    ) -> Result<FileOf<P>, Create> {
+    ) -> Result<FileOf<P>, CreateSegmentError> {
         let how = Open { write: true, dsync, lock: true, ..Open::default() };
         let (file, exists) = match self.create(&segment_file_name(segment), how).await {
-            Err(error) if error.source.kind() == ErrorKind::AlreadyExists => {
-                (self.lock_segment(segment, dsync).await.map_err(Create::NotNow)?, Some(error))
-            }
-            created => (created.map_err(Create::NotNow)?, None),
+            Err(error) if error.source.kind() == ErrorKind::AlreadyExists => (
+                self.lock_segment(segment, dsync).await.map_err(CreateSegmentError::Retryable)?,
+                Some(error),
+            ),
+            created => (created.map_err(CreateSegmentError::Retryable)?, None),
         };
         let synced = async {
             if let Some(exists) = exists
-                && file.len().await.map_err(Create::NotNow)? > 0
+                && file.len().await.map_err(CreateSegmentError::Retryable)? > 0
             {
-                return Err(Create::NotNow(exists));
+                return Err(CreateSegmentError::Retryable(exists));
             }
-            file.sync().await.map_err(Create::Fault)?;
+            file.sync().await.map_err(CreateSegmentError::Fatal)?;
             self.sync().await.map_err(|error| match error.op {
-                IoOp::Open => Create::NotNow(error),
-                _ => Create::Fault(error),
+                IoOp::Open => CreateSegmentError::Retryable(error),
+                _ => CreateSegmentError::Fatal(error),
             })
         };
         if let Err(why) = synced.await {

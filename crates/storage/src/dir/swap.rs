@@ -20,7 +20,7 @@ pub(crate) const TEMPORARY_FILE: &str = "repair.tmp";
 
 impl<P: Platform> PartitionDir<P> {
     /// Makes [`TEMPORARY_FILE`] the log of `segment`, durably. Returns where the original is kept.
-    pub(crate) async fn swap(
+    pub(crate) async fn swap_in_repaired_segment(
         &self,
         segment: u64,
         has_original: bool,
@@ -30,7 +30,8 @@ impl<P: Platform> PartitionDir<P> {
         self.rename(TEMPORARY_FILE, &complete).await?;
         self.remove(&index_file_name(segment)).await?;
         self.sync().await?;
-        let kept = if has_original { Some(self.copies(&log).await?.1) } else { None };
+        let kept =
+            if has_original { Some(self.list_quarantined_copies(&log).await?.1) } else { None };
         let swapped = async {
             if let Some(kept) = &kept {
                 self.rename(&log, kept).await?;

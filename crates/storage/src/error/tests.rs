@@ -24,9 +24,9 @@ fn fault() -> Arc<Fault> {
 
 /// What must stand in a message beside the action: the system's error with path and position, or
 /// what the error itself says about the place.
-const IO: &[&str] = &["cannot write", PATH, "byte 8192", "Input/output error"];
-const FAULT: &[&str] = &[PATH, "byte 8192", "Input/output error", "1700000000000000"];
-const NOWHERE: &[&str] = &[];
+const IO_ERROR_PARTS: &[&str] = &["cannot write", PATH, "byte 8192", "Input/output error"];
+const FAULT_PARTS: &[&str] = &[PATH, "byte 8192", "Input/output error", "1700000000000000"];
+const NO_REQUIRED_PARTS: &[&str] = &[];
 
 fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
     // A new variant does not compile here until it has a row.
@@ -47,12 +47,12 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         | AppendError::WrongTimestamp { .. } => {}
     };
     vec![
-        (AppendError::StorageFull(Arc::new(io_error())), IO),
-        (AppendError::NoSegment(Arc::new(io_error())), IO),
-        (AppendError::NoFile(Arc::new(io_error())), IO),
-        (AppendError::Offsets(Arc::new(io_error())), IO),
-        (AppendError::Poisoned(fault()), FAULT),
-        (AppendError::Closed, NOWHERE),
+        (AppendError::StorageFull(Arc::new(io_error())), IO_ERROR_PARTS),
+        (AppendError::NoSegment(Arc::new(io_error())), IO_ERROR_PARTS),
+        (AppendError::NoFile(Arc::new(io_error())), IO_ERROR_PARTS),
+        (AppendError::Offsets(Arc::new(io_error())), IO_ERROR_PARTS),
+        (AppendError::Poisoned(fault()), FAULT_PARTS),
+        (AppendError::Closed, NO_REQUIRED_PARTS),
         (AppendError::OutOfService(Condition::BehindBucket), &["corelog-broker tier take-over"]),
         (AppendError::OffsetsExhausted { next_offset: u64::MAX }, &["from 18446744073709551615"]),
         (AppendError::Conflict(7), &["offset 7"]),
@@ -85,17 +85,17 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
         resume_offset,
         error: io_error(),
     };
-    let place: &[&str] = &["00000000000000000042.log", "byte 4711", "batch_checksum"];
+    let location: &[&str] = &["00000000000000000042.log", "byte 4711", "batch_checksum"];
     vec![
-        (corrupt(Some(77)), place),
-        (corrupt(None), place),
+        (corrupt(Some(77)), location),
+        (corrupt(None), location),
         (PollError::BatchTooLong(9), &["9 bytes"]),
         (unreadable(Some(77)), &[PATH, "byte 8192", "byte 4711", "offset 77"]),
         (unreadable(None), &[PATH, "byte 8192", "byte 4711", "nothing"]),
-        (PollError::Io(io_error()), IO),
-        (PollError::Offsets(Arc::new(io_error())), IO),
-        (PollError::Fetching, NOWHERE),
-        (PollError::Closed, NOWHERE),
+        (PollError::Io(io_error()), IO_ERROR_PARTS),
+        (PollError::Offsets(Arc::new(io_error())), IO_ERROR_PARTS),
+        (PollError::Fetching, NO_REQUIRED_PARTS),
+        (PollError::Closed, NO_REQUIRED_PARTS),
     ]
 }
 
@@ -112,12 +112,12 @@ fn offset_errors() -> Vec<(OffsetError, &'static [&'static str])> {
     vec![
         (OffsetError::OutOfRange { offset: 9, last: Some(8) }, &["offset 9", "has 8"]),
         (OffsetError::OutOfRange { offset: 9, last: None }, &["offset 9", "no message"]),
-        (OffsetError::NothingStored, NOWHERE),
+        (OffsetError::NothingStored, NO_REQUIRED_PARTS),
         (OffsetError::GroupIsGone { id: 5 }, &["group 5", "deleted"]),
         (OffsetError::TooMany { max: 7 }, &["7 consumers"]),
-        (OffsetError::Unreadable(Arc::new(io_error())), IO),
-        (OffsetError::Io(io_error()), IO),
-        (OffsetError::Closed, NOWHERE),
+        (OffsetError::Unreadable(Arc::new(io_error())), IO_ERROR_PARTS),
+        (OffsetError::Io(io_error()), IO_ERROR_PARTS),
+        (OffsetError::Closed, NO_REQUIRED_PARTS),
     ]
 }
 
@@ -136,7 +136,7 @@ fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
     let why = FormatError::new(52, "idempotent_producer", kind);
     let config = ConfigError { option: "segment_size", value: 1, min: 2, max: 3 };
     vec![
-        (OpenError::Io(io_error()), IO),
+        (OpenError::Io(io_error()), IO_ERROR_PARTS),
         (
             OpenError::NewerFormat { path: "/data/p/0.log".into(), why },
             &["/data/p/0.log", "byte 52", "newer format"],
@@ -160,9 +160,9 @@ fn close_errors() -> Vec<(CloseError, &'static [&'static str])> {
         CloseError::Poisoned(_) | CloseError::Io(_) | CloseError::Closed => {}
     };
     vec![
-        (CloseError::Poisoned(fault()), FAULT),
-        (CloseError::Io(io_error()), IO),
-        (CloseError::Closed, NOWHERE),
+        (CloseError::Poisoned(fault()), FAULT_PARTS),
+        (CloseError::Io(io_error()), IO_ERROR_PARTS),
+        (CloseError::Closed, NO_REQUIRED_PARTS),
     ]
 }
 
@@ -176,10 +176,10 @@ fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
         | TrimError::NotCurrent => {}
     };
     vec![
-        (TrimError::Manifest(io_error()), IO),
+        (TrimError::Manifest(io_error()), IO_ERROR_PARTS),
         (TrimError::Remove { start: 42, error: io_error() }, &["begins at 42", PATH, "byte 8192"]),
-        (TrimError::Poisoned(fault()), FAULT),
-        (TrimError::Closed, NOWHERE),
+        (TrimError::Poisoned(fault()), FAULT_PARTS),
+        (TrimError::Closed, NO_REQUIRED_PARTS),
         (TrimError::NotCurrent, &["corelog-broker tier take-over"]),
         (TrimError::BackupRunning, &["backup", "retry"]),
     ]
@@ -190,13 +190,13 @@ fn reopen_errors() -> Vec<(ReopenError, &'static [&'static str])> {
         ReopenError::NotPoisoned | ReopenError::Closed | ReopenError::Open(_) => {}
     };
     vec![
-        (ReopenError::NotPoisoned, NOWHERE),
-        (ReopenError::Closed, NOWHERE),
-        (ReopenError::Open(OpenError::Io(io_error())), IO),
+        (ReopenError::NotPoisoned, NO_REQUIRED_PARTS),
+        (ReopenError::Closed, NO_REQUIRED_PARTS),
+        (ReopenError::Open(OpenError::Io(io_error())), IO_ERROR_PARTS),
     ]
 }
 
-fn check<E: std::error::Error>(errors: Vec<(E, &[&str])>) {
+fn assert_messages_contain<E: std::error::Error>(errors: Vec<(E, &[&str])>) {
     for (error, parts) in errors {
         let text = error.to_string();
         println!("{text}");
@@ -205,20 +205,20 @@ fn check<E: std::error::Error>(errors: Vec<(E, &[&str])>) {
         }
         assert!(!text.contains('\n') && text.len() < 400, "one line: {text}");
         // The system's error is kept, for callers that decide by its number.
-        let says_io = parts.contains(&PATH) && parts.contains(&"byte 8192");
+        let mentions_io_error = parts.contains(&PATH) && parts.contains(&"byte 8192");
         let mut source = error.source();
         let mut found = false;
         while let Some(inner) = source {
             found |= inner.downcast_ref::<io::Error>().is_some_and(|e| e.raw_os_error() == Some(5));
             source = inner.source();
         }
-        assert_eq!(found, says_io, "{text}");
+        assert_eq!(found, mentions_io_error, "{text}");
     }
 }
 
 /// Who has no descriptors left is not sent to check a disk.
 #[test]
-fn without_descriptors_the_advice_is_to_raise_the_limit() {
+fn running_out_of_descriptors_advises_raising_the_limit() {
     let error = || IoError::new(IoOp::Open, PATH, io::Error::from_raw_os_error(24));
     let shared = || Arc::new(error());
     for text in [
@@ -237,12 +237,12 @@ fn without_descriptors_the_advice_is_to_raise_the_limit() {
 }
 
 #[test]
-fn each_message_says_what_where_and_what_to_do() {
-    check(append_errors());
-    check(poll_errors());
-    check(offset_errors());
-    check(open_errors());
-    check(close_errors());
-    check(trim_errors());
-    check(reopen_errors());
+fn every_error_message_is_one_line_with_its_cause_and_location() {
+    assert_messages_contain(append_errors());
+    assert_messages_contain(poll_errors());
+    assert_messages_contain(offset_errors());
+    assert_messages_contain(open_errors());
+    assert_messages_contain(close_errors());
+    assert_messages_contain(trim_errors());
+    assert_messages_contain(reopen_errors());
 }

@@ -17,11 +17,13 @@ pub(super) struct Arena {
 
 impl Arena {
     /// A copy of `header` followed by `frames`.
-    pub(super) fn keep(&mut self, header: &[u8], frames: &[u8]) -> Bytes {
+    pub(super) fn copy_batch(&mut self, header: &[u8], frames: &[u8]) -> Bytes {
         let len = header.len() + frames.len();
         let mut chunk = match self.chunks.pop_back_if(|chunk| chunk.capacity() >= len) {
             Some(chunk) => chunk,
-            None => self.take_unused().unwrap_or_else(|| BytesMut::with_capacity(CHUNK_BYTES)),
+            None => {
+                self.reclaim_oldest_chunk().unwrap_or_else(|| BytesMut::with_capacity(CHUNK_BYTES))
+            }
         };
         chunk.extend_from_slice(header);
         chunk.extend_from_slice(frames);
@@ -30,7 +32,7 @@ impl Arena {
         bytes
     }
 
-    fn take_unused(&mut self) -> Option<BytesMut> {
+    fn reclaim_oldest_chunk(&mut self) -> Option<BytesMut> {
         self.chunks.pop_front_if(|chunk| chunk.try_reclaim(CHUNK_BYTES))
     }
 

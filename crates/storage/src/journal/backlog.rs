@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 /// One stamped batch.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+pub(crate) struct BacklogEntry {
     /// Empty for a recovered record whose batch is damaged.
     pub(crate) bytes: Bytes,
     pub(crate) base_offset: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Entry {
     pub(crate) may_follow_loss: bool,
 }
 
-impl Entry {
+impl BacklogEntry {
     pub(crate) fn end_offset(&self) -> u64 {
         self.base_offset + u64::from(self.message_count)
     }
@@ -30,26 +30,26 @@ impl Entry {
 /// Batches in offset order. Those of an open partition have no gap.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    entries: VecDeque<Entry>,
+    entries: VecDeque<BacklogEntry>,
     bytes: usize,
     /// Of the last batch. Every step of the partition asks for it, and the entry is rarely in the cache.
     end_offset: u64,
     /// Batches that the last drain released: about as many will gather again.
-    expected: usize,
+    expected_len: usize,
 }
 
 impl Backlog {
-    pub(crate) fn new(entries: Vec<Entry>) -> Self {
+    pub(crate) fn new(entries: Vec<BacklogEntry>) -> Self {
         let bytes = entries.iter().map(|entry| entry.bytes.len()).sum();
-        let end_offset = entries.last().map_or(0, Entry::end_offset);
-        Backlog { entries: entries.into(), bytes, end_offset, expected: 0 }
+        let end_offset = entries.last().map_or(0, BacklogEntry::end_offset);
+        Backlog { entries: entries.into(), bytes, end_offset, expected_len: 0 }
     }
 
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(crate) fn first(&self) -> Option<&Entry> {
+    pub(crate) fn first(&self) -> Option<&BacklogEntry> {
         self.entries.front()
     }
 
@@ -58,17 +58,17 @@ impl Backlog {
         if self.entries.is_empty() { 0 } else { self.end_offset }
     }
 
-    pub(crate) fn holds(&self, offset: u64) -> bool {
+    pub(crate) fn contains_offset(&self, offset: u64) -> bool {
         self.first().is_some_and(|first| first.base_offset <= offset) && offset < self.end_offset()
     }
 
     /// The batches that end after `offset`.
-    pub(crate) fn after(&self, offset: u64) -> Iter<'_, Entry> {
+    pub(crate) fn entries_after(&self, offset: u64) -> Iter<'_, BacklogEntry> {
         self.entries.range(self.entries.partition_point(|entry| entry.end_offset() <= offset)..)
     }
 
     /// The offset after the last batch whose group begins below `position`; 0 if there is none.
-    pub(crate) fn end_below(&self, position: u64) -> u64 {
+    pub(crate) fn end_offset_below_position(&self, position: u64) -> u64 {
         let count = match self.entries.back() {
             Some(last) if last.position < position => self.entries.len(),
             _ => self.entries.partition_point(|entry| entry.position < position),
@@ -77,18 +77,18 @@ impl Backlog {
     }
 
     /// Offset of the first batch at or after `time`.
-    pub(crate) fn first_at(&self, time: u64) -> Option<u64> {
+    pub(crate) fn first_offset_at_time(&self, time: u64) -> Option<u64> {
         let index = self.entries.partition_point(|entry| entry.base_timestamp < time);
         self.entries.get(index).map(|entry| entry.base_offset)
     }
 
-    pub(crate) fn push(&mut self, entry: Entry) {
+    pub(crate) fn push(&mut self, entry: BacklogEntry) {
         self.bytes += entry.bytes.len();
         self.end_offset = entry.end_offset();
         let len = self.entries.len();
         if len == self.entries.capacity() {
             // Doubling would waste tens of MiB over many partitions.
-            let likely = self.expected.saturating_sub(len).min(4 * len + 4);
+            let likely = self.expected_len.saturating_sub(len).min(4 * len + 4);
             self.entries.reserve_exact(likely.max(len / 4) + 2);
         }
         self.entries.push_back(entry);
@@ -98,7 +98,7 @@ impl Backlog {
     pub(crate) fn release(&mut self, offset: u64) -> usize {
         let count = self.entries.partition_point(|entry| entry.end_offset() <= offset);
         let released = self.entries.drain(..count).map(|entry| entry.bytes.len()).sum();
-        (self.bytes, self.expected) = (self.bytes - released, count);
+        (self.bytes, self.expected_len) = (self.bytes - released, count);
         self.entries.shrink_to(2 * self.entries.len());
         released
     }

@@ -5,35 +5,35 @@
 
 use std::time::Duration;
 
-use crate::resources::scheduler::Capacity;
+use crate::resources::scheduler::DeviceCapacity;
 
 const PERIOD_US: u64 = 100_000;
 /// Fewer segment writes per period burden no device.
-const WRITES_MIN: f64 = 25.0;
+const WRITES_PER_PERIOD_MIN: f64 = 25.0;
 /// Segment writes that one journal write must replace. Awaited ones run in parallel on a fast device.
-const SHARING: f64 = 1.4;
-const SHARING_IN_PARALLEL: f64 = 4.0;
+const WRITE_RATIO_MIN: f64 = 1.4;
+const PARALLEL_WRITE_RATIO_MIN: f64 = 4.0;
 /// A device is short of IOPS if it gives a shard fewer than this.
-const SCARCE_REQUESTS: f64 = 5_000.0;
+const LOW_IOPS: f64 = 5_000.0;
 /// The journal writes each byte twice and syncs it, so it can use this part of the bandwidth.
-const EFFICIENCY: f64 = 0.35;
+const BANDWIDTH_EFFICIENCY: f64 = 0.35;
 /// Bytes per second that a shard is assumed to get until that is measured.
 const ASSUMED_BANDWIDTH: f64 = 80e6;
 /// The mean segment write below which the journal pays: with bandwidth to spare, and with IOPS to spare.
-const SMALL_WRITE: f64 = 16_384.0;
-const TINY_WRITE: f64 = 8_192.0;
+const SMALL_WRITE_BYTES: f64 = 16_384.0;
+const TINY_WRITE_BYTES: f64 = 8_192.0;
 /// A switch costs each partition a sync or a drain, so the journal stays within this margin.
-const MARGIN: f64 = 1.2;
+const HYSTERESIS: f64 = 1.2;
 /// Periods for which the journal stays without a gain. One with a loss counts tenfold.
-const STAY_PERIODS: u64 = 100;
+const GRACE_PERIODS: u64 = 100;
 /// Writes that the journal must have been able to save before it is worth its space.
-const SAVED_MIN: u64 = 500;
+const SAVED_WRITES_MIN: u64 = 500;
 /// Batches of a partition that are further apart would each need a drain of their own.
-pub(super) const RARE_US: u64 = 10_000_000;
+pub(super) const RARE_BATCH_GAP_US: u64 = 10_000_000;
 
 /// A small batch.
 #[derive(Clone, Copy)]
-pub(crate) struct Arrival {
+pub(crate) struct BatchArrival {
     pub(crate) now_us: u64,
     pub(crate) bytes: usize,
     /// How long it may be buffered; `None` if its acknowledgement waits for the write.
@@ -43,7 +43,7 @@ pub(crate) struct Arrival {
 }
 
 #[derive(Default)]
-struct Counts {
+struct PeriodCounts {
     bytes: usize,
     partitions: u64,
     segment_writes: u64,
@@ -52,96 +52,106 @@ struct Counts {
 
 /// The buffered or the awaited batches of a shard.
 #[derive(Default)]
-struct Lane {
+struct ClassCosts {
     period: u64,
-    counts: Counts,
-    write_us: u64,
-    has_gained: bool,
+    counts: PeriodCounts,
+    last_journal_write_us: u64,
+    was_cheaper: bool,
     /// The journal is used while this is not 0.
-    stays_for: u64,
-    saved: u64,
+    remaining_periods: u64,
+    saved_writes: u64,
 }
 
-impl Lane {
+impl ClassCosts {
     /// Whether the journal gains or loses on this period's batches; `None` if it makes no difference.
-    fn gains(&self, is_awaited: bool, device: Capacity) -> Option<bool> {
+    fn is_journal_cheaper(&self, is_awaited: bool, device: DeviceCapacity) -> Option<bool> {
         let (bytes, writes) = (self.counts.bytes as f64, self.counts.segment_writes as f64);
-        let margin = if self.stays_for > 0 { MARGIN } else { 1.0 };
-        let scarce = device.requests_per_second.filter(|rate| *rate < SCARCE_REQUESTS);
+        let margin = if self.remaining_periods > 0 { HYSTERESIS } else { 1.0 };
+        let scarce = device.requests_per_second.filter(|rate| *rate < LOW_IOPS);
         let bandwidth = device.bytes_per_second.unwrap_or(ASSUMED_BANDWIDTH);
         let rate = bytes * 1e6 / PERIOD_US as f64;
-        let is_light = rate < margin * EFFICIENCY * bandwidth.min(ASSUMED_BANDWIDTH);
+        let is_light = rate < margin * BANDWIDTH_EFFICIENCY * bandwidth.min(ASSUMED_BANDWIDTH);
         // On a saturated device, buffered writes grow while they wait, for about a period.
         let fewest = if is_awaited { writes } else { self.counts.partitions as f64 };
         let is_cheaper = match scarce {
-            _ if is_light && bytes <= margin * SMALL_WRITE * writes => true,
-            Some(requests) => bytes / (EFFICIENCY * bandwidth) <= margin * fewest / requests,
-            None => bytes <= margin * TINY_WRITE * writes,
+            _ if is_light && bytes <= margin * SMALL_WRITE_BYTES * writes => true,
+            Some(requests) => {
+                bytes / (BANDWIDTH_EFFICIENCY * bandwidth) <= margin * fewest / requests
+            }
+            None => bytes <= margin * TINY_WRITE_BYTES * writes,
         };
-        let sharing = if is_awaited && scarce.is_none() { SHARING_IN_PARALLEL } else { SHARING };
-        let is_shared =
-            margin * writes >= WRITES_MIN.max(sharing * self.counts.journal_writes as f64);
+        let sharing =
+            if is_awaited && scarce.is_none() { PARALLEL_WRITE_RATIO_MIN } else { WRITE_RATIO_MIN };
+        let is_shared = margin * writes
+            >= WRITES_PER_PERIOD_MIN.max(sharing * self.counts.journal_writes as f64);
         // Backpressure can slow a load down until it seems to share nothing.
         let is_throttled = !is_awaited
-            && fewest >= SHARING_IN_PARALLEL
+            && fewest >= PARALLEL_WRITE_RATIO_MIN
             && scarce.is_some_and(|requests| 2.0 * fewest * 1e6 / PERIOD_US as f64 >= requests);
         (is_shared || is_throttled || !is_cheaper).then_some(is_cheaper)
     }
 
-    fn begin_period(&mut self, period: u64, is_awaited: bool, device: Capacity) {
-        let gains = self.gains(is_awaited, device);
-        let had_gained = std::mem::replace(&mut self.has_gained, gains == Some(true));
+    fn begin_period(&mut self, period: u64, is_awaited: bool, device: DeviceCapacity) {
+        let gains = self.is_journal_cheaper(is_awaited, device);
+        let had_gained = std::mem::replace(&mut self.was_cheaper, gains == Some(true));
         let counts = std::mem::take(&mut self.counts);
         match gains {
             Some(true) if had_gained => {
-                self.stays_for = STAY_PERIODS;
-                self.saved += counts
+                self.remaining_periods = GRACE_PERIODS;
+                self.saved_writes += counts
                     .segment_writes
                     .saturating_sub(counts.journal_writes)
                     .max(counts.partitions);
             }
-            Some(false) => self.stays_for = self.stays_for.saturating_sub(9),
+            Some(false) => self.remaining_periods = self.remaining_periods.saturating_sub(9),
             _ => {}
         }
         let elapsed = period.abs_diff(std::mem::replace(&mut self.period, period));
-        self.stays_for = self.stays_for.saturating_sub(elapsed);
-        if self.stays_for == 0 {
-            self.saved = 0;
+        self.remaining_periods = self.remaining_periods.saturating_sub(elapsed);
+        if self.remaining_periods == 0 {
+            self.saved_writes = 0;
         }
     }
 }
 
 #[derive(Default)]
-pub(super) struct Costs([Lane; 2]);
+pub(super) struct CostModel([ClassCosts; 2]);
 
-impl Costs {
+impl CostModel {
     /// Counts `batch`, and returns whether it is cheaper in the journal. `write_us` belongs to its partition:
     /// the arrival of the batch that began its last segment write, or 0.
-    pub(super) fn count(&mut self, batch: Arrival, write_us: &mut u64, device: Capacity) -> bool {
+    pub(super) fn record_batch(
+        &mut self,
+        batch: BatchArrival,
+        write_us: &mut u64,
+        device: DeviceCapacity,
+    ) -> bool {
         let (now_us, is_awaited) = (batch.now_us, batch.flush_after.is_none());
         // A partition with both kinds of batch must not switch back and forth.
-        let stays = batch.follows_journaled && self.0[usize::from(!is_awaited)].stays_for > 0;
-        let (lane, period) = (&mut self.0[usize::from(is_awaited)], now_us / PERIOD_US);
-        if period != lane.period {
-            lane.begin_period(period, is_awaited, device);
+        let stays =
+            batch.follows_journaled && self.0[usize::from(!is_awaited)].remaining_periods > 0;
+        let (class, period) = (&mut self.0[usize::from(is_awaited)], now_us / PERIOD_US);
+        if period != class.period {
+            class.begin_period(period, is_awaited, device);
         }
-        let gather_us = batch.flush_after.map_or(device.write_us, |after| after.as_micros() as u64);
-        let is_rare = *write_us > 0 && now_us.abs_diff(*write_us) > RARE_US + gather_us;
-        lane.counts.bytes += batch.bytes;
+        let gather_us =
+            batch.flush_after.map_or(device.write_latency_us, |after| after.as_micros() as u64);
+        let is_rare = *write_us > 0 && now_us.abs_diff(*write_us) > RARE_BATCH_GAP_US + gather_us;
+        class.counts.bytes += batch.bytes;
         if now_us.abs_diff(*write_us) >= gather_us {
-            lane.counts.partitions +=
+            class.counts.partitions +=
                 u64::from(std::mem::replace(write_us, now_us) / PERIOD_US != period);
-            lane.counts.segment_writes += 1;
+            class.counts.segment_writes += 1;
         }
-        if now_us.abs_diff(lane.write_us) >= gather_us {
-            lane.write_us = now_us;
-            lane.counts.journal_writes += 1;
+        if now_us.abs_diff(class.last_journal_write_us) >= gather_us {
+            class.last_journal_write_us = now_us;
+            class.counts.journal_writes += 1;
         }
-        (lane.stays_for > 0 || stays) && !is_rare
+        (class.remaining_periods > 0 || stays) && !is_rare
     }
 
     /// True if the gain has lasted long enough to allocate a journal.
-    pub(super) fn wants_journal(&self) -> bool {
-        self.0.iter().any(|lane| lane.saved >= SAVED_MIN)
+    pub(super) fn justifies_journal(&self) -> bool {
+        self.0.iter().any(|class| class.saved_writes >= SAVED_WRITES_MIN)
     }
 }

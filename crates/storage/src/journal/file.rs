@@ -9,24 +9,24 @@ use corelog_format::{JOURNAL_RING_AT, JournalHead, SLOT_LEN, Slot};
 use corelog_io::{Buf, Disk, File, FileId, IoError, IoOp, Open, Platform, align_up};
 
 use super::JournalConfig;
-use super::ring::Group;
+use super::ring::RecordGroup;
 use crate::resources::scheduler::{IoClass, Transfer};
 use crate::resources::{FileOf, Shared};
 
 /// Two handles of one file.
-pub(super) struct Files<P: Platform> {
+pub(super) struct JournalFile<P: Platform> {
     shared: Shared<P>,
     pub(super) path: PathBuf,
     /// The last lookup of `path` did not find this file.
     pub(super) is_removed: Cell<bool>,
     /// Locked. Without [`Open::dsync`], which would make `written` wait for a flush.
-    ring: FileOf<P>,
+    handle: FileOf<P>,
     /// With it: for the head, and for a group that is to be durable when all before it are.
-    synced: FileOf<P>,
+    dsync_handle: FileOf<P>,
     sequence: Cell<u64>,
 }
 
-impl<P: Platform> Files<P> {
+impl<P: Platform> JournalFile<P> {
     pub(super) async fn create(
         shared: &Shared<P>,
         config: &JournalConfig,
@@ -41,16 +41,16 @@ impl<P: Platform> Files<P> {
             return Err(IoError::new(IoOp::Allocate, path, why));
         }
         let how = Open { write: true, create_new: true, lock: true, ..Open::default() };
-        let ring = shared.open(&path, how).await?;
-        ring.allocate(JOURNAL_RING_AT + size).await?;
-        ring.sync().await?;
+        let handle = shared.open(&path, how).await?;
+        handle.allocate(JOURNAL_RING_AT + size).await?;
+        handle.sync().await?;
         let how = Open { write: true, dsync: true, ..Open::default() };
-        let synced = shared.open(&path, how).await?;
-        let files = Files {
+        let dsync_handle = shared.open(&path, how).await?;
+        let files = JournalFile {
             shared: shared.clone(),
             path,
-            ring,
-            synced,
+            handle,
+            dsync_handle,
             sequence: Cell::new(0),
             is_removed: Cell::new(false),
         };
@@ -75,9 +75,9 @@ impl<P: Platform> Files<P> {
         Ok(())
     }
 
-    pub(super) async fn write(&self, group: &Group) -> Result<(), IoError> {
-        let range = group.at..group.at + align_up(group.len);
-        self.write_pieces(group.is_durable, range, |done, into| group.copy(done, into)).await
+    pub(super) async fn write(&self, group: &RecordGroup) -> Result<(), IoError> {
+        let range = group.file_offset..group.file_offset + align_up(group.len);
+        self.write_pieces(group.is_durable, range, |done, into| group.copy_into(done, into)).await
     }
 
     pub(super) async fn write_zeros(&self, range: Range<u64>) -> Result<(), IoError> {
@@ -91,7 +91,7 @@ impl<P: Platform> Files<P> {
         range: Range<u64>,
         fill: impl Fn(usize, &mut [u8]),
     ) -> Result<(), IoError> {
-        let file = if is_synced { &self.synced } else { &self.ring };
+        let file = if is_synced { &self.dsync_handle } else { &self.handle };
         let kind = (IoClass::Journal, Transfer::write(is_synced));
         let (mut done, len) = (0, (range.end - range.start) as usize);
         while done < len {
@@ -108,19 +108,19 @@ impl<P: Platform> Files<P> {
     }
 
     pub(super) async fn sync(&self) -> Result<(), IoError> {
-        self.ring.sync().await
+        self.handle.sync().await
     }
 
     pub(super) fn id(&self) -> Option<FileId> {
-        self.ring.id()
+        self.handle.id()
     }
 
-    pub(super) fn panicked(&self) -> IoError {
+    pub(super) fn panic_error(&self) -> IoError {
         IoError::other(IoOp::Write, &self.path, "a task of the journal panicked: please report it")
     }
 
     pub(super) async fn close(self) -> Result<(), IoError> {
-        let synced = self.synced.close().await;
-        self.ring.close().await.and(synced)
+        let synced = self.dsync_handle.close().await;
+        self.handle.close().await.and(synced)
     }
 }

@@ -48,16 +48,16 @@ use std::task::Poll;
 use corelog_format::BatchHeader;
 use corelog_io::{IoError, Platform};
 
-pub(crate) use cost::Arrival;
+pub(crate) use cost::BatchArrival;
 pub use recovered::{Recovered, Replay};
-pub(crate) use ring::Urgency;
-pub(crate) use state::Offer;
+pub(crate) use ring::FlushUrgency;
+pub(crate) use state::OfferResult;
 
-use self::backlog::{Backlog, Entry};
-use self::cost::Costs;
-use self::file::Files;
-use self::ring::{Receipt, Ring};
-use self::state::State;
+use self::backlog::{Backlog, BacklogEntry};
+use self::cost::CostModel;
+use self::file::JournalFile;
+use self::ring::{JournalWaiter, Ring};
+use self::state::JournalState;
 use crate::batch::Ack;
 use crate::error::OpenError;
 use crate::resources::Shared;
@@ -143,19 +143,19 @@ pub struct JournalStats {
 /// The positions below which a journal's groups are written and synced. A partition's watermarks follow
 /// from them, so the journal visits only partitions in which somebody waits.
 #[derive(Default)]
-pub(crate) struct Progress {
+pub(crate) struct JournalProgress {
     pub(crate) written: Cell<u64>,
     pub(crate) synced: Cell<u64>,
 }
 
 /// A partition, as its journal sees it.
-pub(crate) trait Member {
+pub(crate) trait JournaledPartition {
     /// The batches below `end_offset`, for which it waits, have reached `level` in the journal.
-    fn reached(self: Rc<Self>, level: Ack, end_offset: u64);
+    fn on_journal_progress(self: Rc<Self>, level: Ack, end_offset: u64);
     /// The journal makes nothing more durable. The partition's batches in it end at `end_offset`.
-    fn failed(self: Rc<Self>, end_offset: u64, error: &IoError);
+    fn on_journal_failure(self: Rc<Self>, end_offset: u64, error: &IoError);
     /// What it waited for is over: it offers its next batch again.
-    fn admitted(self: Rc<Self>);
+    fn on_journal_space(self: Rc<Self>);
     /// Makes one attempt to drain its backlog. After a failure it retries by itself.
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>>;
 }
@@ -170,7 +170,7 @@ pub(crate) trait Member {
 /// 3. When [`JournalStats::replays`] is 0 on every shard, remove the old files.
 /// 4. [`Journal::create`] the new file and [`Journal::start`].
 pub struct Journal<P: Platform> {
-    core: Rc<Core<P>>,
+    core: Rc<JournalCore<P>>,
 }
 
 impl<P: Platform> Clone for Journal<P> {
@@ -179,32 +179,32 @@ impl<P: Platform> Clone for Journal<P> {
     }
 }
 
-struct Core<P: Platform> {
+struct JournalCore<P: Platform> {
     shared: Shared<P>,
-    state: RefCell<State>,
-    files: RefCell<Option<Rc<Files<P>>>>,
+    state: RefCell<JournalState>,
+    file: RefCell<Option<Rc<JournalFile<P>>>>,
     /// `None` unless batches are routed by cost.
-    costs: RefCell<Option<Costs>>,
-    on_need: Cell<Option<Box<dyn FnOnce()>>>,
-    is_pumping: Cell<bool>,
+    cost_model: RefCell<Option<CostModel>>,
+    on_file_needed: Cell<Option<Box<dyn FnOnce()>>>,
+    is_running_steps: Cell<bool>,
     unsynced_age: UnsyncedAge,
     /// Raised whenever there is no further step.
-    rested: Rc<Signal>,
+    became_idle: Rc<Signal>,
     observer: Box<dyn Fn(&JournalNotice<'_>)>,
 }
 
 impl<P: Platform> Journal<P> {
     /// A journal that has no file yet. `observer` must not call it.
     pub fn new(shared: Shared<P>, observer: impl Fn(&JournalNotice<'_>) + 'static) -> Self {
-        let core = Core {
+        let core = JournalCore {
             unsynced_age: shared.new_unsynced_age(),
             shared,
             state: RefCell::default(),
-            files: RefCell::default(),
-            costs: RefCell::default(),
-            on_need: Cell::default(),
-            is_pumping: Cell::new(false),
-            rested: Rc::default(),
+            file: RefCell::default(),
+            cost_model: RefCell::default(),
+            on_file_needed: Cell::default(),
+            is_running_steps: Cell::new(false),
+            became_idle: Rc::default(),
             observer: Box::new(observer),
         };
         Journal { core: Rc::new(core) }
@@ -214,8 +214,8 @@ impl<P: Platform> Journal<P> {
     /// stops. `on_need` is called when the file is worth creating, and must not call the journal.
     pub fn automate(&self, on_need: impl FnOnce() + 'static) {
         self.core.state.borrow_mut().is_automatic = true;
-        self.core.costs.borrow_mut().get_or_insert_default();
-        self.core.on_need.set(Some(Box::new(on_need)));
+        self.core.cost_model.borrow_mut().get_or_insert_default();
+        self.core.on_file_needed.set(Some(Box::new(on_need)));
     }
 
     /// Reads a journal of an earlier run, of any shard, and makes what it holds durable.
@@ -234,7 +234,7 @@ impl<P: Platform> Journal<P> {
     /// Gives up the batches of a partition that is closed and deleted.
     pub fn forget(&self, incarnation: u64) {
         self.core.state.borrow_mut().pins.forget(incarnation);
-        self.core.pump();
+        self.core.run_steps();
     }
 
     /// Creates the file, durably and with all its space. Not to be called after [`Journal::start`].
@@ -242,13 +242,13 @@ impl<P: Platform> Journal<P> {
     /// # Errors
     /// The file may be left behind; remove it before the next attempt.
     pub async fn create(&self, config: &JournalConfig) -> Result<(), IoError> {
-        let earlier = self.core.files.take();
+        let earlier = self.core.file.take();
         drop(earlier);
-        let (files, head) = Files::create(&self.core.shared, config).await?;
-        self.core.files.replace(Some(Rc::new(files)));
-        self.core.state.borrow_mut().created(Ring::new(head), config.direct_partitions);
+        let (files, head) = JournalFile::create(&self.core.shared, config).await?;
+        self.core.file.replace(Some(Rc::new(files)));
+        self.core.state.borrow_mut().on_file_created(Ring::new(head), config.direct_partitions);
         if config.routes_by_cost {
-            self.core.costs.borrow_mut().get_or_insert_default();
+            self.core.cost_model.borrow_mut().get_or_insert_default();
         }
         Ok(())
     }
@@ -266,12 +266,12 @@ impl<P: Platform> Journal<P> {
     pub async fn close(&self) -> Result<(), IoError> {
         let core = &self.core;
         core.state.borrow_mut().begin_closing();
-        core.pump();
-        while !core.state.borrow().is_quiet() {
-            core.rested.wait().await;
+        core.run_steps();
+        while !core.state.borrow().is_quiescent() {
+            core.became_idle.wait().await;
         }
-        let head = core.state.borrow_mut().end();
-        let Some(files) = core.files.take() else { return Ok(()) };
+        let head = core.state.borrow_mut().stop();
+        let Some(files) = core.file.take() else { return Ok(()) };
         if let Some(head) = head {
             files.store_head(head).await?;
         }
@@ -292,11 +292,11 @@ impl<P: Platform> Journal<P> {
 
     /// Counts a small batch, and returns whether it is cheaper here than in its segment. `write_us` is the
     /// partition's own, and begins at 0.
-    pub(crate) fn is_cheaper(&self, batch: Arrival, write_us: &mut u64) -> bool {
-        let Some(costs) = &mut *self.core.costs.borrow_mut() else { return false };
-        let is_cheaper = costs.count(batch, write_us, self.core.shared.capacity());
-        if costs.wants_journal()
-            && let Some(on_need) = self.core.on_need.take()
+    pub(crate) fn is_cheaper(&self, batch: BatchArrival, write_us: &mut u64) -> bool {
+        let Some(costs) = &mut *self.core.cost_model.borrow_mut() else { return false };
+        let is_cheaper = costs.record_batch(batch, write_us, self.core.shared.capacity());
+        if costs.justifies_journal()
+            && let Some(on_need) = self.core.on_file_needed.take()
         {
             on_need();
         }
@@ -305,77 +305,97 @@ impl<P: Platform> Journal<P> {
 
     /// Whether it takes a batch now. `gains` says whether the batch counts towards `direct_partitions`, and
     /// what [`Journal::is_cheaper`] has returned. `period` is the partition's own, and begins at 0.
-    pub(crate) fn offer(&self, now_us: u64, gains: (bool, bool), period: &mut u64) -> Offer {
-        self.core.state.borrow_mut().offer(now_us, gains, period)
+    pub(crate) fn offer(
+        &self,
+        now_us: u64,
+        benefits: (bool, bool),
+        period: &mut u64,
+    ) -> OfferResult {
+        self.core.state.borrow_mut().offer(now_us, benefits, period)
     }
 
     /// Calls [`Member::admitted`] when an offer would not be answered with [`Offer::Wait`].
-    pub(crate) fn await_room(&self, member: Weak<dyn Member>) {
-        self.core.state.borrow_mut().await_room(member);
-        self.core.pump();
+    pub(crate) fn await_space(&self, partition: Weak<dyn JournaledPartition>) {
+        self.core.state.borrow_mut().await_space(partition);
+        self.core.run_steps();
     }
 
     /// Takes the batch for which [`Journal::offer`] has just answered [`Offer::Take`].
-    pub(crate) fn push(&self, owner: Owner<'_>, batch: Stamped, urgency: Urgency) {
+    pub(crate) fn push(&self, owner: BatchOwner<'_>, batch: StampedBatch, urgency: FlushUrgency) {
         self.core.state.borrow_mut().push(owner, batch, urgency);
-        self.core.pump();
+        self.core.run_steps();
     }
 
     /// Brings everything that was pushed to `level` without delay, then calls [`Member::reached`].
-    pub(crate) fn flush(&self, member: Weak<dyn Member>, level: Ack, end_offset: u64) {
-        self.core.state.borrow_mut().watch(level, Receipt { member, end_offset });
-        self.hurry(level);
+    pub(crate) fn flush(
+        &self,
+        partition: Weak<dyn JournaledPartition>,
+        level: Ack,
+        end_offset: u64,
+    ) {
+        self.core.state.borrow_mut().add_waiter(level, JournalWaiter { partition, end_offset });
+        self.request_flush(level);
     }
 
     /// Calls [`Member::reached`] when the batches that a partition has pushed are written.
-    pub(crate) fn tell_when_written(&self, incarnation: u64) {
+    pub(crate) fn notify_when_written(&self, incarnation: u64) {
         let mut state = self.core.state.borrow_mut();
-        if let Some(receipt) = state.pins.receipt(incarnation) {
-            state.watch(Ack::Written, receipt);
+        if let Some(receipt) = state.pins.waiter_for(incarnation) {
+            state.add_waiter(Ack::Written, receipt);
         }
     }
 
-    fn hurry(&self, level: Ack) {
-        self.core.state.borrow_mut().hurry(level);
-        self.core.pump();
+    fn request_flush(&self, level: Ack) {
+        self.core.state.borrow_mut().request_flush(level);
+        self.core.run_steps();
     }
 
-    pub(crate) fn progress(&self) -> Rc<Progress> {
+    pub(crate) fn progress(&self) -> Rc<JournalProgress> {
         Rc::clone(&self.core.state.borrow().progress)
     }
 
     /// Tries to make a partition's batches durable in the journal, and returns how far they have come.
     /// `None` if that is unknown, so that any of them may have been acknowledged.
-    pub(crate) async fn secure(&self, incarnation: u64) -> Option<Reached> {
-        self.hurry(Ack::Durable);
+    pub(crate) async fn sync_partition_batches(
+        &self,
+        incarnation: u64,
+    ) -> Option<JournaledOffsets> {
+        self.request_flush(Ack::Durable);
         loop {
-            if let Poll::Ready(reached) = self.core.state.borrow().reached(incarnation) {
+            if let Poll::Ready(reached) = self.core.state.borrow().journaled_offsets(incarnation) {
                 return reached;
             }
-            self.core.rested.wait().await;
+            self.core.became_idle.wait().await;
         }
     }
 
     /// A partition's stored mark has reached `next_offset`.
     pub(crate) fn release(&self, incarnation: u64, next_offset: u64) {
         self.core.state.borrow_mut().release(incarnation, next_offset);
-        self.core.pump();
+        self.core.run_steps();
     }
 
     /// True, once, for a partition whose replay is [`Replay::forked`].
-    pub(crate) fn take_fork(&self, incarnation: u64) -> bool {
+    pub(crate) fn take_fork_flag(&self, incarnation: u64) -> bool {
         self.core.state.borrow_mut().pins.forked.remove(&incarnation)
     }
 
     /// What a partition that is being opened has to replay, from an earlier run or an earlier opening.
-    pub(crate) fn take_over(&self, incarnation: u64) -> (Vec<Entry>, Option<Arc<IoError>>) {
-        let (entries, earlier, doubt) = self.core.state.borrow_mut().pins.take_over(incarnation);
+    pub(crate) fn batches_to_replay(
+        &self,
+        incarnation: u64,
+    ) -> (Vec<BacklogEntry>, Option<Arc<IoError>>) {
+        let (entries, earlier, possible_loss) =
+            self.core.state.borrow_mut().pins.hand_over_for_replay(incarnation);
         // After a panic it may still be alive, and must not write.
         if let Some(earlier) = earlier {
             let why = std::io::Error::other("the partition was opened again");
-            earlier.failed(u64::MAX, &IoError::new(corelog_io::IoOp::Write, "journal", why));
+            earlier.on_journal_failure(
+                u64::MAX,
+                &IoError::new(corelog_io::IoOp::Write, "journal", why),
+            );
         }
-        (entries, doubt)
+        (entries, possible_loss)
     }
 
     /// The salt of the earlier run's journal, if a partition's batches come from there.
@@ -386,32 +406,32 @@ impl<P: Platform> Journal<P> {
 
 /// The offsets below which a partition's journaled batches are written and durable.
 #[derive(Clone, Copy)]
-pub(crate) struct Reached {
+pub(crate) struct JournaledOffsets {
     pub(crate) written: u64,
     pub(crate) durable: u64,
     /// Where the batches end.
     end: u64,
 }
 
-impl Reached {
+impl JournaledOffsets {
     /// Every batch below `end` is durable.
-    pub(crate) fn all(end: u64) -> Reached {
-        Reached { written: end, durable: end, end }
+    pub(crate) fn all_durable(end: u64) -> JournaledOffsets {
+        JournaledOffsets { written: end, durable: end, end }
     }
 }
 
 /// A batch on its way into the journal.
-pub(crate) struct Stamped {
+pub(crate) struct StampedBatch {
     pub(crate) header: BatchHeader,
     /// With the producer's bytes, whose header is not stamped.
-    pub(crate) entry: Entry,
+    pub(crate) entry: BacklogEntry,
     /// The level at which [`Member::reached`] is called; never for [`Ack::Appended`].
-    pub(crate) awaited: Ack,
+    pub(crate) awaited_level: Ack,
 }
 
 /// The partition that pushes a batch.
-pub(crate) struct Owner<'a> {
+pub(crate) struct BatchOwner<'a> {
     pub(crate) incarnation: u64,
     pub(crate) backlog: &'a Rc<RefCell<Backlog>>,
-    pub(crate) member: Weak<dyn Member>,
+    pub(crate) partition: Weak<dyn JournaledPartition>,
 }

@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use corelog_io::IoError;
 
-use super::backlog::{Backlog, Entry};
-use super::ring::{Receipt, Ring};
-use super::{Member, Owner, Reached, Replay};
+use super::backlog::{Backlog, BacklogEntry};
+use super::ring::{JournalWaiter, Ring};
+use super::{BatchOwner, JournaledOffsets, JournaledPartition, Replay};
 
 /// A backlog that is not empty.
-struct Slot {
+struct RegisteredBacklog {
     backlog: Rc<RefCell<Backlog>>,
-    member: Option<Weak<dyn Member>>,
+    partition: Option<Weak<dyn JournaledPartition>>,
     /// Position of its oldest batch; `None` if the batches are from an earlier run.
     pin: Option<u64>,
     /// Batches from an earlier run could not be made durable in its journal.
@@ -28,15 +28,15 @@ struct Slot {
 /// The backlogs of a shard, by incarnation.
 #[derive(Default)]
 pub(super) struct Pins {
-    slots: HashMap<u64, Slot>,
+    backlogs: HashMap<u64, RegisteredBacklog>,
     /// Position and incarnation of every pin.
-    all: BTreeSet<(u64, u64)>,
+    by_position: BTreeSet<(u64, u64)>,
     /// Those whose partition was not yet asked to drain.
-    unasked: BTreeSet<(u64, u64)>,
+    without_drain_request: BTreeSet<(u64, u64)>,
     /// Pins of partitions that receive no more batches.
     idle: Vec<(u64, u64)>,
     /// Why a partition may have lost batches.
-    doubts: HashMap<u64, Arc<IoError>>,
+    possible_losses: HashMap<u64, Arc<IoError>>,
     /// The partitions that have yet to record a fork.
     pub(super) forked: std::collections::HashSet<u64>,
     /// Bytes of the pinned backlogs.
@@ -44,7 +44,7 @@ pub(super) struct Pins {
 }
 
 /// The batches of a backlog, its partition if that is still alive, and its doubt.
-type Handover = (Vec<Entry>, Option<Rc<dyn Member>>, Option<Arc<IoError>>);
+type ReplayHandover = (Vec<BacklogEntry>, Option<Rc<dyn JournaledPartition>>, Option<Arc<IoError>>);
 
 impl Pins {
     pub(super) fn bytes(&self) -> u64 {
@@ -52,31 +52,32 @@ impl Pins {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.all.len()
+        self.by_position.len()
     }
 
-    pub(super) fn replays(&self) -> usize {
-        self.slots.len() - self.all.len()
+    pub(super) fn replay_count(&self) -> usize {
+        self.backlogs.len() - self.by_position.len()
     }
 
     /// The oldest position that is still needed.
-    pub(super) fn oldest(&self) -> Option<u64> {
-        self.all.first().map(|(position, _)| *position)
+    pub(super) fn oldest_position(&self) -> Option<u64> {
+        self.by_position.first().map(|(position, _)| *position)
     }
 
     pub(super) fn oldest_timestamp(&self) -> Option<u64> {
-        let slot = self.slots.get(&self.all.first()?.1)?;
-        slot.backlog.borrow().first().map(|entry| entry.base_timestamp)
+        let registered = self.backlogs.get(&self.by_position.first()?.1)?;
+        registered.backlog.borrow().first().map(|entry| entry.base_timestamp)
     }
 
-    pub(super) fn push(&mut self, owner: Owner<'_>, entry: Entry) {
+    pub(super) fn push(&mut self, owner: BatchOwner<'_>, entry: BacklogEntry) {
         self.bytes += entry.bytes.len() as u64;
         let mut backlog = owner.backlog.borrow_mut();
         if backlog.first().is_none() {
-            let (member, pin) = (Some(owner.member), Some(entry.position));
+            let (partition, pin) = (Some(owner.partition), Some(entry.position));
             let backlog = Rc::clone(owner.backlog);
-            let slot = Slot { backlog, member, pin, is_unsynced: false, salt: None };
-            let earlier = self.slots.insert(owner.incarnation, slot);
+            let registered =
+                RegisteredBacklog { backlog, partition, pin, is_unsynced: false, salt: None };
+            let earlier = self.backlogs.insert(owner.incarnation, registered);
             assert!(earlier.is_none(), "two partitions have incarnation {}", owner.incarnation);
             self.pin(entry.position, owner.incarnation);
         }
@@ -84,110 +85,137 @@ impl Pins {
     }
 
     fn pin(&mut self, position: u64, incarnation: u64) {
-        self.all.insert((position, incarnation));
-        self.unasked.insert((position, incarnation));
+        self.by_position.insert((position, incarnation));
+        self.without_drain_request.insert((position, incarnation));
     }
 
     fn unpin(&mut self, position: u64, incarnation: u64) {
-        self.all.remove(&(position, incarnation));
-        self.unasked.remove(&(position, incarnation));
+        self.by_position.remove(&(position, incarnation));
+        self.without_drain_request.remove(&(position, incarnation));
     }
 
     /// Drops a partition's batches below `next_offset`, and returns their bytes.
     pub(super) fn release(&mut self, incarnation: u64, next_offset: u64) -> u64 {
-        let Some(slot) = self.slots.get_mut(&incarnation) else { return 0 };
-        let Some(before) = slot.pin else { return 0 };
-        let released = slot.backlog.borrow_mut().release(next_offset) as u64;
+        let Some(registered) = self.backlogs.get_mut(&incarnation) else { return 0 };
+        let Some(before) = registered.pin else { return 0 };
+        let released = registered.backlog.borrow_mut().release(next_offset) as u64;
         if released == 0 {
             return 0;
         }
-        slot.pin = slot.backlog.borrow().first().map(|entry| entry.position);
-        let after = slot.pin;
+        registered.pin = registered.backlog.borrow().first().map(|entry| entry.position);
+        let after = registered.pin;
         self.bytes -= released;
         self.unpin(before, incarnation);
         match after {
             Some(position) => self.pin(position, incarnation),
-            None => drop(self.slots.remove(&incarnation)),
+            None => drop(self.backlogs.remove(&incarnation)),
         }
         released
     }
 
     /// Makes the partitions without a batch from `position` on due for a drain.
-    pub(super) fn find_idle(&mut self, position: u64) {
+    pub(super) fn schedule_idle_drains(&mut self, position: u64) {
         let is_idle = |(_, incarnation): &(u64, u64)| {
-            let backlog = self.slots[incarnation].backlog.borrow();
-            backlog.end_below(position) == backlog.end_offset()
+            let backlog = self.backlogs[incarnation].backlog.borrow();
+            backlog.end_offset_below_position(position) == backlog.end_offset()
         };
-        self.idle = self.unasked.range(..(position, 0)).copied().filter(is_idle).collect();
+        self.idle =
+            self.without_drain_request.range(..(position, 0)).copied().filter(is_idle).collect();
     }
 
     /// The partition with the oldest pin below `position` that was not yet asked to drain, or an idle one.
-    pub(super) fn next_to_drain(&mut self, position: u64) -> Option<Rc<dyn Member>> {
-        while let Some(pin @ (_, incarnation)) =
-            self.unasked.first().copied().filter(|pin| pin.0 < position).or_else(|| self.idle.pop())
+    pub(super) fn next_to_drain(&mut self, position: u64) -> Option<Rc<dyn JournaledPartition>> {
+        while let Some(pin @ (_, incarnation)) = self
+            .without_drain_request
+            .first()
+            .copied()
+            .filter(|pin| pin.0 < position)
+            .or_else(|| self.idle.pop())
         {
-            if !self.unasked.remove(&pin) {
+            if !self.without_drain_request.remove(&pin) {
                 continue;
             }
-            let member = self.slots[&incarnation].member.as_ref().and_then(Weak::upgrade);
-            if member.is_some() {
-                return member;
+            let partition = self.backlogs[&incarnation].partition.as_ref().and_then(Weak::upgrade);
+            if partition.is_some() {
+                return partition;
             }
         }
         None
     }
 
     /// An open partition that has batches in this run's journal, and where those end.
-    pub(super) fn receipt(&self, incarnation: u64) -> Option<Receipt> {
-        let Slot { backlog, member, .. } = self.slots.get(&incarnation)?;
-        Some(Receipt { member: member.clone()?, end_offset: backlog.borrow().end_offset() })
+    pub(super) fn waiter_for(&self, incarnation: u64) -> Option<JournalWaiter> {
+        let RegisteredBacklog { backlog, partition, .. } = self.backlogs.get(&incarnation)?;
+        Some(JournalWaiter {
+            partition: partition.clone()?,
+            end_offset: backlog.borrow().end_offset(),
+        })
     }
 
-    pub(super) fn receipts(&self) -> VecDeque<Receipt> {
-        self.all.iter().filter_map(|(_, incarnation)| self.receipt(*incarnation)).collect()
+    pub(super) fn waiters_for_all(&self) -> VecDeque<JournalWaiter> {
+        self.by_position
+            .iter()
+            .filter_map(|(_, incarnation)| self.waiter_for(*incarnation))
+            .collect()
     }
 
     pub(super) fn restore(&mut self, incarnation: u64, replay: Replay) {
         if !replay.entries.is_empty() {
             let backlog = Rc::new(RefCell::new(Backlog::new(replay.entries)));
             let (is_unsynced, salt) = (replay.is_unsynced, Some(replay.salt));
-            let slot = Slot { backlog, member: None, pin: None, is_unsynced, salt };
-            self.slots.entry(incarnation).or_insert(slot);
+            let registered =
+                RegisteredBacklog { backlog, partition: None, pin: None, is_unsynced, salt };
+            self.backlogs.entry(incarnation).or_insert(registered);
         }
         self.forked.extend(replay.is_forked.then_some(incarnation));
-        self.doubts.extend(replay.doubt.map(|doubt| (incarnation, doubt)));
+        self.possible_losses
+            .extend(replay.possible_loss.map(|possible_loss| (incarnation, possible_loss)));
     }
 
     /// The slot stays as it is until [`Pins::forget`]: the opening may fail.
-    pub(super) fn take_over(&mut self, incarnation: u64) -> Handover {
-        let doubt = self.doubts.get(&incarnation).cloned();
-        let Some(slot) = self.slots.get_mut(&incarnation) else { return (Vec::new(), None, doubt) };
-        let entries = slot.backlog.borrow().after(0).cloned().collect();
-        (entries, slot.member.take().and_then(|member| member.upgrade()), doubt)
+    pub(super) fn hand_over_for_replay(&mut self, incarnation: u64) -> ReplayHandover {
+        let possible_loss = self.possible_losses.get(&incarnation).cloned();
+        let Some(registered) = self.backlogs.get_mut(&incarnation) else {
+            return (Vec::new(), None, possible_loss);
+        };
+        let entries = registered.backlog.borrow().entries_after(0).cloned().collect();
+        (
+            entries,
+            registered.partition.take().and_then(|partition| partition.upgrade()),
+            possible_loss,
+        )
     }
 
     /// How far a partition's batches have come in their journal; `ring` is this run's. `None` if that is
     /// unknown, because an earlier run's journal could not be synced.
-    pub(super) fn reached(&self, incarnation: u64, ring: Option<&Ring>) -> Option<Reached> {
-        let Some(slot) = self.slots.get(&incarnation) else { return Some(Reached::all(0)) };
-        let backlog = slot.backlog.borrow();
-        if slot.pin.is_none() {
-            let end = backlog.after(0).map(Entry::end_offset).max();
-            return end.filter(|_| !slot.is_unsynced).map(Reached::all);
+    pub(super) fn journaled_offsets(
+        &self,
+        incarnation: u64,
+        ring: Option<&Ring>,
+    ) -> Option<JournaledOffsets> {
+        let Some(registered) = self.backlogs.get(&incarnation) else {
+            return Some(JournaledOffsets::all_durable(0));
+        };
+        let backlog = registered.backlog.borrow();
+        if registered.pin.is_none() {
+            let end = backlog.entries_after(0).map(BacklogEntry::end_offset).max();
+            return end.filter(|_| !registered.is_unsynced).map(JournaledOffsets::all_durable);
         }
-        ring.map(|ring| Reached {
-            written: backlog.end_below(ring.written),
-            durable: backlog.end_below(ring.synced),
+        ring.map(|ring| JournaledOffsets {
+            written: backlog.end_offset_below_position(ring.written),
+            durable: backlog.end_offset_below_position(ring.synced),
             end: backlog.end_offset(),
         })
     }
 
     pub(super) fn salt(&self, incarnation: u64) -> Option<u64> {
-        self.slots.get(&incarnation)?.salt
+        self.backlogs.get(&incarnation)?.salt
     }
 
     pub(super) fn forget(&mut self, incarnation: u64) {
-        if let Some(Slot { backlog, pin: Some(position), .. }) = self.slots.remove(&incarnation) {
+        if let Some(RegisteredBacklog { backlog, pin: Some(position), .. }) =
+            self.backlogs.remove(&incarnation)
+        {
             self.bytes -= backlog.borrow().bytes() as u64;
             self.unpin(position, incarnation);
         }

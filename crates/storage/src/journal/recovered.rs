@@ -10,7 +10,7 @@ use corelog_format::{
 };
 use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up, found};
 
-use super::backlog::Entry;
+use super::backlog::BacklogEntry;
 use super::salvage::salvage;
 use crate::dir::{read_lossy, write_padded};
 use crate::error::OpenError;
@@ -22,8 +22,8 @@ const REWRITE_BYTES: usize = 1 << 20;
 /// What one partition replays when it is opened.
 #[derive(Debug, Clone, Default)]
 pub struct Replay {
-    pub(super) entries: Vec<Entry>,
-    pub(super) doubt: Option<Arc<IoError>>,
+    pub(super) entries: Vec<BacklogEntry>,
+    pub(super) possible_loss: Option<Arc<IoError>>,
     /// Its last batches could not be made durable in the journal.
     pub(super) is_unsynced: bool,
     pub(super) is_forked: bool,
@@ -51,7 +51,7 @@ impl Replay {
     /// Makes the partition open read-only, with `why` as its fault: it may have lost batches.
     #[must_use]
     pub fn in_doubt(self, why: Arc<IoError>) -> Self {
-        Replay { doubt: Some(why), ..self }
+        Replay { possible_loss: Some(why), ..self }
     }
 }
 
@@ -70,7 +70,7 @@ pub struct Recovered {
     /// Why synced records cannot be identified.
     pub loss: Option<Arc<IoError>>,
     /// Records from this position on come after the loss.
-    lost_below: u64,
+    loss_end: u64,
 }
 
 impl Recovered {
@@ -78,10 +78,10 @@ impl Recovered {
     /// journal. A later record shows exactly what a partition has lost. Ask before taking its replay.
     pub fn may_have_lost(&self, incarnation: u64) -> bool {
         let last = self.replays.get(&incarnation).and_then(|replay| replay.entries.last());
-        self.loss.is_some() && last.is_none_or(|entry| entry.position < self.lost_below)
+        self.loss.is_some() && last.is_none_or(|entry| entry.position < self.loss_end)
     }
 
-    fn lost(path: &Path, why: String) -> Option<Arc<IoError>> {
+    fn loss_error(path: &Path, why: String) -> Option<Arc<IoError>> {
         Some(Arc::new(IoError::other(IoOp::Read, path, why)))
     }
 }
@@ -99,12 +99,12 @@ pub(super) async fn read<P: Platform>(
         opened = shared.open(path, Open { write: false, ..how }).await;
     }
     let Some(file) = found(opened)? else { return Ok(absent) };
-    let recovered = read_open(shared, &file, path, is_read_only).await;
+    let recovered = read_opened_file(shared, &file, path, is_read_only).await;
     file.close().await?;
     Ok(recovered?.unwrap_or(absent))
 }
 
-async fn read_open<P: Platform>(
+async fn read_opened_file<P: Platform>(
     shared: &Shared<P>,
     file: &FileOf<P>,
     path: &Path,
@@ -122,7 +122,7 @@ async fn read_open<P: Platform>(
             return Err(OpenError::Manifest { path: path.to_owned(), why });
         }
         _ => {
-            let loss = Recovered::lost(path, "the journal's head is damaged".to_owned());
+            let loss = Recovered::loss_error(path, "the journal's head is damaged".to_owned());
             return Ok(Some(Recovered { loss, ..Recovered::default() }));
         }
     };
@@ -136,11 +136,13 @@ async fn read_open<P: Platform>(
     let scan = scan_journal(&head, &ring, &unreadable);
     if let Some((first, last)) = scan.lost.first().zip(scan.lost.last()) {
         let at = JOURNAL_RING_AT + first.start % head.size;
-        recovered.loss = Recovered::lost(path, format!("the journal is damaged at byte {at}"));
-        recovered.lost_below = last.end;
+        recovered.loss =
+            Recovered::loss_error(path, format!("the journal is damaged at byte {at}"));
+        recovered.loss_end = last.end;
     }
     // A failure only matters to a partition that cannot be drained either.
-    let is_synced = !is_read_only && secure(shared, file, path, &head, &scan, &ring).await.is_ok();
+    let is_synced = !is_read_only
+        && rewrite_unsynced_records(shared, file, path, &head, &scan, &ring).await.is_ok();
     let ring = Bytes::from(ring);
     for record in scan.records {
         // After a loss a gap may be part of it, so its offsets have to stay taken.
@@ -151,7 +153,7 @@ async fn read_open<P: Platform>(
         recovered.damaged_batches += u64::from(!record.is_intact);
         let replay = recovered.replays.entry(record.incarnation).or_default();
         replay.is_unsynced = !is_synced && record.position >= scan.synced;
-        replay.entries.push(Entry {
+        replay.entries.push(BacklogEntry {
             bytes: if record.is_intact { ring.slice(record.batch) } else { Bytes::new() },
             base_offset: record.base_offset,
             base_timestamp: record.base_timestamp,
@@ -171,7 +173,7 @@ async fn read_open<P: Platform>(
 
 /// Makes the records above `synced` durable. Their blocks are written again, since a sync may have
 /// failed on them.
-async fn secure<P: Platform>(
+async fn rewrite_unsynced_records<P: Platform>(
     shared: &Shared<P>,
     file: &FileOf<P>,
     path: &Path,

@@ -6,32 +6,32 @@ use std::rc::Rc;
 use corelog_io::{Disk, Platform};
 
 use super::Journal;
-use super::file::Files;
+use super::file::JournalFile;
 
 impl<P: Platform> Journal<P> {
     /// Looks up the journal's path. If the file is not there, its batches are drained, and
     /// [`Partition::check_files`](crate::Partition::check_files) stops the appends. Cancel-safe.
     pub async fn check_file(&self) {
         // The files are not held during the lookup, so that a close can release them.
-        let Some(path) = self.running_files().map(|files| files.path.clone()) else { return };
+        let Some(path) = self.file_if_running().map(|files| files.path.clone()) else { return };
         let found = self.core.shared.platform().disk().look_up(vec![path]).await.pop();
-        let Some(files) = self.running_files() else { return };
+        let Some(files) = self.file_if_running() else { return };
         let Some(is_removed) = found.and_then(|it| it.is_removed(files.id())) else { return };
         files.is_removed.set(is_removed);
         if is_removed {
             self.core.state.borrow_mut().drain_all();
-            self.core.pump();
+            self.core.run_steps();
         }
     }
 
     /// The journal's path, if the last check did not find its file there.
     pub(crate) fn removed_path(&self) -> Option<PathBuf> {
-        let files = self.core.files.borrow();
+        let files = self.core.file.borrow();
         files.as_ref().filter(|files| files.is_removed.get()).map(|files| files.path.clone())
     }
 
     /// Until a journal is started, its owner may remove the file and create another.
-    fn running_files(&self) -> Option<Rc<Files<P>>> {
-        self.core.files.borrow().clone().filter(|_| self.core.state.borrow().is_running())
+    fn file_if_running(&self) -> Option<Rc<JournalFile<P>>> {
+        self.core.file.borrow().clone().filter(|_| self.core.state.borrow().is_running())
     }
 }

@@ -11,27 +11,27 @@ use bytes::Bytes;
 use corelog_format::layout::{journal_group, journal_record};
 use corelog_format::{BatchHeader, JOURNAL_GROUP_ROOM, JOURNAL_RING_AT, JournalHead};
 
-use super::Member;
+use super::JournaledPartition;
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 
 /// A group of this many bytes is written at once.
-const GROUP_BYTES: u64 = 512 << 10;
+const GROUP_BYTES_MAX: u64 = 512 << 10;
 /// Groups in flight.
-const WRITES_MAX: usize = 8;
+const WRITES_IN_FLIGHT_MAX: usize = 8;
 /// Bytes that may wait to be written.
-const UNWRITTEN_MAX: u64 = 8 << 20;
+const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
 /// Bytes that are written without a sync if nobody asks for one.
-const UNSYNCED_MAX: u64 = 16 << 20;
+const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 /// During the first lap, zeros are written this far ahead of small durable groups, in pieces of this size.
 /// A durable write to blocks that were written before changes no file system metadata.
-const ZEROS_BYTES: u64 = 1 << 20;
+const ZERO_FILL_BYTES: u64 = 1 << 20;
 /// For a group of this many bytes, the zeros cost more than they save.
-const ZEROS_BELOW: u64 = 128 << 10;
+const ZERO_FILL_GROUP_BYTES_MAX: u64 = 128 << 10;
 
 /// How soon a batch has to be written.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Urgency {
+pub(crate) struct FlushUrgency {
     /// The level that somebody waits for.
     pub(crate) ack: Ack,
     /// It is written after this time at the latest,
@@ -41,16 +41,16 @@ pub(crate) struct Urgency {
 }
 
 /// A partition that waits for its batches below `end_offset`.
-pub(super) struct Receipt {
-    pub(super) member: Weak<dyn Member>,
+pub(super) struct JournalWaiter {
+    pub(super) partition: Weak<dyn JournaledPartition>,
     pub(super) end_offset: u64,
 }
 
 /// Records that are written together.
-pub(super) struct Group {
+pub(super) struct RecordGroup {
     pub(super) position: u64,
     /// Its byte in the file.
-    pub(super) at: u64,
+    pub(super) file_offset: u64,
     /// Bytes, without padding.
     pub(super) len: u64,
     /// Its write makes it durable. Until it is dispatched: every record wants that.
@@ -59,11 +59,11 @@ pub(super) struct Group {
     records: Vec<([u8; journal_record::LEN], Bytes)>,
 }
 
-impl Group {
+impl RecordGroup {
     fn new(head: &JournalHead, position: u64, records: usize) -> Self {
-        Group {
+        RecordGroup {
             position,
-            at: JOURNAL_RING_AT + position % head.size,
+            file_offset: JOURNAL_RING_AT + position % head.size,
             len: journal_group::LEN as u64,
             is_durable: true,
             header: [0; _],
@@ -76,7 +76,7 @@ impl Group {
     }
 
     /// Fills `into` with the group's bytes from byte `from` on, then with zeros.
-    pub(super) fn copy(&self, mut from: usize, mut into: &mut [u8]) {
+    pub(super) fn copy_into(&self, mut from: usize, mut into: &mut [u8]) {
         let records = self.records.iter().flat_map(|(header, batch)| [&header[..], &batch[..]]);
         for part in [&self.header[..]].into_iter().chain(records) {
             let skipped = from.min(part.len());
@@ -92,53 +92,53 @@ impl Group {
 pub(super) struct Ring {
     /// As it is stored in both slots.
     pub(super) head: JournalHead,
-    open: Group,
-    queued: VecDeque<Group>,
+    open_group: RecordGroup,
+    queued: VecDeque<RecordGroup>,
     /// Groups that were dispatched: position, the next group's, and whether it has landed.
-    flying: VecDeque<(u64, u64, bool)>,
+    in_flight: VecDeque<(u64, u64, bool)>,
     pub(super) written: u64,
     pub(super) synced: u64,
     /// Groups that begin below these are waited for.
-    write_below: u64,
-    sync_below: u64,
+    write_target: u64,
+    sync_target: u64,
     /// The shortest timer that runs for the open group.
     timer: Option<Duration>,
-    wanted_timer: Option<Duration>,
+    timer_to_start: Option<Duration>,
     /// Where the zeros end, and those of them that are in flight.
-    zeroed: u64,
-    zeroing: Option<Range<u64>>,
-    wants_zeros: bool,
+    zeroed_end: u64,
+    zero_fill_in_flight: Option<Range<u64>>,
+    needs_zero_fill: bool,
     /// Receipts that wait for a write and for a sync, with the position of their group.
-    unwritten: VecDeque<(u64, Receipt)>,
-    unsynced: VecDeque<(u64, Receipt)>,
+    write_waiters: VecDeque<(u64, JournalWaiter)>,
+    sync_waiters: VecDeque<(u64, JournalWaiter)>,
 }
 
 impl Ring {
     pub(super) fn new(head: JournalHead) -> Self {
         Ring {
-            open: Group::new(&head, head.start, 0),
+            open_group: RecordGroup::new(&head, head.start, 0),
             queued: VecDeque::new(),
-            flying: VecDeque::new(),
+            in_flight: VecDeque::new(),
             written: head.start,
             synced: head.start,
-            write_below: 0,
-            sync_below: 0,
+            write_target: 0,
+            sync_target: 0,
             timer: None,
-            wanted_timer: None,
-            zeroed: head.start,
-            zeroing: None,
-            wants_zeros: false,
-            unwritten: VecDeque::new(),
-            unsynced: VecDeque::new(),
+            timer_to_start: None,
+            zeroed_end: head.start,
+            zero_fill_in_flight: None,
+            needs_zero_fill: false,
+            write_waiters: VecDeque::new(),
+            sync_waiters: VecDeque::new(),
             head,
         }
     }
 
     /// The position after everything that was pushed.
     pub(super) fn end(&self) -> u64 {
-        match self.open.records.is_empty() {
-            true => self.open.position,
-            false => self.head.next_group(self.open.position + self.open.len),
+        match self.open_group.records.is_empty() {
+            true => self.open_group.position,
+            false => self.head.next_group(self.open_group.position + self.open_group.len),
         }
     }
 
@@ -148,7 +148,8 @@ impl Ring {
     }
 
     pub(super) fn is_backed_up(&self, limit: Option<u64>) -> bool {
-        self.open.position - self.written >= limit.unwrap_or(u64::MAX).min(UNWRITTEN_MAX)
+        self.open_group.position - self.written
+            >= limit.unwrap_or(u64::MAX).min(UNWRITTEN_BYTES_MAX)
     }
 
     /// Adds a record, and returns the position of its group.
@@ -157,135 +158,138 @@ impl Ring {
         incarnation: u64,
         batch: &BatchHeader,
         bytes: &Bytes,
-        urgency: Urgency,
+        urgency: FlushUrgency,
     ) -> u64 {
         let len = (journal_record::LEN + bytes.len()) as u64;
-        let lap_left = JOURNAL_RING_AT + self.head.size - self.open.at;
-        if self.open.len + len > lap_left.min(GROUP_BYTES).min(self.head.size / 8) {
-            self.cut();
+        let lap_left = JOURNAL_RING_AT + self.head.size - self.open_group.file_offset;
+        if self.open_group.len + len > lap_left.min(GROUP_BYTES_MAX).min(self.head.size / 8) {
+            self.close_group();
         }
-        let position = self.open.position;
-        let header = self.head.record_header(position + self.open.len, incarnation, batch);
-        self.open.records.push((header, bytes.clone()));
-        self.open.len += len;
-        self.open.is_durable &= urgency.ack == Ack::Durable;
-        let is_due = self.open.len >= urgency.flush_bytes;
+        let position = self.open_group.position;
+        let header = self.head.record_header(position + self.open_group.len, incarnation, batch);
+        self.open_group.records.push((header, bytes.clone()));
+        self.open_group.len += len;
+        self.open_group.is_durable &= urgency.ack == Ack::Durable;
+        let is_due = self.open_group.len >= urgency.flush_bytes;
         match if is_due { urgency.ack.max(Ack::Written) } else { urgency.ack } {
             Ack::Appended if self.timer.is_none_or(|timer| urgency.flush_after < timer) => {
                 self.timer = Some(urgency.flush_after);
-                self.wanted_timer = self.timer;
+                self.timer_to_start = self.timer;
             }
-            level => self.hurry(level),
+            level => self.request_flush(level),
         }
         position
     }
 
     /// `receipt` becomes news when everything that was pushed has reached `level`.
-    pub(super) fn watch(&mut self, level: Ack, receipt: Receipt) {
-        let position = self.open.position.saturating_sub(self.open.records.is_empty().into());
-        let queue = if level == Ack::Durable { &mut self.unsynced } else { &mut self.unwritten };
-        queue.push_back((position, receipt));
+    pub(super) fn add_waiter(&mut self, level: Ack, waiter: JournalWaiter) {
+        let position =
+            self.open_group.position.saturating_sub(self.open_group.records.is_empty().into());
+        let queue =
+            if level == Ack::Durable { &mut self.sync_waiters } else { &mut self.write_waiters };
+        queue.push_back((position, waiter));
     }
 
     /// Every group that has a record begins below this position.
-    pub(super) fn pushed_below(&self) -> u64 {
-        self.open.position + u64::from(!self.open.records.is_empty())
+    pub(super) fn pushed_bound(&self) -> u64 {
+        self.open_group.position + u64::from(!self.open_group.records.is_empty())
     }
 
     /// Everything that was pushed is to reach `level`.
-    pub(super) fn hurry(&mut self, level: Ack) {
-        let below = self.pushed_below();
+    pub(super) fn request_flush(&mut self, level: Ack) {
+        let below = self.pushed_bound();
         if level >= Ack::Written {
-            self.write_below = below;
+            self.write_target = below;
         }
         if level == Ack::Durable {
-            self.sync_below = below;
+            self.sync_target = below;
         }
     }
 
     /// A timer to start, and the group that it is for.
     pub(super) fn take_timer(&mut self) -> Option<(Duration, u64)> {
-        self.wanted_timer.take().map(|after| (after, self.open.position))
+        self.timer_to_start.take().map(|after| (after, self.open_group.position))
     }
 
-    pub(super) fn timer_ended(&mut self, position: u64) {
-        self.write_below = self.write_below.max(position + 1);
+    pub(super) fn on_flush_timer(&mut self, position: u64) {
+        self.write_target = self.write_target.max(position + 1);
     }
 
     /// True if the open group is waited for and nothing is on its way, so more would gather in vain.
     /// One that only durable appends wait for lets a sync end first: then it needs none of its own.
-    pub(super) fn is_cut_due(&self) -> bool {
-        let behind = if self.open.is_durable { self.synced } else { self.written };
-        self.write_below > self.open.position
-            && behind == self.open.position
-            && !self.open.records.is_empty()
+    pub(super) fn should_close_group(&self) -> bool {
+        let completed = if self.open_group.is_durable { self.synced } else { self.written };
+        self.write_target > self.open_group.position
+            && completed == self.open_group.position
+            && !self.open_group.records.is_empty()
     }
 
     /// The records of the open group, if all of them are to be durable.
     pub(super) fn durable_records(&self) -> usize {
-        if self.open.is_durable { self.open.records() } else { 0 }
+        if self.open_group.is_durable { self.open_group.records() } else { 0 }
     }
 
     /// Closes the open group.
-    pub(super) fn cut(&mut self) {
-        if !self.open.records.is_empty() {
-            let next = Group::new(&self.head, self.end(), self.open.records.len());
-            self.queued.push_back(std::mem::replace(&mut self.open, next));
-            (self.timer, self.wanted_timer) = (None, None);
+    pub(super) fn close_group(&mut self) {
+        if !self.open_group.records.is_empty() {
+            let next = RecordGroup::new(&self.head, self.end(), self.open_group.records.len());
+            self.queued.push_back(std::mem::replace(&mut self.open_group, next));
+            (self.timer, self.timer_to_start) = (None, None);
         }
     }
 
-    pub(super) fn next_write(&mut self) -> Option<Group> {
-        let limit = self.zeroing.as_ref().map_or(u64::MAX, |zeros| zeros.start);
-        let is_free = |group: &mut Group| group.position + group.len <= limit;
-        let mut group =
-            self.queued.pop_front_if(|g| self.flying.len() < WRITES_MAX && is_free(g))?;
+    pub(super) fn next_write(&mut self) -> Option<RecordGroup> {
+        let limit = self.zero_fill_in_flight.as_ref().map_or(u64::MAX, |zeros| zeros.start);
+        let is_free = |group: &mut RecordGroup| group.position + group.len <= limit;
+        let mut group = self
+            .queued
+            .pop_front_if(|g| self.in_flight.len() < WRITES_IN_FLIGHT_MAX && is_free(g))?;
         group.header = self.head.group_header(group.position, group.len as u32, self.synced);
         group.is_durable &= self.synced == group.position;
-        self.wants_zeros = group.is_durable && group.len < ZEROS_BELOW;
+        self.needs_zero_fill = group.is_durable && group.len < ZERO_FILL_GROUP_BYTES_MAX;
         let next = self.head.next_group(group.position + group.len);
-        self.flying.push_back((group.position, next, false));
+        self.in_flight.push_back((group.position, next, false));
         Some(group)
     }
 
     /// The bytes of the file to fill with zeros next. No group has ever been written there.
-    pub(super) fn next_zeros(&mut self) -> Option<Range<u64>> {
-        if !std::mem::take(&mut self.wants_zeros) || self.zeroing.is_some() {
+    pub(super) fn next_zero_fill(&mut self) -> Option<Range<u64>> {
+        if !std::mem::take(&mut self.needs_zero_fill) || self.zero_fill_in_flight.is_some() {
             return None;
         }
-        let from = self.zeroed.max(self.end() + ZEROS_BELOW);
-        if from >= self.head.size.min(self.end() + ZEROS_BYTES) {
+        let from = self.zeroed_end.max(self.end() + ZERO_FILL_GROUP_BYTES_MAX);
+        if from >= self.head.size.min(self.end() + ZERO_FILL_BYTES) {
             return None;
         }
-        self.zeroed = self.head.size.min(from + ZEROS_BYTES);
-        self.zeroing = Some(from..self.zeroed);
-        Some(JOURNAL_RING_AT + from..JOURNAL_RING_AT + self.zeroed)
+        self.zeroed_end = self.head.size.min(from + ZERO_FILL_BYTES);
+        self.zero_fill_in_flight = Some(from..self.zeroed_end);
+        Some(JOURNAL_RING_AT + from..JOURNAL_RING_AT + self.zeroed_end)
     }
 
-    pub(super) fn wrote_zeros(&mut self) {
-        self.zeroing = None;
+    pub(super) fn on_zero_fill_completed(&mut self) {
+        self.zero_fill_in_flight = None;
     }
 
-    pub(super) fn wrote(&mut self, position: u64, is_durable: bool) {
-        let write = self.flying.iter_mut().find(|write| write.0 == position);
-        let (_, next, has_landed) = write.expect("the group was in flight");
-        *has_landed = true;
+    pub(super) fn on_write_completed(&mut self, position: u64, is_durable: bool) {
+        let write = self.in_flight.iter_mut().find(|write| write.0 == position);
+        let (_, next, is_complete) = write.expect("the group was in flight");
+        *is_complete = true;
         if is_durable {
             self.synced = *next;
         }
-        while let Some((_, next, _)) = self.flying.pop_front_if(|write| write.2) {
+        while let Some((_, next, _)) = self.in_flight.pop_front_if(|write| write.2) {
             self.written = next;
         }
     }
 
     /// Asks for a sync of what is written.
-    pub(super) fn sync_written(&mut self) {
-        self.sync_below = self.sync_below.max(self.written);
+    pub(super) fn request_sync_of_written(&mut self) {
+        self.sync_target = self.sync_target.max(self.written);
     }
 
     pub(super) fn is_sync_due(&self) -> bool {
         self.written > self.synced
-            && (self.sync_below > self.synced || self.written - self.synced >= UNSYNCED_MAX)
+            && (self.sync_target > self.synced || self.written - self.synced >= UNSYNCED_BYTES_MAX)
     }
 
     /// Groups below this position are reported as durable.
@@ -294,12 +298,12 @@ impl Ring {
     }
 
     /// The next partition that has news, with the level and the offset that it has reached.
-    pub(super) fn next_news(&mut self) -> Option<(Weak<dyn Member>, Ack, u64)> {
+    pub(super) fn next_notification(&mut self) -> Option<(Weak<dyn JournaledPartition>, Ack, u64)> {
         let synced = self.durable();
-        if let Some((_, receipt)) = self.unwritten.pop_front_if(|(at, _)| *at < self.written) {
-            return Some((receipt.member, Ack::Written, receipt.end_offset));
+        if let Some((_, waiter)) = self.write_waiters.pop_front_if(|(at, _)| *at < self.written) {
+            return Some((waiter.partition, Ack::Written, waiter.end_offset));
         }
-        let (_, receipt) = self.unsynced.pop_front_if(|(at, _)| *at < synced)?;
-        Some((receipt.member, Ack::Durable, receipt.end_offset))
+        let (_, waiter) = self.sync_waiters.pop_front_if(|(at, _)| *at < synced)?;
+        Some((waiter.partition, Ack::Durable, waiter.end_offset))
     }
 }

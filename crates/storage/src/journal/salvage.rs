@@ -10,10 +10,14 @@ use corelog_format::layout::{journal_group, journal_record};
 use corelog_format::{BatchHeader, JournalHead, UnverifiedBatch};
 use corelog_io::{BLOCK, align_down};
 
-use super::backlog::Entry;
+use super::backlog::BacklogEntry;
 
 /// The batches at the positions `lost`, with their incarnations. Others may remain hidden.
-pub(super) fn salvage(head: &JournalHead, ring: &Bytes, lost: &Range<u64>) -> Vec<(u64, Entry)> {
+pub(super) fn salvage(
+    head: &JournalHead,
+    ring: &Bytes,
+    lost: &Range<u64>,
+) -> Vec<(u64, BacklogEntry)> {
     let groups = (align_down(lost.start)..lost.end).step_by(BLOCK);
     let (mut found, mut position) = (Vec::new(), lost.start);
     for first in [lost.start].into_iter().chain(groups.map(|at| at + journal_group::LEN as u64)) {
@@ -28,15 +32,15 @@ pub(super) fn salvage(head: &JournalHead, ring: &Bytes, lost: &Range<u64>) -> Ve
     found
 }
 
-fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, Entry)> {
+fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, BacklogEntry)> {
     let (stored, rest) = ring.get((position % head.size) as usize..)?.split_first_chunk()?;
     let (batch, after) = UnverifiedBatch::split_first(rest).ok()?;
-    let incarnation = identify(head, position, stored, batch.header())?;
+    let incarnation = find_incarnation(head, position, stored, batch.header())?;
     let &BatchHeader { base_offset, base_timestamp, message_count, .. } = batch.header();
     base_offset.checked_add(message_count.into())?;
     batch.verify().ok()?;
     let bytes = ring.slice_ref(&rest[..rest.len() - after.len()]);
-    let entry = Entry {
+    let entry = BacklogEntry {
         bytes,
         base_offset,
         base_timestamp,
@@ -49,7 +53,7 @@ fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, En
 }
 
 /// The incarnation for which the header of `batch` differs from `stored` in at most one byte.
-fn identify(
+fn find_incarnation(
     head: &JournalHead,
     position: u64,
     stored: &[u8; journal_record::LEN],

@@ -5,47 +5,47 @@ use std::rc::Rc;
 use corelog_io::Platform;
 
 use super::Inner;
-use crate::appender::waiting::Pending;
+use crate::appender::waiting::PendingRequest;
 use crate::batch::Answer;
 use crate::condition::{Condition, Operation, Verdict};
 use crate::error::{AppendError, LogError};
-use crate::signal::before;
+use crate::signal::run_with_deadline;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// The only place where a condition is set. `Refilling` is derived from the state of repair.
     pub(super) fn set_condition(&self, condition: Condition, holds: bool) {
         self.view.status.set(condition, holds);
-        self.admits.set(self.is_admitting());
+        self.admits_appends.set(self.is_admitting());
     }
 
     fn is_admitting(&self) -> bool {
-        self.view.status.allows(Operation::Append) && self.delayed.borrow().is_empty()
+        self.view.status.allows(Operation::Append) && self.delayed_requests.borrow().is_empty()
     }
 
     /// Fails if the condition refuses `operation`.
-    pub(super) fn check(&self, operation: Operation) -> Result<(), AppendError> {
-        self.view.status.check(operation).map_err(|condition| self.refusal(condition))
+    pub(super) fn check_allowed(&self, operation: Operation) -> Result<(), AppendError> {
+        self.view.status.check(operation).map_err(|condition| self.refusal_error(condition))
     }
 
     /// Abandons `work` once the partition has closed, because it may wait for a silent store. By then
     /// it does not hold the marker, so it is not changing a file.
-    pub(super) async fn unless_closed<T>(
+    pub(super) async fn run_until_closed<T>(
         &self,
         work: impl Future<Output = Result<T, LogError>>,
     ) -> Result<T, LogError> {
         let closed = async {
-            self.view.status.refused(Operation::Poll).await;
-            self.files.marks.ended().await;
+            self.view.status.wait_until_refused(Operation::Poll).await;
+            self.files.marks.wait_until_closed().await;
         };
-        before(closed, work).await.ok_or(AppendError::Closed)?
+        run_with_deadline(closed, work).await.ok_or(AppendError::Closed)?
     }
 
     /// The error of `condition`, with the I/O error that caused it.
-    pub(super) fn refusal(&self, condition: Condition) -> AppendError {
+    pub(super) fn refusal_error(&self, condition: Condition) -> AppendError {
         use Condition::*;
         let detailed = match condition {
             Stopping | Closed => Some(AppendError::Closed),
-            OffsetsUnread => self.consumers.unread().map(AppendError::Offsets),
+            OffsetsUnread => self.consumers.read_error().map(AppendError::Offsets),
             Poisoned | JournalLost | DirectoryLost => {
                 self.appender.borrow().fault().cloned().map(AppendError::Poisoned)
             }
@@ -56,13 +56,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Passes a request to the appender. A flush or a close never overtakes a delayed append.
-    pub(super) fn admit(self: &Rc<Self>, request: Pending<A>) {
-        if self.admits.get() {
+    pub(super) fn admit(self: &Rc<Self>, request: PendingRequest<A>) {
+        if self.admits_appends.get() {
             return self.submit(request, None);
         }
-        self.delayed.borrow_mut().push_back(request);
+        self.delayed_requests.borrow_mut().push_back(request);
         self.admit_delayed();
-        if let Some(tiering) = self.tiering.as_ref().filter(|_| !self.delayed.borrow().is_empty()) {
+        if let Some(tiering) =
+            self.tiering.as_ref().filter(|_| !self.delayed_requests.borrow().is_empty())
+        {
             tiering.expedite_probe();
         }
     }
@@ -70,18 +72,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Submits or refuses the delayed requests, up to the first that has to wait.
     pub(super) fn admit_delayed(self: &Rc<Self>) {
         loop {
-            let Some(request) = self.delayed.borrow_mut().pop_front() else { break };
+            let Some(request) = self.delayed_requests.borrow_mut().pop_front() else { break };
             let verdict = match request {
-                Pending::Append { .. } => self.view.status.verdict(Operation::Append),
-                Pending::Flush { .. } | Pending::Close => Verdict::Proceed,
+                PendingRequest::Append { .. } => self.view.status.verdict(Operation::Append),
+                PendingRequest::Flush { .. } | PendingRequest::Close => Verdict::Proceed,
             };
             match verdict {
                 Verdict::Proceed => self.submit(request, None),
-                Verdict::Wait(_) => return self.delayed.borrow_mut().push_front(request),
-                Verdict::Fail(condition) => self.submit(request, Some(self.refusal(condition))),
+                Verdict::Wait(_) => return self.delayed_requests.borrow_mut().push_front(request),
+                Verdict::Fail(condition) => {
+                    self.submit(request, Some(self.refusal_error(condition)))
+                }
             }
         }
-        self.delayed.borrow_mut().shrink_to_fit();
-        self.admits.set(self.is_admitting());
+        self.delayed_requests.borrow_mut().shrink_to_fit();
+        self.admits_appends.set(self.is_admitting());
     }
 }

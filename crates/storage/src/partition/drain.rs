@@ -12,53 +12,55 @@ use corelog_io::task::then;
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::Inner;
-use super::driver::Watch;
+use super::driver::PoisonOnPanic;
 use crate::appender::Appender;
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
 use crate::condition::Condition;
 use crate::error::AppendError;
-use crate::journal::backlog::{Backlog, Entry};
-use crate::journal::{Arrival, Journal, Member, Offer, Owner, Stamped, Urgency};
+use crate::journal::backlog::{Backlog, BacklogEntry};
+use crate::journal::{
+    BatchArrival, BatchOwner, FlushUrgency, Journal, JournaledPartition, OfferResult, StampedBatch,
+};
 use crate::signal::Promise;
 
 /// A backlog of this many bytes is drained, however empty the journal is.
-const BACKLOG_MAX: usize = 1 << 20;
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// The wait after a failed drain doubles from the first to the second.
-const RETRY_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 
 /// A partition's journal and its drains.
-pub(super) struct Link<P: Platform> {
+pub(super) struct JournalLink<P: Platform> {
     pub(super) journal: Journal<P>,
     pub(super) backlog: Rc<RefCell<Backlog>>,
     incarnation: u64,
     /// The state and the last result of [`Journal::is_cheaper`].
-    write_us: Cell<u64>,
+    last_segment_write_us: Cell<u64>,
     is_cheaper: Cell<bool>,
     /// A replay is settled when the stored mark reaches this offset.
     replay_end: Cell<Option<u64>>,
-    drains: Cell<usize>,
+    running_drains: Cell<usize>,
     /// The wait of the retry that is scheduled.
-    retry: Cell<Option<Duration>>,
+    retry_delay: Cell<Option<Duration>>,
 }
 
-impl<P: Platform> Link<P> {
+impl<P: Platform> JournalLink<P> {
     /// `replay` has the journaled batches that continue the segments, and where the whole replay ends.
     pub(super) fn new(
         journal: Journal<P>,
         incarnation: u64,
-        replay: Option<(Vec<Entry>, u64)>,
+        replay: Option<(Vec<BacklogEntry>, u64)>,
     ) -> Self {
         let (entries, replay_end) = replay.unzip();
-        Link {
+        JournalLink {
             journal,
             backlog: Rc::new(RefCell::new(Backlog::new(entries.unwrap_or_default()))),
             incarnation,
-            write_us: Cell::new(0),
+            last_segment_write_us: Cell::new(0),
             is_cheaper: Cell::new(false),
             replay_end: Cell::new(replay_end),
-            drains: Cell::new(0),
-            retry: Cell::new(None),
+            running_drains: Cell::new(0),
+            retry_delay: Cell::new(None),
         }
     }
 
@@ -67,63 +69,63 @@ impl<P: Platform> Link<P> {
         appender.use_journal(self.journal.progress(), Rc::clone(&self.backlog), is_replay);
     }
 
-    pub(super) fn count(&self, batch: Arrival) {
-        let mut write_us = self.write_us.get();
+    pub(super) fn record_arrival(&self, batch: BatchArrival) {
+        let mut write_us = self.last_segment_write_us.get();
         self.is_cheaper.set(self.journal.is_cheaper(batch, &mut write_us));
-        self.write_us.set(write_us);
+        self.last_segment_write_us.set(write_us);
     }
 
-    pub(super) fn offer(&self, now_us: u64, is_small: bool, period: &mut u64) -> Offer {
+    pub(super) fn offer(&self, now_us: u64, is_small: bool, period: &mut u64) -> OfferResult {
         self.journal.offer(now_us, (is_small, self.is_cheaper.get()), period)
     }
 
     pub(super) fn is_draining(&self) -> bool {
-        self.drains.get() > 0
+        self.running_drains.get() > 0
     }
 }
 
 /// Counts a drain until it ends or its future is dropped.
-struct Draining<P: Platform, A: Answer>(Rc<Inner<P, A>>);
+struct DrainGuard<P: Platform, A: Answer>(Rc<Inner<P, A>>);
 
-impl<P: Platform, A: Answer> Draining<P, A> {
+impl<P: Platform, A: Answer> DrainGuard<P, A> {
     fn begin(inner: &Rc<Inner<P, A>>) -> Self {
-        inner.link().drains.update(|count| count + 1);
-        Draining(Rc::clone(inner))
+        inner.journal_link().running_drains.update(|count| count + 1);
+        DrainGuard(Rc::clone(inner))
     }
 }
 
-impl<P: Platform, A: Answer> Drop for Draining<P, A> {
+impl<P: Platform, A: Answer> Drop for DrainGuard<P, A> {
     fn drop(&mut self) {
-        self.0.link().drains.update(|count| count - 1);
+        self.0.journal_link().running_drains.update(|count| count - 1);
     }
 }
 
-impl<P: Platform, A: Answer> Member for Inner<P, A> {
-    fn reached(self: Rc<Self>, level: Ack, end_offset: u64) {
-        let watch = Watch::new(self, |_| {});
+impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
+    fn on_journal_progress(self: Rc<Self>, level: Ack, end_offset: u64) {
+        let watch = PoisonOnPanic::new(self, |_| {});
         let inner = &watch.inner;
-        inner.record(|appender| appender.journal_reached(level, end_offset));
-        inner.answer_journaled();
+        inner.update_appender(|appender| appender.on_journal_progress(level, end_offset));
+        inner.send_journaled_acks();
     }
 
-    fn failed(self: Rc<Self>, end_offset: u64, error: &IoError) {
+    fn on_journal_failure(self: Rc<Self>, end_offset: u64, error: &IoError) {
         if self.view.status.holds(Condition::Closed) {
             return;
         }
         if end_offset <= self.appender.borrow().watermarks().durable() {
             // A flush waits for the last group, which need not hold its batches.
-            return self.reached(Ack::Durable, end_offset);
+            return self.on_journal_progress(Ack::Durable, end_offset);
         }
         self.poison(error.duplicate());
-        Watch::new(self, |_| {}).inner.pump();
+        PoisonOnPanic::new(self, |_| {}).inner.run_driver();
     }
 
-    fn admitted(self: Rc<Self>) {
-        Watch::new(self, |_| {}).inner.drive(Appender::journal_admitted);
+    fn on_journal_space(self: Rc<Self>) {
+        PoisonOnPanic::new(self, |_| {}).inner.drive(Appender::on_journal_space);
     }
 
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>> {
-        let watch = Watch::new(self, |_| {});
+        let watch = PoisonOnPanic::new(self, |_| {});
         Box::pin(async move {
             let _ = drain(&watch.inner).await;
         })
@@ -131,49 +133,55 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    pub(super) fn link(&self) -> &Link<P> {
-        self.link.as_ref().expect("only an appender with a journal asks for it")
+    pub(super) fn journal_link(&self) -> &JournalLink<P> {
+        self.journal_link.as_ref().expect("only an appender with a journal asks for it")
     }
 
-    pub(super) fn member(self: &Rc<Self>) -> Weak<dyn Member> {
+    pub(super) fn weak_journal_callbacks(self: &Rc<Self>) -> Weak<dyn JournaledPartition> {
         Rc::<Self>::downgrade(self)
     }
 
     /// Hands a stamped batch to the journal.
-    pub(super) fn journal(self: &Rc<Self>, batch: Stamped, urgency: Urgency) {
-        let link = self.link();
-        let uncopied = self.appender.borrow().uncopied();
-        let owner =
-            Owner { incarnation: link.incarnation, backlog: &link.backlog, member: self.member() };
+    pub(super) fn push_to_journal(self: &Rc<Self>, batch: StampedBatch, urgency: FlushUrgency) {
+        let link = self.journal_link();
+        let uncopied = self.appender.borrow().uncopied_bytes();
+        let owner = BatchOwner {
+            incarnation: link.incarnation,
+            backlog: &link.backlog,
+            partition: self.weak_journal_callbacks(),
+        };
         link.journal.push(owner, batch, urgency);
-        if uncopied >= BACKLOG_MAX && !link.is_draining() {
-            self.drain_apart();
+        if uncopied >= BACKLOG_BYTES_MAX && !link.is_draining() {
+            self.spawn_drain();
         }
     }
 
     /// After a flush, brings the batches of an automatic journal to the segment, for programs that read it.
     /// If that fails they stay in the journal, where they have the level that was requested.
-    pub(super) async fn drain_flushed(self: Rc<Self>) {
+    pub(super) async fn drain_after_flush(self: Rc<Self>) {
         // A producer that flushes often would pay for a drain each time.
-        self.record(|appender| appender.bypass_journal(self.shared.platform().clock().now_us()));
-        if self.link().backlog.borrow().end_offset() > self.appender.borrow().written().next_offset
+        self.update_appender(|appender| {
+            appender.bypass_journal(self.shared.platform().clock().now_us())
+        });
+        if self.journal_link().backlog.borrow().end_offset()
+            > self.appender.borrow().written().next_offset
         {
             // The flush does not wait for the index and the mark.
             let (promise, synced) = Promise::new();
-            self.record(|appender| appender.begin_drain(promise));
-            self.drain_apart();
+            self.update_appender(|appender| appender.begin_drain(promise));
+            self.spawn_drain();
             synced.await;
         }
     }
 
-    pub(super) fn drain_apart(self: &Rc<Self>) {
+    pub(super) fn spawn_drain(self: &Rc<Self>) {
         self.spawn(then(drain(self), drop));
     }
 
     /// Lets the journal go of what is below the mark that is stored, at `next_offset`.
-    pub(super) fn mark_stored(&self, next_offset: u64) {
-        let Some(link) = &self.link else { return };
-        let incarnation = self.view.place.incarnation;
+    pub(super) fn release_journaled_batches(&self, next_offset: u64) {
+        let Some(link) = &self.journal_link else { return };
+        let incarnation = self.view.location.incarnation;
         // After a fault, what could not be replayed may not be in quarantine.
         let is_sound = self.appender.borrow().fault().is_none();
         let is_replayed = link.replay_end.get().is_some_and(|end| end <= next_offset && is_sound);
@@ -185,12 +193,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             Some(_) => {}
         }
-        self.record(|appender| appender.mark_stored(next_offset, is_replayed));
+        self.update_appender(|appender| appender.on_mark_stored(next_offset, is_replayed));
     }
 
     /// Schedules another drain, without keeping the partition alive.
-    fn retry_drain(self: &Rc<Self>, after: Duration) {
-        if self.link().retry.replace(Some(after)).is_some() {
+    fn schedule_drain_retry(self: &Rc<Self>, after: Duration) {
+        if self.journal_link().retry_delay.replace(Some(after)).is_some() {
             return;
         }
         let platform = self.shared.platform();
@@ -198,8 +206,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         platform.spawn().spawn(async move {
             sleep.await;
             let Some(inner) = weak.upgrade() else { return };
-            inner.link().retry.set(None);
-            inner.spawn(then(drain_or_retry(&inner, RETRY_AFTER[1].min(2 * after)), drop));
+            inner.journal_link().retry_delay.set(None);
+            inner.spawn(then(drain_or_retry(&inner, RETRY_DELAYS[1].min(2 * after)), drop));
         });
     }
 }
@@ -212,7 +220,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 pub(super) fn drain<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
-    drain_or_retry(inner, RETRY_AFTER[0])
+    drain_or_retry(inner, RETRY_DELAYS[0])
 }
 
 fn drain_or_retry<P: Platform, A: Answer>(
@@ -220,28 +228,28 @@ fn drain_or_retry<P: Platform, A: Answer>(
     retry_after: Duration,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
     let (inner, (promise, done)) = (Rc::clone(inner), Promise::new());
-    let draining = Draining::begin(&inner);
+    let draining = DrainGuard::begin(&inner);
     let end = inner.appender.borrow().watermarks().appended();
-    inner.record(|appender| appender.begin_drain(promise));
+    inner.update_appender(|appender| appender.begin_drain(promise));
     async move {
-        inner.pump();
+        inner.run_driver();
         if canary::is(Canary::UnsyncedDrain) {
             let copied = inner.appender.borrow().appended().next_offset;
-            inner.mark_stored(copied);
+            inner.release_journaled_batches(copied);
         }
         let result = done.await.unwrap_or(Err(AppendError::Closed));
         if result.is_ok() {
             inner.checkpoint_drain().await;
         }
         drop(draining);
-        let stored = inner.files.marks.stored();
+        let stored = inner.files.marks.stored_mark();
         let is_over = matches!(result, Err(AppendError::Closed | AppendError::Poisoned(_)));
         if stored.next_offset < end && !is_over {
-            inner.retry_drain(retry_after);
+            inner.schedule_drain_retry(retry_after);
         }
         // Syncs leave the mark to a drain that is under way.
         if inner.appender.borrow().durable() != stored && !is_over {
-            inner.durable_moved();
+            inner.schedule_checkpoint();
         }
         result
     }

@@ -8,28 +8,28 @@ use corelog_format::OffsetEntry;
 use corelog_io::Platform;
 use corelog_io::task::then;
 
-use super::driver::Watch;
+use super::driver::PoisonOnPanic;
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::condition::Condition;
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::StoresOffsets;
-use crate::tier::permit::Reason;
+use crate::tier::permit::DeletionReason;
 
-pub(super) type Task = Pin<Box<dyn Future<Output = ()>>>;
+pub(super) type BoxedTask = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The write side of a partition. Its tasks report no errors: the caller checks their effect.
-pub(super) trait Host {
+pub(super) trait PartitionHost {
     /// Sets whether each of the conditions holds.
     fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]);
     /// Keeps the partition alive while `task` runs, and poisons it if the task panics.
-    fn guard(self: Rc<Self>, task: Task) -> Task;
+    fn guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask;
     /// Seals the active segment if its first batch has this age.
-    fn seal(self: Rc<Self>, age: Duration) -> Task;
+    fn seal(self: Rc<Self>, age: Duration) -> BoxedTask;
     /// Stores the durable mark.
-    fn checkpoint(self: Rc<Self>) -> Task;
+    fn checkpoint(self: Rc<Self>) -> BoxedTask;
     /// Deletes the segments below `start`, which the bucket has recorded.
-    fn trim(self: Rc<Self>, start: u64) -> Task;
+    fn trim(self: Rc<Self>, start: u64) -> BoxedTask;
     /// Applies a `start` that the manifest has recorded.
     fn raise_start(&self, start: u64);
     /// Keeps new timestamps above that of a repaired batch.
@@ -40,39 +40,39 @@ pub(super) trait Host {
     fn restore_offsets(self: Rc<Self>, entries: &[OffsetEntry]);
 }
 
-impl<P: Platform, A: Answer> Host for Inner<P, A> {
+impl<P: Platform, A: Answer> PartitionHost for Inner<P, A> {
     fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]) {
         conditions.iter().for_each(|(condition, holds)| self.set_condition(*condition, *holds));
-        Watch::new(self, |_| {}).inner.admit_delayed();
+        PoisonOnPanic::new(self, |_| {}).inner.admit_delayed();
     }
 
-    fn guard(self: Rc<Self>, task: Task) -> Task {
-        let watch = Watch::new(self, |_| {});
-        Box::pin(then(task, move |()| watch.ended()))
+    fn guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask {
+        let watch = PoisonOnPanic::new(self, |_| {});
+        Box::pin(then(task, move |()| watch.disarm()))
     }
 
-    fn seal(self: Rc<Self>, age: Duration) -> Task {
+    fn seal(self: Rc<Self>, age: Duration) -> BoxedTask {
         Box::pin(async move { Partition { inner: self }.roll_if_expired(age).await })
     }
 
-    fn checkpoint(self: Rc<Self>) -> Task {
+    fn checkpoint(self: Rc<Self>) -> BoxedTask {
         Box::pin(async move { _ = self.checkpoint_now().await })
     }
 
-    fn trim(self: Rc<Self>, start: u64) -> Task {
-        Box::pin(then(Partition { inner: self }.begin_trim(start, Reason::Recorded), drop))
+    fn trim(self: Rc<Self>, start: u64) -> BoxedTask {
+        Box::pin(then(Partition { inner: self }.begin_trim(start, DeletionReason::Recorded), drop))
     }
 
     fn raise_start(&self, start: u64) {
-        self.record(|appender| appender.trimmed(start));
+        self.update_appender(|appender| appender.on_trimmed(start));
     }
 
     fn raise_timestamp(&self, timestamp: u64) {
-        self.record(|appender| appender.holds_timestamp(timestamp));
+        self.update_appender(|appender| appender.record_repaired_timestamp(timestamp));
     }
 
     fn offsets(&self) -> Option<Vec<OffsetEntry>> {
-        let is_complete = self.consumers.unread().is_none() && !self.files.awaits_offsets.get();
+        let is_complete = self.consumers.read_error().is_none() && !self.files.awaits_offsets.get();
         is_complete.then(|| self.consumers.entries())
     }
 
@@ -81,8 +81,8 @@ impl<P: Platform, A: Answer> Host for Inner<P, A> {
         for &OffsetEntry { kind, id, offset } in entries {
             self.commit_offset(ConsumerKey { kind, id }, offset.min(last));
         }
-        if self.consumers.unread().is_none() && self.files.awaits_offsets.replace(false) {
-            self.offsets_restored();
+        if self.consumers.read_error().is_none() && self.files.awaits_offsets.replace(false) {
+            self.on_offsets_restored();
         }
     }
 }

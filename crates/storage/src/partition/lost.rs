@@ -4,14 +4,14 @@
 
 use corelog_io::{IoError, IoOp, Platform};
 
-use super::{Partition, Start};
+use super::{InitialState, Partition};
 use crate::batch::Answer;
 use crate::condition::Condition;
 use crate::config::{LogConfig, Place};
-use crate::consumers::{Consumers, Found, Listed, Table};
-use crate::dir::manifest::{Bounds, Marker, empty_at};
+use crate::consumers::{ConsumerOffsets, LoadedOffsets, OffsetFileListing, OffsetsFile};
+use crate::dir::manifest::{ManifestBounds, ManifestState, empty_segment_mark};
 use crate::error::OpenError;
-use crate::recover::{OpenDamage, OpenReport, Opened, Records, published};
+use crate::recover::{DirRecords, OpenDamage, OpenReport, OpenedLog, fetch_published_manifest};
 use crate::resources::Shared;
 use crate::tier::recorded_gaps;
 
@@ -25,13 +25,19 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         place: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let Some((remote, tier)) = published(&shared, &place).await?.zip(shared.tier()) else {
+        let Some((remote, tier)) =
+            fetch_published_manifest(&shared, &place).await?.zip(shared.tier())
+        else {
             return Err(OpenError::Missing { dir: place.dir });
         };
-        let offsets = Found::Stored(remote.offsets.clone());
-        let (consumers, _) =
-            Consumers::new(offsets, Table::default(), Listed::default(), remote.end());
-        let end = empty_at(remote.end(), remote.last_timestamp);
+        let offsets = LoadedOffsets::Stored(remote.offsets.clone());
+        let (consumers, _) = ConsumerOffsets::new(
+            offsets,
+            OffsetsFile::default(),
+            OffsetFileListing::default(),
+            remote.end(),
+        );
+        let end = empty_segment_mark(remote.end(), remote.last_timestamp);
         let why = format!(
             "the partition's files are missing, so it only serves what the bucket holds; put them back and restart, \
              or accept their loss with `corelog-broker losses` to continue at offset {}",
@@ -39,23 +45,24 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         );
         let fault = IoError::other(IoOp::Open, &place.dir, why);
         let gaps = recorded_gaps(&*tier.store, place.incarnation).await.unwrap_or_default();
-        let opened = Opened {
+        let opened = OpenedLog {
             segments: vec![end.segment],
             end,
             index: Default::default(),
             file: None,
             last_block: Vec::new(),
-            marker: Marker::new(Bounds::empty(end).starting_at(remote.start)),
-            records: Records { gaps, remote: Some(Box::new(remote)), ..Records::default() },
+            marker: ManifestState::new(ManifestBounds::empty(end).starting_at(remote.start)),
+            records: DirRecords { gaps, remote: Some(Box::new(remote)), ..DirRecords::default() },
             fault: Some(fault.duplicate()),
             unsynced_from: None,
         };
-        let start = Start { condition: Condition::DirectoryLost, ..Start::new(opened) };
+        let start =
+            InitialState { condition: Condition::DirectoryLost, ..InitialState::new(opened) };
         let inner = Self::assemble(shared, place, config, start, consumers);
         // Consumer offsets are kept in memory only.
-        inner.files.dir.latch(&fault);
-        inner.files.marks.end();
-        inner.view.remote.iter().for_each(|remote| remote.reconciled(false));
+        inner.files.dir.latch_failure(&fault);
+        inner.files.marks.close();
+        inner.view.remote.iter().for_each(|remote| remote.mark_reconciled(false));
         let report = OpenReport {
             row: "missing segment",
             why: "the partition's files are missing; it serves what the bucket holds",

@@ -4,12 +4,11 @@
 
 mod admission;
 mod checkpoint;
-mod cut;
 mod drain;
 mod driver;
-mod figures;
 mod files;
 mod host;
+mod log_size;
 mod lost;
 mod offsets;
 mod parking;
@@ -28,9 +27,9 @@ mod sealed;
 mod snapshot;
 mod timed_sync;
 mod trim;
+mod truncation;
 
-pub use cut::{Cut, CutPlan};
-pub use figures::Figures;
+pub use log_size::Figures;
 pub use repair::{LossQuery, LostRange};
 pub use replica::LogBounds;
 pub use retention::Retention;
@@ -38,6 +37,7 @@ pub use scrub::Scrubbed;
 pub use sealed::SealedSegment;
 pub use snapshot::Snapshot;
 pub use trim::Trimmed;
+pub use truncation::{Cut, CutPlan};
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -48,37 +48,37 @@ use corelog_format::Mark;
 use corelog_format::tier::RemoteManifest;
 use corelog_io::{Clock, File, FileId, Platform};
 
-use self::checkpoint::Marks;
-use self::drain::Link;
-use self::driver::Driven;
+use self::checkpoint::CheckpointState;
+use self::drain::JournalLink;
+use self::driver::AppenderCell;
 use self::files::LogFiles;
 use self::publish::Tiering;
 use self::repair::Repairer;
-use self::retention::Blocked;
+use self::retention::RetentionBlockState;
 use crate::appender::Appender;
-use crate::appender::waiting::{Pending, Waiter};
+use crate::appender::waiting::{PendingRequest, Waiter};
 use crate::batch::{Ack, AdmittedBatch, Answer};
 use crate::condition::{Condition, Operation};
 use crate::config::{ACCEPT_LOSS, LogConfig, Place};
-use crate::consumers::{Consumers, RereadsOffsets, StoresOffsets};
+use crate::consumers::{ConsumerOffsets, RereadsOffsets, StoresOffsets};
 use crate::dir::PartitionDir;
-use crate::dir::manifest::Bounds;
+use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, CloseError, Fault, LogError, OpenError};
 use crate::journal::Journal;
-use crate::journal::backlog::Entry;
+use crate::journal::backlog::BacklogEntry;
 use crate::policy::Policy;
-use crate::read::{Foreign, Gaps, LogView, Slices};
-use crate::recover::{OpenDamage, OpenReport, Opened};
+use crate::read::{BatchSlicer, ForeignTimestamps, Gaps, LogView};
+use crate::recover::{OpenDamage, OpenReport, OpenedLog};
 use crate::repair_source::RepairSource;
-use crate::resources::open_files::Active;
+use crate::resources::open_files::ActiveFile;
 use crate::resources::scheduler::{UnsyncedAge, WriterState};
-use crate::resources::tail_cache::Memory;
+use crate::resources::tail_cache::TailCache;
 use crate::resources::{FileOf, Shared};
 use crate::segment::set::{Segment, Segments};
+use crate::semaphore::TaskTracker;
 use crate::signal::{Promise, Signal};
 use crate::stats::PartitionStats;
-use crate::tier::remote::Remote;
-use crate::turns::Tasks;
+use crate::tier::remote::RemoteLog;
 use crate::watermarks::Watermarks;
 
 /// One partition's log. Cheap to clone; local to its thread.
@@ -97,65 +97,71 @@ impl<P: Platform, A: Answer> Clone for Partition<P, A> {
 struct Inner<P: Platform, A: Answer> {
     shared: Shared<P>,
     config: Rc<LogConfig>,
-    appender: Driven<P::Disk, A>,
+    appender: AppenderCell<P::Disk, A>,
     changed: Rc<Signal>,
     /// Where polls ended when `changed` was raised last.
-    announced: Cell<u64>,
+    announced_end: Cell<u64>,
     /// A task gives the answers that are due.
-    answering: Cell<bool>,
+    is_response_task_scheduled: Cell<bool>,
     /// The last stamp was ahead of the wall clock, which was reported.
-    stamps_ahead: Cell<bool>,
+    is_ahead_of_clock: Cell<bool>,
     /// The condition allows appends, and no request is delayed.
-    admits: Cell<bool>,
-    link: Option<Link<P>>,
+    admits_appends: Cell<bool>,
+    journal_link: Option<JournalLink<P>>,
     view: Rc<LogView<P>>,
     files: Rc<LogFiles<P>>,
     /// Requests that wait for the condition to change. The limits on requests in flight bound them.
-    delayed: RefCell<VecDeque<Pending<A>>>,
+    delayed_requests: RefCell<VecDeque<PendingRequest<A>>>,
     /// The active segment's file; `None` while parked, with a fault at the opening, once closed.
-    file: RefCell<Option<Active<FileOf<P>>>>,
+    file: RefCell<Option<ActiveFile<FileOf<P>>>>,
     /// The active segment's identity, which is kept while it is parked.
     file_id: Cell<Option<FileId>>,
     /// Its device; `None` if recovery has opened no segment for writing.
     device: Option<u64>,
     /// The file was used since others have asked for it last.
-    used: Cell<bool>,
+    was_file_used: Cell<bool>,
     writer: WriterState,
     unsynced_age: UnsyncedAge,
     policy: Cell<Policy>,
-    blocked: Blocked,
-    consumers: Consumers,
-    closing: RefCell<Option<Promise<Result<(), CloseError>>>>,
+    retention_block: RetentionBlockState,
+    consumers: ConsumerOffsets,
+    close_promise: RefCell<Option<Promise<Result<(), CloseError>>>>,
     /// Number of the first chunk that is not under the cache's budget yet.
-    cached: Cell<u64>,
+    first_uncached_chunk: Cell<u64>,
     /// Appends are refused for want of space: that was told.
-    full: Cell<bool>,
+    is_storage_full: Cell<bool>,
     /// Closed for a truncation or reset: a new [`Partition`] takes its place.
     is_replaced: Cell<bool>,
     /// Recovery after a restart could not sync the log, so any of it may have been acknowledged as durable.
     is_durable_end_unknown: Cell<bool>,
-    trims: Tasks,
+    running_trims: TaskTracker,
     tiering: Option<Rc<Tiering<P>>>,
     /// Created on first use.
     repairer: OnceCell<Rc<Repairer<P>>>,
 }
 
 /// What a partition begins with.
-struct Start<P: Platform> {
-    opened: Opened<P>,
-    link: Option<Link<P>>,
+struct InitialState<P: Platform> {
+    opened: OpenedLog<P>,
+    journal_link: Option<JournalLink<P>>,
     /// Where the log ends once all journaled batches are replayed.
     end: u64,
     /// New timestamps are above this.
-    floor_us: u64,
+    timestamp_floor_us: u64,
     /// `Serving`, unless the journal or the directory is lost.
     condition: Condition,
 }
 
-impl<P: Platform> Start<P> {
-    fn new(opened: Opened<P>) -> Self {
+impl<P: Platform> InitialState<P> {
+    fn new(opened: OpenedLog<P>) -> Self {
         let end = opened.end.next_offset;
-        Start { end, opened, link: None, floor_us: 0, condition: Condition::Serving }
+        InitialState {
+            end,
+            opened,
+            journal_link: None,
+            timestamp_floor_us: 0,
+            condition: Condition::Serving,
+        }
     }
 }
 
@@ -165,12 +171,12 @@ async fn recover<P: Platform>(
     shared: &Shared<P>,
     place: &Place,
     config: &LogConfig,
-    journaled: &[Entry],
+    journaled: &[BacklogEntry],
     synced: Option<Mark>,
-) -> Result<(Opened<P>, OpenReport), OpenError> {
+) -> Result<(OpenedLog<P>, OpenReport), OpenError> {
     let open = || crate::recover::open(shared, place, config, journaled, synced);
     match open().await {
-        Err(OpenError::Io(error)) if shared.gave_back(&error).await => open().await,
+        Err(OpenError::Io(error)) if shared.reclaim_descriptors(&error).await => open().await,
         recovered => recovered,
     }
 }
@@ -199,37 +205,41 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             return Box::pin(Self::open_lost(shared, place, config)).await;
         }
         if let Some(journal) = journal {
-            return Self::take_over(shared, journal, place, config, synced).await;
+            return Self::recover_and_replay(shared, journal, place, config, synced).await;
         }
         let (opened, mut report) = recover(&shared, &place, &config, &[], synced).await?;
-        let partition = Self::start(shared, place, config, Start::new(opened), &mut report).await;
+        let partition =
+            Self::finish_opening(shared, place, config, InitialState::new(opened), &mut report)
+                .await;
         Ok((partition, report))
     }
 
-    async fn start(
+    async fn finish_opening(
         shared: Shared<P>,
         place: Place,
         config: LogConfig,
-        mut start: Start<P>,
+        mut start: InitialState<P>,
         report: &mut OpenReport,
     ) -> Self {
         let shared = shared.on_device(start.opened.file.as_ref().map_or(0, |file| file.device()));
         let listed = start.opened.records.offsets;
-        let (found, table, damaged) =
+        let (loaded, table, damaged) =
             crate::consumers::load(&shared, &place.dir, place.incarnation, listed).await;
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
         // A lost journal may come back, so the consumer offsets are not lowered.
         let end = if start.condition == Condition::JournalLost { u64::MAX } else { start.end };
-        let (consumers, must_store) = Consumers::new(found, table, listed, end);
+        let (consumers, must_store) = ConsumerOffsets::new(loaded, table, listed, end);
         report.stored_groups = consumers.group_ids();
         let recorded = std::mem::take(&mut start.opened.records.damaged);
         // A log without consumers has no such file either, so only the copy shows that one is missing.
         let copy = start.opened.records.remote.as_ref();
-        let is_missing = !listed.own && copy.is_some_and(|copy| !copy.offsets.is_empty());
+        let is_missing =
+            !listed.has_offsets_file && copy.is_some_and(|copy| !copy.offsets.is_empty());
         let is_lost = is_missing
-            || ((damaged || listed.partial) && (copy.is_some() || shared.tier().is_some()));
+            || ((damaged || listed.has_partial_marker)
+                && (copy.is_some() || shared.tier().is_some()));
         let inner = Self::assemble(shared, place, config, start, consumers);
         inner.files.awaits_offsets.set(is_lost && !inner.shared.has_replicas());
         // Lowered offsets must be durable before an append reuses an offset that counts as consumed.
@@ -241,9 +251,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             inner.poison(error);
             report.read_only = true;
         }
-        inner.offsets_unread();
+        inner.handle_unreadable_offsets();
         if let Some(tiering) = &inner.tiering {
-            tiering.start(report.created, is_lost || !listed.own);
+            tiering.start(report.created, is_lost || !listed.has_offsets_file);
         }
         if !report.damage.is_empty() || !recorded.is_empty() {
             inner.repairer().report_recovery(&report.damage, recorded);
@@ -255,102 +265,102 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         shared: Shared<P>,
         place: Place,
         config: LogConfig,
-        start: Start<P>,
-        consumers: Consumers,
+        start: InitialState<P>,
+        consumers: ConsumerOffsets,
     ) -> Rc<Inner<P, A>> {
-        let Start { opened, link, floor_us, condition, .. } = start;
-        let Bounds { start, local_start, adopted_end, .. } = opened.marker.bounds();
+        let InitialState { opened, journal_link, timestamp_floor_us, condition, .. } = start;
+        let ManifestBounds { start, local_start, adopted_end, .. } = opened.marker.bounds();
         // A manifest that was rebuilt from the files begins with the first of them.
         let is_start_unknown = shared.tier().is_some()
             && opened.records.remote.is_none()
             && start == local_start
             && (1..=adopted_end).contains(&start);
         let start = if is_start_unknown { 0 } else { start };
-        let (place, config) = (Rc::new(place), shared.intern(config));
-        let life = shared.begin_life();
+        let (place, config) = (Rc::new(place), shared.intern_config(config));
+        let instance = shared.open_instance();
         let mut appender = Appender::new(
             place.partition_id,
             Rc::clone(&config),
             shared.limits(),
-            life.tally.clone(),
+            instance.counters.clone(),
             start,
             opened.end,
             &opened.last_block,
         )
-        .stamping_after(shared.stamped_us(&place).max(floor_us))
-        .durable_to(opened.unsynced_from.unwrap_or(opened.end));
-        link.iter().for_each(|link| link.attach(&mut appender));
-        let backlog = link.as_ref().map(|link| Rc::clone(&link.backlog));
+        .with_timestamp_floor(shared.last_timestamp_us(&place).max(timestamp_floor_us))
+        .with_durable_mark(opened.unsynced_from.unwrap_or(opened.end));
+        journal_link.iter().for_each(|journal_link| journal_link.attach(&mut appender));
+        let backlog = journal_link.as_ref().map(|journal_link| Rc::clone(&journal_link.backlog));
         let appender = Rc::new(RefCell::new(appender));
         let remote = (shared.tier().is_some() || start < local_start).then(|| {
             let empty = || RemoteManifest { incarnation: place.incarnation, ..Default::default() };
             let known = opened.records.remote.map_or_else(empty, |known| *known);
-            Rc::new(Remote::new(known, start, local_start, opened.records.returned))
+            Rc::new(RemoteLog::new(known, start, local_start, opened.records.evicted_with_file))
         });
         let segments = opened.segments.into_iter().map(Segment::new).collect();
         let view = Rc::new(LogView {
             status: Default::default(),
             shared: shared.clone(),
-            place: Rc::clone(&place),
+            location: Rc::clone(&place),
             config: Rc::clone(&config),
-            tally: life.tally.clone(),
+            counters: instance.counters.clone(),
             end: appender.clone(),
             segments: RefCell::new(Segments::new(segments)),
             index: RefCell::new(opened.index),
-            memory: Rc::new(RefCell::new(Memory::new(opened.end.position))),
+            tail_cache: Rc::new(RefCell::new(TailCache::new(opened.end.position))),
             backlog,
             remote,
             hints: RefCell::default(),
-            slices: Slices::default(),
-            foreign: Foreign::new(adopted_end, shared.platform().clock().now_us()),
-            poor_index: Cell::new(None),
+            slices: BatchSlicer::default(),
+            adopted: ForeignTimestamps::new(adopted_end, shared.platform().clock().now_us()),
+            index_to_rebuild: Cell::new(None),
             visible_start: Cell::new(0),
             visible: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
-            life,
+            instance,
         });
         let inner = Rc::new_cyclic(|host: &Weak<Inner<P, A>>| {
             let files = Rc::new(LogFiles {
                 view: Rc::clone(&view),
                 host: host.clone(),
                 dir: PartitionDir::new(shared.clone(), place),
-                marks: Marks::new(opened.marker, opened.fault.is_some()),
+                marks: CheckpointState::new(opened.marker, opened.fault.is_some()),
                 gaps: Gaps::new(opened.records.gaps),
                 forks: RefCell::new(opened.records.forks),
                 awaits_offsets: Cell::new(false),
                 pin: RefCell::default(),
-                replaced: Cell::new(0),
+                replacement_count: Cell::new(0),
                 reindexed: RefCell::default(),
             });
             let repairer = OnceCell::new();
             let shared_repairer = || Rc::clone(repairer.get_or_init(|| Repairer::new(&files)));
             Inner {
-                appender: Driven::new(appender),
+                appender: AppenderCell::new(appender),
                 file: RefCell::new(None),
                 file_id: Cell::new(opened.file.as_ref().and_then(|file| file.id())),
                 device: opened.file.as_ref().map(|file| file.device()),
-                used: Cell::new(false),
+                was_file_used: Cell::new(false),
                 writer: shared.new_writer(),
                 unsynced_age: shared.new_unsynced_age(),
                 policy: Cell::default(),
-                blocked: Blocked::default(),
-                stamps_ahead: Cell::new(false),
+                retention_block: RetentionBlockState::default(),
+                is_ahead_of_clock: Cell::new(false),
                 consumers,
-                admits: Cell::new(true),
-                delayed: RefCell::default(),
+                admits_appends: Cell::new(true),
+                delayed_requests: RefCell::default(),
                 changed: Rc::default(),
-                announced: Cell::new(opened.end.next_offset),
-                answering: Cell::new(false),
-                closing: RefCell::default(),
-                cached: Cell::new(0),
-                full: Cell::new(false),
+                announced_end: Cell::new(opened.end.next_offset),
+                is_response_task_scheduled: Cell::new(false),
+                close_promise: RefCell::default(),
+                first_uncached_chunk: Cell::new(0),
+                is_storage_full: Cell::new(false),
                 is_replaced: Cell::new(false),
                 is_durable_end_unknown: Cell::new(opened.unsynced_from.is_some()),
-                trims: Tasks::default(),
+                running_trims: TaskTracker::default(),
                 tiering: Tiering::new(&files, shared_repairer, is_start_unknown),
                 repairer,
                 view,
                 files,
-                link,
+                journal_link,
                 shared,
                 config,
             }
@@ -364,29 +374,30 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         inner.files.dir.on_failure(move |error| {
             if let Some(inner) = weak.upgrade() {
                 inner.poison(error);
-                inner.pump();
+                inner.run_driver();
             }
         });
-        opened.file.into_iter().for_each(|file| inner.enter(file));
+        opened.file.into_iter().for_each(|file| inner.register_active_file(file));
         inner
     }
 
     /// Appends `batch` behind everything whose `append` was called before. Never waits: `answer`
     /// is called when `ack` is reached: before this returns where it can be, or in the thread's
     /// next turn where the call has sent a write, which goes first.
-    pub fn append(&self, batch: AdmittedBatch, ack: Ack, answer: A) {
-        if !batch.allows_incarnation(|| self.inner.view.place.incarnation) {
-            let request = Pending::Append { batch, ack, answer };
+    pub fn append(&self, batch: AdmittedBatch, ack: Ack, responder: A) {
+        if !batch.allows_incarnation(|| self.inner.view.location.incarnation) {
+            let request = PendingRequest::Append { batch, ack, responder };
             return self.inner.submit(request, Some(AppendError::Replaced));
         }
-        if let Some(link) = self.inner.link.as_ref().filter(|_| self.inner.admits.get())
-            && let Some(now_us) = self.inner.arrive(link, &batch, ack)
+        if let Some(link) =
+            self.inner.journal_link.as_ref().filter(|_| self.inner.admits_appends.get())
+            && let Some(now_us) = self.inner.check_fast_path(link, &batch, ack)
         {
-            return self.inner.append_journaled(batch, ack, answer, now_us);
+            return self.inner.append_journaled(batch, ack, responder, now_us);
         }
-        self.inner.used.set(true);
-        let is_unstamped = self.inner.shared.has_replicas() && batch.kept_header().is_none();
-        let request = Pending::Append { batch, ack, answer };
+        self.inner.was_file_used.set(true);
+        let is_unstamped = self.inner.shared.has_replicas() && batch.stamped_header().is_none();
+        let request = PendingRequest::Append { batch, ack, responder };
         match is_unstamped {
             true => self.inner.submit(request, Some(AppendError::NotStamped)),
             false => self.inner.admit(request),
@@ -401,12 +412,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// called. Dropping the future does not undo the flush.
     pub fn flush(&self, ack: Ack) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
         let (promise, done) = Promise::new();
-        self.inner.admit(Pending::Flush { ack, waiter: Waiter::Flush(promise) });
+        self.inner.admit(PendingRequest::Flush { ack, waiter: Waiter::Flush(promise) });
         // A replica's owner makes every partition durable at each of its checkpoints.
         let is_routine = ack == Ack::Durable && self.inner.shared.has_replicas();
-        let automatic =
-            self.inner.link.as_ref().filter(|link| link.journal.is_automatic() && !is_routine);
-        let drained = automatic.map(|_| Box::pin(Rc::clone(&self.inner).drain_flushed()));
+        let automatic = self
+            .inner
+            .journal_link
+            .as_ref()
+            .filter(|link| link.journal.is_automatic() && !is_routine);
+        let drained = automatic.map(|_| Box::pin(Rc::clone(&self.inner).drain_after_flush()));
         async move {
             done.await.unwrap_or(Err(AppendError::Closed))?;
             if let Some(drained) = drained {
@@ -452,7 +466,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// The partition's condition refuses the query, or the decision cannot be stored.
     pub async fn losses(&self, query: LossQuery) -> Result<Vec<LostRange>, LogError> {
-        self.inner.check(match query {
+        self.inner.check_allowed(match query {
             LossQuery::Accept(_) | LossQuery::AcceptEach(_) | LossQuery::Adopt(_) => {
                 Operation::AcceptLoss
             }
@@ -462,7 +476,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if self.has_removed_files() && !matches!(query, LossQuery::Accepted) {
             return Err(AppendError::OutOfService(Condition::FilesRemoved).into());
         }
-        self.inner.unless_closed(self.inner.repairer().losses(query)).await
+        self.inner.run_until_closed(self.inner.repairer().losses(query)).await
     }
 
     /// The fault after which the partition takes no more appends.
@@ -474,12 +488,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// the mark at the end, and gives the handles back. Appends after the call are refused.
     pub async fn close(&self) -> Result<(), CloseError> {
         let (promise, done) = Promise::new();
-        if self.inner.closing.borrow().is_some() || self.inner.appender.borrow().is_closed() {
+        if self.inner.close_promise.borrow().is_some() || self.inner.appender.borrow().is_closed() {
             return Err(CloseError::Closed);
         }
-        self.inner.closing.replace(Some(promise));
+        self.inner.close_promise.replace(Some(promise));
         self.end_waits();
-        self.inner.admit(Pending::Close);
+        self.inner.admit(PendingRequest::Close);
         match (done.await, self.fault()) {
             (Some(result), _) => result,
             // A panic ended it.
@@ -502,9 +516,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             segments: inner.segment_count(),
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
-            storage_full: inner.full.get(),
-            retention_hold: inner.blocked.hold.get(),
-            ..PartitionStats::new(appender.watermarks(), conditions, inner.view.tally.read())
+            storage_full: inner.is_storage_full.get(),
+            retention_hold: inner.retention_block.hold.get(),
+            ..PartitionStats::new(appender.watermarks(), conditions, inner.view.counters.read())
         }
     }
 }

@@ -9,7 +9,7 @@ use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
 use crate::condition::Condition;
 use crate::consumer_key::ConsumerKey;
-use crate::consumers::{Consumers, OffsetError, Owner, StoresOffsets};
+use crate::consumers::{ConsumerOffsets, OffsetError, OffsetsOwner, StoresOffsets};
 use crate::dir::PartitionDir;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -43,7 +43,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         ack: Ack,
     ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
         let changed = self.inner.put_offset(who, offset);
-        self.inner.answer_offset(changed, ack)
+        self.inner.acknowledge_offset_change(changed, ack)
     }
 
     /// Forgets what `who` has stored. As [`Partition::store_offset`].
@@ -56,23 +56,23 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         ack: Ack,
     ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
         let changed = self.inner.consumers.remove(who);
-        self.inner.answer_offset(changed, ack)
+        self.inner.acknowledge_offset_change(changed, ack)
     }
 
     /// Forgets what consumer groups have stored that are none of `alive`: they are gone, and those
     /// with an id below `next` never come again, so nothing is stored for them any more. Durable
     /// within a second.
     pub fn keep_groups(&self, alive: &Arc<[u32]>, next: u32) {
-        if self.inner.consumers.keep_groups(alive, next) {
+        if self.inner.consumers.retain_groups(alive, next) {
             self.inner.store_offsets_soon();
         }
     }
 }
 
-impl<P: Platform, A: Answer> Owner for Inner<P, A> {
+impl<P: Platform, A: Answer> OffsetsOwner for Inner<P, A> {
     type Platform = P;
 
-    fn consumers(&self) -> &Consumers {
+    fn consumers(&self) -> &ConsumerOffsets {
         &self.consumers
     }
 
@@ -88,15 +88,15 @@ impl<P: Platform, A: Answer> Owner for Inner<P, A> {
         self.spawn(task);
     }
 
-    fn set_unread(&self, is_unread: bool) {
+    fn set_offsets_unreadable(&self, is_unread: bool) {
         self.set_condition(Condition::OffsetsUnread, is_unread);
     }
 
-    fn set_lost(&self) {
+    fn report_offsets_lost(&self) {
         self.tiering.iter().for_each(|tiering| tiering.request_offsets());
     }
 
-    fn awaits_offsets(&self) -> bool {
+    fn awaits_offset_restore(&self) -> bool {
         self.files.awaits_offsets.get()
     }
 

@@ -11,69 +11,72 @@ use crate::appender::Appender;
 use crate::batch::Answer;
 use crate::notice::Notice;
 use crate::resources::FileOf;
-use crate::resources::open_files::{Active, Holder, Park, Permit};
-use crate::resources::scheduler::close_last;
+use crate::resources::open_files::{ActiveFile, HandleHolder, HandlePermit, ParkResult};
+use crate::resources::scheduler::close_if_last;
 
-impl<P: Platform, A: Answer> Holder for Inner<P, A> {
-    fn park(self: Rc<Self>) -> Park {
+impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
+    fn park(self: Rc<Self>) -> ParkResult {
         match &*self.file.borrow() {
-            None => return Park::Gone,
+            None => return ParkResult::NoHandle,
             // A task that has just ended its I/O may still have it for a moment.
-            Some(active) if Rc::strong_count(&active.file) > 1 => return Park::NotNow,
-            Some(_) if self.used.replace(false) => return Park::NotNow,
+            Some(active) if Rc::strong_count(&active.file) > 1 => return ParkResult::Busy,
+            Some(_) if self.was_file_used.replace(false) => return ParkResult::Busy,
             Some(_) => {}
         }
-        if !self.record(|appender| appender.begin_parking()) {
-            self.hasten();
-            return Park::NotNow;
+        if !self.update_appender(|appender| appender.begin_parking()) {
+            self.flush_before_parking();
+            return ParkResult::Busy;
         }
         let active = self.file.borrow_mut().take();
-        let Active { file, permit } = active.expect("it was there a moment ago");
+        let ActiveFile { file, permit } = active.expect("it was there a moment ago");
         let (permit, inner) = (permit.parking(), Rc::clone(&self));
-        self.spawn_step(Appender::parked, async move { inner.let_go(file, permit).await });
-        Park::Begun
+        self.spawn_step(
+            Appender::on_parked,
+            async move { inner.close_parked_file(file, permit).await },
+        );
+        ParkResult::Started
     }
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    async fn let_go(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: Permit) {
+    async fn close_parked_file(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: HandlePermit) {
         // Some file systems tell of a lost write when the file is closed.
-        if let Err(error) = close_last(Some(file)).await {
+        if let Err(error) = close_if_last(Some(file)).await {
             self.poison(error);
         }
         // A drain has copied old batches, which nobody is waiting to read.
         if self.appender.borrow().ends_in_journal() && self.appender.borrow().fault().is_none() {
-            self.view.memory.borrow_mut().clear();
+            self.view.tail_cache.borrow_mut().clear();
         }
-        self.record(|appender| appender.parked());
+        self.update_appender(|appender| appender.on_parked());
         drop(permit);
-        self.pump();
+        self.run_driver();
     }
 
     /// Gets a handle for the active segment again, for what waits for one.
     pub(super) async fn unpark(self: &Rc<Self>) {
-        let permit = self.shared.actives().permit().await;
+        let permit = self.shared.active_files().acquire_permit().await;
         match self.open_active().await {
             Ok(file) => {
-                self.hold(Rc::new(file), permit);
-                self.record(|appender| appender.file_opened());
+                self.set_active_file(Rc::new(file), permit);
+                self.update_appender(|appender| appender.on_file_opened());
             }
             Err(error) => {
                 drop(permit);
-                self.shared.tell(&Notice::NoFile(&error));
-                self.record(|appender| appender.no_file(Arc::new(error)));
+                self.shared.notify(&Notice::NoFile(&error));
+                self.update_appender(|appender| appender.on_open_failed(Arc::new(error)));
             }
         }
-        self.pump();
+        self.run_driver();
     }
 
     /// True where the log at `end` is as a close leaves it: of exact length, durable, its mark and
     /// index stored. So is one that was opened and not appended to.
-    pub(super) fn is_in_order(&self, end: Mark) -> bool {
+    pub(super) fn is_in_closed_state(&self, end: Mark) -> bool {
         let appender = self.appender.borrow();
-        appender.reserved() == end.position
+        appender.allocated_bytes() == end.position
             && appender.durable() == end
-            && self.files.marks.stored() == end
+            && self.files.marks.stored_mark() == end
             && !self.view.index.borrow().is_unsaved()
     }
 
@@ -81,47 +84,48 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) async fn open_active(self: &Rc<Self>) -> Result<FileOf<P>, IoError> {
         let active = self.view.segments.borrow().active();
         let file = self.files.dir.lock_segment(active, self.config.enforce_fsync).await?;
-        self.expect_active(Lookup::Found(file.id()))?;
+        self.verify_active_file(Lookup::Found(file.id()))?;
         Ok(file)
     }
 
     /// `file` is the active segment's, open since the opening of the partition.
-    pub(super) fn enter(self: &Rc<Self>, file: Rc<FileOf<P>>) {
-        let actives = self.shared.actives();
-        self.hold(file, actives.enter());
+    pub(super) fn register_active_file(self: &Rc<Self>, file: Rc<FileOf<P>>) {
+        let actives = self.shared.active_files();
+        self.set_active_file(file, actives.force_permit());
         actives.park_surplus();
     }
 
     /// `file` is the active segment's, by `permit`.
-    pub(super) fn hold(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: Permit) {
-        *self.file.borrow_mut() = Some(Active { file, permit });
+    pub(super) fn set_active_file(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: HandlePermit) {
+        *self.file.borrow_mut() = Some(ActiveFile { file, permit });
         let holder: Weak<Self> = Rc::downgrade(self);
-        self.shared.actives().hold(holder);
+        self.shared.active_files().register_holder(holder);
     }
 
     /// Who waits for a handle does not wait for this partition's `flush_after`.
-    fn hasten(self: &Rc<Self>) {
-        if self.record(|appender| appender.hasten()) {
-            self.pump_apart();
+    fn flush_before_parking(self: &Rc<Self>) {
+        if self.update_appender(|appender| appender.expedite_flush()) {
+            self.spawn_driver();
         }
     }
 
     /// Somebody waits for a handle and this partition may have come to rest: looks who has, when
     /// the task that brought it here has ended.
-    pub(super) fn look_for_rest(self: &Rc<Self>) {
-        let actives = self.shared.actives();
-        if !actives.wants() || (self.link.is_some() && self.file.borrow().is_none()) {
+    pub(super) fn schedule_parking_scan(self: &Rc<Self>) {
+        let actives = self.shared.active_files();
+        if !actives.needs_parking() || (self.journal_link.is_some() && self.file.borrow().is_none())
+        {
             return;
         }
-        self.hasten();
-        if !self.appender.borrow().is_at_rest() || !actives.begin_look() {
+        self.flush_before_parking();
+        if !self.appender.borrow().is_idle() || !actives.try_schedule_scan() {
             return;
         }
         let (actives, spawn) = (Rc::clone(actives), self.shared.platform().spawn());
         let turn = spawn.yield_now();
         spawn.spawn(async move {
             turn.await;
-            actives.look();
+            actives.run_scan();
         });
     }
 }

@@ -11,16 +11,16 @@ use corelog_format::Mark;
 use corelog_io::task::then;
 use corelog_io::{Clock, Disk, Platform};
 
-use super::repair::local_batch;
+use super::repair::local_batch_header;
 use super::{Inner, Partition};
 use crate::appender::Appender;
 use crate::batch::Answer;
 use crate::condition::Operation;
 use crate::consumers::StoresOffsets;
-use crate::error::{PollError, SEGMENT_ENDED};
+use crate::error::{PollError, SEGMENT_ENDED_EARLY};
 use crate::notice::Notice;
 use crate::policy::OnGap;
-use crate::read::{self, Extent, From, LogEnd, PollQuery, Polled, Reader, Served};
+use crate::read::{self, From, LogEnd, LogExtent, PollQuery, Polled, ReaderKind, Served};
 use crate::resources::BytesOf;
 use crate::segment::audit::offsets_of;
 use crate::signal::first_of;
@@ -35,7 +35,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Damage behind the first served batch ends the answer early; damage at its start is the
     /// error. Cancel-safe.
     pub fn poll(&self, query: PollQuery) -> impl Future<Output = PollResult<P>> {
-        self.poll_as(Reader::Consumer, query)
+        self.poll_as(ReaderKind::Consumer, query)
     }
 
     /// As [`Partition::poll`], but ends before a batch of more than `batch_max` bytes. If that is the
@@ -45,24 +45,24 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         query: PollQuery,
         batch_max: usize,
     ) -> impl Future<Output = PollResult<P>> {
-        self.poll_as(Reader::within(batch_max), query)
+        self.poll_as(ReaderKind::with_batch_limit(batch_max), query)
     }
 
     /// As [`Partition::poll`], for replication: every batch is whole and as stored, also above the
     /// visible end. It commits no offset and skips no gap. Cancel-safe.
     pub async fn read_batches(&self, query: PollQuery) -> PollResult<P> {
-        self.poll_as(Reader::Replicator, PollQuery { commit: None, ..query }).await
+        self.poll_as(ReaderKind::Replicator, PollQuery { commit: None, ..query }).await
     }
 
-    async fn poll_as(&self, reader: Reader, query: PollQuery) -> PollResult<P> {
-        let tally = &self.inner.view.tally;
+    async fn poll_as(&self, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
+        let tally = &self.inner.view.counters;
         tally.add(|c| &c.polls, 1);
         let polled = match query.max_wait.is_zero() || query.max_messages == 0 {
             true => self.inner.poll_once(reader, query).await,
             false => Box::pin(self.inner.poll_waiting(reader, query)).await,
         };
         match &polled {
-            Ok(polled) => self.served(query, polled),
+            Ok(polled) => self.commit_and_count(query, polled),
             Err(PollError::Fetching | PollError::BatchTooLong(_)) => {}
             Err(_) => tally.add(|c| &c.poll_errors, 1),
         }
@@ -81,26 +81,27 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         query: PollQuery,
         batch_max: usize,
     ) -> Option<Polled<BytesOf<P>>> {
-        let resolved = self.inner.resolved(query).ok()?;
-        let polled = read::poll_memory(&self.inner.view, resolved, Reader::within(batch_max))?;
-        self.inner.view.tally.add(|c| &c.polls, 1);
-        self.served(query, &polled);
+        let resolved = self.inner.resolve_start(query).ok()?;
+        let polled =
+            read::poll_memory(&self.inner.view, resolved, ReaderKind::with_batch_limit(batch_max))?;
+        self.inner.view.counters.add(|c| &c.polls, 1);
+        self.commit_and_count(query, &polled);
         Some(polled)
     }
 
     /// Commits and counts what a poll returns.
-    fn served(&self, query: PollQuery, polled: &Polled<BytesOf<P>>) {
+    fn commit_and_count(&self, query: PollQuery, polled: &Polled<BytesOf<P>>) {
         if let (Some(who), true) = (query.commit, polled.messages > 0) {
             self.inner.commit_offset(who, polled.next_offset - 1);
         }
-        self.inner.view.tally.add(|c| &c.polled_messages, polled.messages.into());
-        self.inner.view.tally.add(|c| &c.polled_bytes, polled.len() as u64);
+        self.inner.view.counters.add(|c| &c.polled_messages, polled.messages.into());
+        self.inner.view.counters.add(|c| &c.polled_bytes, polled.len() as u64);
     }
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// `query`, starting after a consumer's stored offset instead of naming the consumer.
-    fn resolved(&self, query: PollQuery) -> Result<PollQuery, PollError> {
+    fn resolve_start(&self, query: PollQuery) -> Result<PollQuery, PollError> {
         let From::Next(who) = query.from else { return Ok(query) };
         let stored = self.consumers.get(who).map_err(PollError::Offsets)?;
         let from = stored.map_or(From::First, |stored| From::Offset(stored.saturating_add(1)));
@@ -108,9 +109,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Repeats the poll whenever the log grows, until it returns messages or times out.
-    async fn poll_waiting(self: &Rc<Self>, reader: Reader, query: PollQuery) -> PollResult<P> {
-        let mut over = pin!(self.shared.platform().clock().sleep(query.max_wait));
-        let (mut is_over, mut has_waited) = (false, false);
+    async fn poll_waiting(self: &Rc<Self>, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
+        let mut timeout = pin!(self.shared.platform().clock().sleep(query.max_wait));
+        let (mut has_timed_out, mut has_waited) = (false, false);
         loop {
             let changed = self.changed.wait();
             let mut polled = self.poll_once(reader, query).await?;
@@ -118,39 +119,40 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 polled.served = Served::Waited;
             }
             // A waiting poll must not hold up a close.
-            if polled.messages > 0 || is_over || !self.view.status.allows(Operation::LongRead) {
+            if polled.messages > 0 || has_timed_out || !self.view.status.allows(Operation::LongRead)
+            {
                 return Ok(polled);
             }
-            first_of(changed, then(over.as_mut(), |()| is_over = true)).await;
+            first_of(changed, then(timeout.as_mut(), |()| has_timed_out = true)).await;
             has_waited = true;
         }
     }
 
-    async fn poll_once(self: &Rc<Self>, reader: Reader, query: PollQuery) -> PollResult<P> {
-        let mut query = self.resolved(query)?;
+    async fn poll_once(self: &Rc<Self>, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
+        let mut query = self.resolve_start(query)?;
         loop {
-            let (start, end) = self.view.readable(reader)?;
+            let (start, end) = self.view.readable_range(reader)?;
             let files = self.file_versions();
             // Boxed, and apart from the result, so that the future of a poll stays small.
             let failed = {
                 let polled = read::poll(&self.view, query, reader, start, end).await;
-                if let Some(segment) = self.view.poor_index.take() {
-                    super::reindex::begin(&self.files, segment);
+                if let Some(segment) = self.view.index_to_rebuild.take() {
+                    super::reindex::start_rebuild(&self.files, segment);
                 }
                 if self.is_replaced.get() {
                     // Once it is closed, its files may already hold the batches of its successor.
-                    self.view.readable(reader)?;
+                    self.view.readable_range(reader)?;
                 }
-                if self.files.replaced.get() != files.1 {
+                if self.files.replacement_count.get() != files.1 {
                     // It may have cached the file that a repair has replaced meanwhile.
-                    self.view.forget_files();
+                    self.view.invalidate_sealed_caches();
                     continue;
                 }
                 let error = match polled {
                     Ok(_) | Err(PollError::BatchTooLong(_)) => return polled,
                     Err(error) => error,
                 };
-                Box::pin(self.after_error((query, reader), (start, end), files, error))
+                Box::pin(self.handle_poll_error((query, reader), (start, end), files, error))
             };
             match failed.await? {
                 ControlFlow::Break(polled) => return Ok(polled),
@@ -163,14 +165,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// repairs.
     fn file_versions(&self) -> (u64, u64) {
         let first = self.view.segments.borrow().first();
-        let published = self.view.remote.as_ref().map_or(0, |remote| remote.known.borrow().end());
-        (first.wrapping_add(published.min(first)), self.files.replaced.get())
+        let published =
+            self.view.remote.as_ref().map_or(0, |remote| remote.manifest.borrow().end());
+        (first.wrapping_add(published.min(first)), self.files.replacement_count.get())
     }
 
     /// True if a replica's segment ends early, and neither a refill nor an accepted loss explains that.
     fn is_new_hole(self: &Rc<Self>, error: &PollError, wanted: Option<u64>) -> bool {
         let PollError::Corrupt { segment, why, .. } = error else { return false };
-        why.kind == SEGMENT_ENDED
+        why.kind == SEGMENT_ENDED_EARLY
             && self.shared.has_replicas()
             && !self.repairer().is_refilling(*segment)
             && !wanted.is_some_and(|offset| self.files.gaps.covers(&(offset..offset + 1)))
@@ -178,9 +181,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Serves a failed poll from another copy, or returns where to repeat it. `files` are from when it
     /// began.
-    async fn after_error(
+    async fn handle_poll_error(
         self: &Rc<Self>,
-        (query, reader): (PollQuery, Reader),
+        (query, reader): (PollQuery, ReaderKind),
         (start, end): (u64, u64),
         files: (u64, u64),
         mut error: PollError,
@@ -188,15 +191,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         // What it was about to read was deleted, evicted or repaired meanwhile.
         let has_changed = || {
             self.view
-                .readable(reader)
+                .readable_range(reader)
                 .map(|(first, _)| first > start || self.file_versions() != files)
         };
         let (wanted, repairer) = (query.from.offset(start, end), self.repairer());
-        if reader != Reader::Replicator && self.is_new_hole(&error, wanted) && !has_changed()? {
-            self.view.tally.add(|c| &c.corrupt_reads, 1);
+        if reader != ReaderKind::Replicator && self.is_new_hole(&error, wanted) && !has_changed()? {
+            self.view.counters.add(|c| &c.corrupt_reads, 1);
         }
         if !has_changed()?
-            && let Some(polled) = repairer.rescue((query, reader), (wanted, end), &error).await?
+            && let Some(polled) =
+                repairer.poll_other_copy((query, reader), (wanted, end), &error).await?
         {
             return Ok(ControlFlow::Break(polled));
         }
@@ -207,34 +211,34 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return Ok(ControlFlow::Continue(From::Offset(offset)));
         }
         if let Some(wanted) = wanted {
-            repairer.narrow(wanted, reader, &mut error).await;
+            repairer.lower_resume_offset(wanted, reader, &mut error).await;
         }
-        let damage = self.files.damage(&error);
+        let damage = self.files.damage_location(&error);
         if damage.is_some() {
-            repairer.await_records().await;
+            repairer.await_damage_records().await;
         }
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));
         }
         let Some((_, resume)) = damage else { return Err(error) };
         let rule = match self.policy.get().on_gap {
-            rule if rule == OnGap::Fail || reader == Reader::Replicator => return Err(error),
+            rule if rule == OnGap::Fail || reader == ReaderKind::Replicator => return Err(error),
             // A file that has vanished during this run may only be unmounted, so skipping it takes a decision.
             _ if matches!(error, PollError::Io(_)) => OnGap::SkipRepaired,
             rule => rule,
         };
-        if self.files.gaps.resume(rule, wanted, resume, end).is_none() {
+        if self.files.gaps.resume_offset(rule, wanted, resume, end).is_none() {
             let lost = wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1));
-            let _ = repairer.learn_gap(lost).await;
+            let _ = repairer.adopt_gap_from_peers(lost).await;
         }
-        let mut resume = self.files.gaps.resume(rule, wanted, resume, end).ok_or(error)?;
-        if self.files.gaps.is_new(resume) {
-            self.shared.tell(&Notice::GapSkipped { from: wanted, resume });
+        let mut resume = self.files.gaps.resume_offset(rule, wanted, resume, end).ok_or(error)?;
+        if self.files.gaps.record_skip(resume) {
+            self.shared.notify(&Notice::GapSkipped { from: wanted, resume });
         }
         // The damage may have stopped a lookup by time before its target.
         while let From::Timestamp(time) = query.from
             && let Some(older) =
-                local_batch(&self.files, resume).await.filter(|it| it.base_timestamp < time)
+                local_batch_header(&self.files, resume).await.filter(|it| it.base_timestamp < time)
         {
             resume = offsets_of(&older).end;
         }
@@ -243,9 +247,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 }
 
 impl<D: Disk, A> LogEnd for RefCell<Appender<D, A>> {
-    fn extent(&self) -> Extent {
+    fn extent(&self) -> LogExtent {
         let appender = self.borrow();
-        Extent {
+        LogExtent {
             start: appender.start(),
             visible: appender.readable_end(),
             written: appender.written(),
@@ -263,8 +267,8 @@ impl<D: Disk, A> LogEnd for RefCell<Appender<D, A>> {
 
     fn unsent(&self, positions: Range<u64>) -> Ref<'_, [u8]> {
         Ref::map(self.borrow(), |appender| {
-            let sent = appender.tail().sent();
-            &appender.tail().unsent()
+            let sent = appender.tail().dispatched_end();
+            &appender.tail().undispatched_bytes()
                 [(positions.start - sent) as usize..(positions.end - sent) as usize]
         })
     }

@@ -15,13 +15,13 @@ use super::files::LogFiles;
 use crate::condition::Operation;
 use crate::resources::scheduler::IoClass;
 use crate::segment::index::SparseIndex;
-use crate::segment::scanner::{Walker, expect_at};
+use crate::segment::scanner::{BatchWalker, expect_at};
 
 /// Read at once.
 const READ_BYTES: usize = 256 << 10;
 
 /// Begins to rebuild the index of `segment`, unless it is active or that was tried before.
-pub(super) fn begin<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
+pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
     let Some(after) = log.segments.borrow().after(segment) else { return };
     let Some(turn) = log.shared.begin_reindex() else { return };
     if !log.reindexed.borrow_mut().insert(segment) {
@@ -29,10 +29,10 @@ pub(super) fn begin<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
     }
     let task = Rc::clone(log);
     log.spawn(async move {
-        if let Some(index) = walk(&task, segment, after).await {
+        if let Some(index) = build_index(&task, segment, after).await {
             let index = Rc::new(index);
-            task.view.life.keep_index(segment, &index);
-            task.save_sealed(segment, &index, false).await;
+            task.view.instance.cache_index(segment, &index);
+            task.save_sealed_index(segment, &index, false).await;
         }
         drop(turn);
     });
@@ -40,18 +40,22 @@ pub(super) fn begin<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
 
 /// The index of a segment that ends where the next begins. `None` where it does not, for damage or
 /// for an error: the old index may know places behind that a walk does not reach.
-async fn walk<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64, after: u64) -> Option<SparseIndex> {
-    let file = log.life.reader(segment, &log.log_path(segment)).await.ok()?;
+async fn build_index<P: Platform>(
+    log: &Rc<LogFiles<P>>,
+    segment: u64,
+    after: u64,
+) -> Option<SparseIndex> {
+    let file = log.instance.open_for_reading(segment, &log.log_path(segment)).await.ok()?;
     let file = Rc::new(log.shared.scheduled(IoClass::Repair, file));
-    let expect = expect_at(log.place.partition_id, segment);
+    let expect = expect_at(log.location.partition_id, segment);
     // The batch of an entry is verified when the entry is used.
-    let walker = Walker::new(file, 0, u64::MAX, u64::MAX, expect, READ_BYTES);
+    let walker = BatchWalker::new(file, 0, u64::MAX, u64::MAX, expect, READ_BYTES);
     let mut walker = walker.layout_only();
     let mut index = SparseIndex::default();
     while let Some(found) = walker.next().await.ok()? {
         let BatchHeader { base_offset, base_timestamp, .. } = found.header;
-        let entry = IndexEntry { base_offset, base_timestamp, position: found.at };
-        index.note(entry, log.config.index_step);
+        let entry = IndexEntry { base_offset, base_timestamp, position: found.position };
+        index.record_batch(entry, log.config.index_step);
         if found.header.end_offset() == Some(after) {
             return Some(index);
         }

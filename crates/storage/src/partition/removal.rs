@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use corelog_io::{Disk, IoError, IoOp, Lookup, Platform};
 
-use super::host::Host;
+use super::host::PartitionHost;
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::condition::Condition;
@@ -61,7 +61,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         } else if self.device.is_some() || end.position > 0 {
             Some(self.view.log_path(self.active_segment()))
         } else {
-            (end.next_offset > 0).then(|| self.view.place.dir.clone())
+            (end.next_offset > 0).then(|| self.view.location.dir.clone())
         }
     }
 
@@ -69,11 +69,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) async fn check_before_roll(self: &Rc<Self>) -> Result<(), IoError> {
         let paths = Vec::from_iter(self.watched_path());
         let found = self.shared.platform().disk().look_up(paths).await;
-        found.into_iter().try_for_each(|found| self.expect_active(found))
+        found.into_iter().try_for_each(|found| self.verify_active_file(found))
     }
 
     /// Fails if what was `found` at the active segment's path is not that segment.
-    pub(super) fn expect_active(self: &Rc<Self>, found: Lookup) -> Result<(), IoError> {
+    pub(super) fn verify_active_file(self: &Rc<Self>, found: Lookup) -> Result<(), IoError> {
         if found.is_removed(self.file_id.get()) != Some(true) {
             return Ok(());
         }
@@ -83,7 +83,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     fn apply_lookup(self: &Rc<Self>, found: Lookup) {
-        let journal = self.link.as_ref().and_then(|link| link.journal.removed_path());
+        let journal = self.journal_link.as_ref().and_then(|link| link.journal.removed_path());
         match (found.is_removed(self.file_id.get()), journal) {
             (Some(true), _) => self.set_removed(self.watched_path().as_deref()),
             (None, None) => {}
@@ -97,7 +97,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if status.holds(Condition::Closed) || status.holds(Condition::FilesRemoved) == is_removed {
             return;
         }
-        self.shared.tell(&path.map_or(Notice::FilesReturned, Notice::FilesRemoved));
+        self.shared.notify(&path.map_or(Notice::FilesReturned, Notice::FilesRemoved));
         Rc::clone(self).set_conditions(&[(Condition::FilesRemoved, is_removed)]);
         if !is_removed {
             self.tiering.iter().for_each(|tiering| tiering.schedule_all());

@@ -35,12 +35,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         // `Poisoned` is the expected result. While another close is in flight, the files are still locked.
         if matches!(self.close().await, Err(CloseError::Closed))
-            && self.inner.closing.borrow().is_some()
+            && self.inner.close_promise.borrow().is_some()
         {
             return Err(ReopenError::Closed);
         }
         let synced = self.inner.appender.borrow().durable();
-        self.successor(Some(synced)).await.map_err(ReopenError::Open)
+        self.open_successor(Some(synced)).await.map_err(ReopenError::Open)
     }
 
     /// Closes the partition so that its files can be changed and opened again.
@@ -48,21 +48,21 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.close().await.map_err(|error| match error {
             CloseError::Io(error) => error.into(),
             CloseError::Poisoned(fault) => fault.error.duplicate().into(),
-            CloseError::Closed => OpenError::Locked { path: self.inner.view.place.dir.clone() },
+            CloseError::Closed => OpenError::Locked { path: self.inner.view.location.dir.clone() },
         })
     }
 
     /// Opens this closed partition again, with the state that is not in its files.
-    pub(super) async fn successor(
+    pub(super) async fn open_successor(
         &self,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
-        let (place, config) = (inner.view.place.as_ref().clone(), inner.config.as_ref().clone());
+        let (place, config) = (inner.view.location.as_ref().clone(), inner.config.as_ref().clone());
         if inner.view.status.holds(Condition::DirectoryLost) {
             return Box::pin(Self::open_lost(inner.shared.clone(), place, config)).await;
         }
-        let journal = inner.link.as_ref().map(|link| link.journal.clone());
+        let journal = inner.journal_link.as_ref().map(|link| link.journal.clone());
         let (partition, report) =
             Self::open_with(inner.shared.clone(), journal, place, config, synced).await?;
         let new = &partition.inner;

@@ -4,20 +4,20 @@ use corelog_format::Mark;
 use corelog_format::tier::Fork;
 use corelog_io::{IoError, Platform};
 
-use super::drain::{Link, drain};
-use super::{Partition, Start, recover};
+use super::drain::{JournalLink, drain};
+use super::{InitialState, Partition, recover};
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
 use crate::condition::Condition;
 use crate::config::{LogConfig, Place};
 use crate::dir::PartitionDir;
-use crate::dir::manifest::empty_at;
+use crate::dir::manifest::empty_segment_mark;
 use crate::error::{AppendError, OpenError};
-use crate::journal::backlog::Entry;
-use crate::journal::{Journal, Reached};
-use crate::recover::plan::change::Change;
-use crate::recover::plan::replay::{Plan, Run};
-use crate::recover::{OpenDamage, OpenReport, change, keep_batches};
+use crate::journal::backlog::BacklogEntry;
+use crate::journal::{Journal, JournaledOffsets};
+use crate::recover::plan::change::ClosedLogChange;
+use crate::recover::plan::replay::{ReplayPlan, ReplayRun};
+use crate::recover::{OpenDamage, OpenReport, apply_change, quarantine_batches};
 use crate::resources::Shared;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -38,39 +38,44 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     /// Recovers the segments, and replays what `journal` holds for them.
-    pub(super) async fn take_over(
+    pub(super) async fn recover_and_replay(
         shared: Shared<P>,
         journal: Journal<P>,
         place: Place,
         config: LogConfig,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let (mut entries, doubt) = journal.take_over(place.incarnation);
+        let (mut entries, journal_error) = journal.batches_to_replay(place.incarnation);
         let (opened, mut report) = recover(&shared, &place, &config, &entries, synced).await?;
-        let condition = if doubt.is_some() { Condition::JournalLost } else { Condition::Serving };
-        let start = Start { condition, ..Start::new(opened) };
+        let condition =
+            if journal_error.is_some() { Condition::JournalLost } else { Condition::Serving };
+        let start = InitialState { condition, ..InitialState::new(opened) };
         let partition = if entries.is_empty() {
-            let start = Start { link: Some(Link::new(journal, place.incarnation, None)), ..start };
-            Self::start(shared, place, config, start, &mut report).await
+            let start = InitialState {
+                journal_link: Some(JournalLink::new(journal, place.incarnation, None)),
+                ..start
+            };
+            Self::finish_opening(shared, place, config, start, &mut report).await
         } else {
             let is_damaged = !report.damage.is_empty();
             let (salt, tears) =
                 (journal.replayed_salt(place.incarnation), &start.opened.records.tears);
             let marks = (start.opened.end, start.opened.unsynced_from);
-            let superseded = entries.split_off(entries.len() - start.opened.records.superseded);
-            let mut plan = Plan::new(entries, marks, is_damaged, salt, tears);
-            plan.strays.extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
+            let superseded =
+                entries.split_off(entries.len() - start.opened.records.superseded_batches);
+            let mut plan = ReplayPlan::new(entries, marks, is_damaged, salt, tears);
+            plan.unreplayed.extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
             Box::pin(Self::replay(shared, journal, place, config, start, plan, &mut report)).await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
         let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
-        if inner.link().journal.take_fork(inner.view.place.incarnation)
+        if inner.journal_link().journal.take_fork_flag(inner.view.location.incarnation)
             && !inner.shared.has_replicas()
             && let Err(error) = inner.files.record_fork(fork).await
         {
             inner.poison(error);
         }
-        if let Some(why) = doubt {
+        if let Some(why) = journal_error {
             partition.inner.poison(why.duplicate());
             report.damage.push(OpenDamage::Journal);
         }
@@ -83,14 +88,22 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         journal: Journal<P>,
         place: Place,
         config: LogConfig,
-        Start { mut opened, condition, .. }: Start<P>,
-        plan: Plan,
+        InitialState { mut opened, condition, .. }: InitialState<P>,
+        plan: ReplayPlan,
         report: &mut OpenReport,
     ) -> Result<Self, OpenError> {
-        let Plan { runs, end, mut copies, strays, tear, lost, floor_us } = plan;
+        let ReplayPlan {
+            runs,
+            end,
+            mut unsynced_copies,
+            unreplayed,
+            tear,
+            lost,
+            timestamp_floor_us,
+        } = plan;
         let dir = PartitionDir::new(shared.clone(), place.clone().into());
         let is_read_only = opened.is_read_only();
-        match keep_batches(&dir, &config, &strays, tear, report).await {
+        match quarantine_batches(&dir, &config, &unreplayed, tear, report).await {
             // The journal keeps them until a replay succeeds.
             Err(_) if is_read_only => {}
             Err(OpenError::Io(error)) if error.is_full() => opened.fault = Some(error),
@@ -100,9 +113,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         report.damage.extend(lost.map(|(start, end)| OpenDamage::JournaledBatches { start, end }));
         let recover_to = async |end| match recover(&shared, &place, &config, &[], None).await? {
             (opened, _) if opened.end.next_offset == end => Ok(opened),
-            _ => Err(OpenError::from(changed(&place))),
+            _ => Err(OpenError::from(replay_lost_error(&place))),
         };
-        for Run { start, mut entries } in runs {
+        for ReplayRun { start, mut entries } in runs {
             let first_us = entries.first().map(|entry| entry.base_timestamp);
             let last_us = opened.end.last_timestamp;
             if start != opened.end.next_offset || first_us.is_some_and(|first| first <= last_us) {
@@ -110,8 +123,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                     return Err(error.into());
                 }
                 opened.close_file().await?;
-                let before_us = first_us.map_or(floor_us, |first| first.saturating_sub(1));
-                change(&dir, &config, Change::SkipTo(empty_at(start, before_us))).await?;
+                let before_us =
+                    first_us.map_or(timestamp_floor_us, |first| first.saturating_sub(1));
+                apply_change(
+                    &dir,
+                    &config,
+                    ClosedLogChange::SkipTo(empty_segment_mark(start, before_us)),
+                )
+                .await?;
                 opened = recover_to(start).await?;
             }
             let run_end = entries.last().map_or(start, |entry| entry.end_offset());
@@ -121,7 +140,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             report.replayed_batches += entries.len() as u64;
             // The journal makes a batch durable only if no unsynced batch lies before it in the segment.
             let synced = opened.unsynced_from.unwrap_or(opened.end).next_offset;
-            let copied = copies.last().map_or(synced, Entry::end_offset);
+            let copied = unsynced_copies.last().map_or(synced, BacklogEntry::end_offset);
             let anchored = match (copied == start, entries.is_empty()) {
                 (true, _) => end,
                 (false, true) => copied,
@@ -129,27 +148,30 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             };
             if anchored > synced {
                 // A snapshot takes what is durable above the segment's mark from the backlog.
-                entries.splice(..0, std::mem::take(&mut copies));
+                entries.splice(..0, std::mem::take(&mut unsynced_copies));
             }
-            let link = Some(Link::new(journal.clone(), place.incarnation, Some((entries, end))));
-            let begin = Start { opened, link, end, floor_us, condition };
+            let journal_link =
+                Some(JournalLink::new(journal.clone(), place.incarnation, Some((entries, end))));
+            let begin = InitialState { opened, journal_link, end, timestamp_floor_us, condition };
             let partition =
-                Self::start(shared.clone(), place.clone(), config.clone(), begin, report).await;
-            let cause =
-                |why: AppendError| why.io().map_or_else(|| changed(&place), IoError::duplicate);
+                Self::finish_opening(shared.clone(), place.clone(), config.clone(), begin, report)
+                    .await;
+            let cause = |why: AppendError| {
+                why.io_error().map_or_else(|| replay_lost_error(&place), IoError::duplicate)
+            };
             let drained = drain(&partition.inner).await.map_err(cause);
             let reached = match drained {
                 _ if run_end != end => None,
-                Ok(()) => Some(Reached::all(end)),
+                Ok(()) => Some(JournaledOffsets::all_durable(end)),
                 // A read-only journal of an earlier run cannot be synced, and is served as it was found.
                 Err(_) => journal
-                    .secure(place.incarnation)
+                    .sync_partition_batches(place.incarnation)
                     .await
-                    .or(is_read_only.then(|| Reached::all(end))),
+                    .or(is_read_only.then(|| JournaledOffsets::all_durable(end))),
             };
             if let Some(mut reached) = reached {
                 reached.durable = reached.durable.min(anchored);
-                partition.replayed(drained.err(), reached, report);
+                partition.finish_replay(drained.err(), reached, report);
                 return Ok(partition);
             }
             let closed = partition.close_for_change().await;
@@ -161,12 +183,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     /// Completes a replay. If the drain has failed, only the journal has the batches that it `reached`.
-    fn replayed(&self, failure: Option<IoError>, reached: Reached, report: &mut OpenReport) {
+    fn finish_replay(
+        &self,
+        failure: Option<IoError>,
+        reached: JournaledOffsets,
+        report: &mut OpenReport,
+    ) {
         let end = self.watermarks().appended();
         report.unsynced |= failure.is_some() && self.watermarks().durable() < end;
         report.replay_errno = failure.as_ref().and_then(|error| error.source.raw_os_error());
         for (level, offset) in [(Ack::Written, reached.written), (Ack::Durable, reached.durable)] {
-            self.inner.record(|appender| appender.journal_reached(level, offset.min(end)));
+            self.inner
+                .update_appender(|appender| appender.on_journal_progress(level, offset.min(end)));
         }
         // Batches that are only in memory could not be flushed, so the reopening has failed.
         if let Some(error) = failure.filter(|_| self.watermarks().durable() < end) {
@@ -175,7 +203,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-fn changed(place: &Place) -> IoError {
+fn replay_lost_error(place: &Place) -> IoError {
     let why = std::io::Error::other("the log did not keep the batches replayed from the journal");
     IoError::new(corelog_io::IoOp::Write, &place.dir, why)
 }

@@ -68,7 +68,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn set_visible(&self, end: u64) {
         if end > self.inner.view.visible.get() {
             self.inner.view.visible.set(end);
-            self.inner.repairer().fill_holes();
+            self.inner.repairer().start_replica_repairs();
             self.inner.changed.raise();
         }
     }

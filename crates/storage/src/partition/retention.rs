@@ -15,32 +15,32 @@ use crate::error::TrimError;
 use crate::notice::Notice;
 use crate::policy::{Policy, RetentionHold};
 use crate::read::latest_foreign;
-use crate::tier::permit::{Denial, Reason};
+use crate::tier::permit::{DeletionDenial, DeletionReason};
 
 /// Most segments that one pass drops: the rest follows with the next.
-const SEGMENTS_A_PASS: usize = 16;
+const MAX_SEGMENTS_PER_PASS: usize = 16;
 
-const HOLDERS_MAX: usize = 16;
+const BLOCKING_CONSUMERS_MAX: usize = 16;
 
 /// How often blocked retention is reported, in microseconds.
 const REPORT_EVERY_US: u64 = 600_000_000;
 
 /// The hold that the last retention pass found, and when one was last reported.
 #[derive(Default)]
-pub(super) struct Blocked {
+pub(super) struct RetentionBlockState {
     pub(super) hold: Cell<Option<RetentionHold>>,
-    reported: Cell<Option<(ConsumerKey, u64)>>,
+    last_reported: Cell<Option<(ConsumerKey, u64)>>,
 }
 
-impl Blocked {
+impl RetentionBlockState {
     /// Records `hold`. True if it is to be reported.
     fn record(&self, hold: RetentionHold, now_us: u64) -> bool {
         self.hold.set(Some(hold));
-        let is_due = self.reported.get().is_none_or(|(consumer, at_us)| {
+        let is_due = self.last_reported.get().is_none_or(|(consumer, at_us)| {
             consumer != hold.consumer || now_us.abs_diff(at_us) >= REPORT_EVERY_US
         });
         if is_due {
-            self.reported.set(Some((hold.consumer, now_us)));
+            self.last_reported.set(Some((hold.consumer, now_us)));
         }
         is_due
     }
@@ -73,7 +73,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Applies `policy` from now on.
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.set(policy);
-        self.inner.blocked.hold.set(None);
+        self.inner.retention_block.hold.set(None);
     }
 
     /// Drops what `rule` lets go, oldest first, and what a trim does ([`Partition::trim`]): up to 16
@@ -88,19 +88,19 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if rule.keeps_all() && policy.sealed_bytes.is_none() {
             return Ok(self.nothing_trimmed());
         }
-        let reason = Reason::Retention { spares_unread: !policy.ignore_consumers };
+        let reason = DeletionReason::Retention { spares_unread: !policy.ignore_consumers };
         if self.inner.shared.coordinator().is_none()
-            && matches!(self.inner.files.permit(reason), Err(Denial::Postponed))
+            && matches!(self.inner.files.deletion_permit(reason), Err(DeletionDenial::Postponed))
         {
             return Ok(self.nothing_trimmed());
         }
         if let (Some(expiry), true) = (rule.expiry, policy.roll_by_age) {
             self.roll_if_expired(expiry).await;
         }
-        let due = self.due(rule, u64::MAX).await;
+        let due = self.segments_due_for_deletion(rule, u64::MAX).await;
         if let Some(coordinator) = self.inner.shared.coordinator() {
-            if self.start_without(&due, !policy.ignore_consumers).is_some() {
-                coordinator.retention_due(self.inner.view.place.incarnation);
+            if self.start_after_deleting(&due, !policy.ignore_consumers).is_some() {
+                coordinator.retention_due(self.inner.view.location.incarnation);
             }
             // A segment below the start may have been sealed since it was set.
             let start = self.inner.view.visible_start.get();
@@ -117,14 +117,23 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         match deletion {
             Deletion::Retention { now_us } => {
                 let spares_unread = !self.inner.policy.get().ignore_consumers;
-                self.start_without(&self.due(rule, now_us).await, spares_unread)
+                self.start_after_deleting(
+                    &self.segments_due_for_deletion(rule, now_us).await,
+                    spares_unread,
+                )
             }
-            Deletion::Oldest(count) => self.start_without(&self.oldest(count).await, true),
+            Deletion::Oldest(count) => {
+                self.start_after_deleting(&self.oldest_segments(count).await, true)
+            }
         }
     }
 
-    fn start_without(&self, due: &[SealedSegment], spares_unread: bool) -> Option<PlannedStart> {
-        let lowest = self.inner.consumers.lowest().filter(|_| spares_unread);
+    fn start_after_deleting(
+        &self,
+        due: &[SealedSegment],
+        spares_unread: bool,
+    ) -> Option<PlannedStart> {
+        let lowest = self.inner.consumers.lowest_offset().filter(|_| spares_unread);
         let limit = lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
         let limit = limit.min(self.inner.view.visible.get());
         let offset = due.iter().map(|segment| segment.end_offset).rfind(|end| *end <= limit)?;
@@ -132,29 +141,34 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     /// The sealed segments that polls can reach.
-    async fn retained(&self) -> Vec<SealedSegment> {
+    async fn visible_sealed_segments(&self) -> Vec<SealedSegment> {
         let mut sealed = self.sealed_segments().await;
         sealed.retain(|segment| segment.end_offset > self.inner.view.visible_start.get());
         sealed
     }
 
     /// The segments that one pass releases, no later than `latest_us`. Reports a consumer that holds them.
-    async fn due(&self, rule: Retention, latest_us: u64) -> Vec<SealedSegment> {
-        let (policy, mut sealed) = (self.inner.policy.get(), self.retained().await);
+    async fn segments_due_for_deletion(
+        &self,
+        rule: Retention,
+        latest_us: u64,
+    ) -> Vec<SealedSegment> {
+        let (policy, mut sealed) = (self.inner.policy.get(), self.visible_sealed_segments().await);
         let now_us = self.inner.shared.platform().clock().settled_us().min(latest_us);
-        let by_age = self.expired(&sealed, rule.expiry, now_us).await;
-        let by_size = over(&sealed, rule.sealed_bytes);
-        let by_policy = over(&sealed, policy.sealed_bytes).min(sealed.len().saturating_sub(1));
-        let count = by_age.max(by_size.min(SEGMENTS_A_PASS)).max(by_policy);
+        let by_age = self.count_fully_expired(&sealed, rule.expiry, now_us).await;
+        let by_size = count_over_budget(&sealed, rule.sealed_bytes);
+        let by_policy =
+            count_over_budget(&sealed, policy.sealed_bytes).min(sealed.len().saturating_sub(1));
+        let count = by_age.max(by_size.min(MAX_SEGMENTS_PER_PASS)).max(by_policy);
         let due = expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
-        match self.hold_on(&sealed[..due]) {
+        match self.slowest_blocking_consumer(&sealed[..due]) {
             // The pass after a seal does not know the expiry, so it cannot tell what is held.
             _ if rule.keeps_all() || policy.ignore_consumers => {}
-            Some(hold) if self.inner.blocked.record(hold, now_us) => {
-                self.inner.shared.tell(&Notice::RetentionBlocked(hold));
+            Some(hold) if self.inner.retention_block.record(hold, now_us) => {
+                self.inner.shared.notify(&Notice::RetentionBlocked(hold));
             }
             Some(_) => {}
-            None => self.inner.blocked.hold.set(None),
+            None => self.inner.retention_block.hold.set(None),
         }
         sealed.truncate(count);
         sealed
@@ -168,12 +182,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let now_us = clock.settled_us();
         let has_expired =
             |at_us: u64| Duration::from_micros(now_us.saturating_sub(at_us)) >= expiry;
-        if inner.view.in_backlog(|all| all.first().is_some_and(|e| has_expired(e.base_timestamp)))
-            && !inner.link().is_draining()
+        if inner
+            .view
+            .query_backlog(|all| all.first().is_some_and(|e| has_expired(e.base_timestamp)))
+            && !inner.journal_link().is_draining()
         {
             // A drain that hangs must not hold up the pass. The next one looks again.
-            inner.drain_apart();
-            for _ in (0..1000).take_while(|_| inner.link().is_draining()) {
+            inner.spawn_drain();
+            for _ in (0..1000).take_while(|_| inner.journal_link().is_draining()) {
                 clock.sleep(Duration::from_millis(1)).await;
             }
         }
@@ -189,7 +205,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     /// The slowest consumer, if it has not read all of `due`.
-    fn hold_on(&self, due: &[SealedSegment]) -> Option<RetentionHold> {
+    fn slowest_blocking_consumer(&self, due: &[SealedSegment]) -> Option<RetentionHold> {
         due.last()?;
         hold(due, self.consumer_offsets().into_iter().min_by_key(|(_, offset)| *offset)?)
     }
@@ -197,13 +213,21 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// The consumers that have not read all of the `count` oldest sealed segments, slowest first.
     /// At most 16 are returned.
     pub async fn holders(&self, count: u32) -> Vec<RetentionHold> {
-        let (due, mut offsets) = (self.oldest(count).await, self.consumer_offsets());
+        let (due, mut offsets) = (self.oldest_segments(count).await, self.consumer_offsets());
         offsets.sort_unstable_by_key(|(_, offset)| *offset);
-        offsets.into_iter().take(HOLDERS_MAX).map_while(|stored| hold(&due, stored)).collect()
+        offsets
+            .into_iter()
+            .take(BLOCKING_CONSUMERS_MAX)
+            .map_while(|stored| hold(&due, stored))
+            .collect()
     }
 
     /// Deletes `due`. Unless it spares unread messages, it reports the slowest consumer that it overtakes.
-    async fn delete(&self, due: &[SealedSegment], reason: Reason) -> Result<Trimmed, TrimError> {
+    async fn delete(
+        &self,
+        due: &[SealedSegment],
+        reason: DeletionReason,
+    ) -> Result<Trimmed, TrimError> {
         let Some(last) = due.last() else { return Ok(self.nothing_trimmed()) };
         let deleted = self.watermarks().start()..last.end_offset;
         let trimmed = self.begin_trim(last.end_offset, reason).await?;
@@ -216,7 +240,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let offsets = self.consumer_offsets().into_iter();
         let overtaken = offsets.filter(|(_, offset)| deleted.contains(&(offset + 1)));
         if let Some((consumer, offset)) = overtaken.min_by_key(|(_, offset)| *offset) {
-            self.inner.shared.tell(&Notice::ConsumerOvertaken { consumer, offset });
+            self.inner.shared.notify(&Notice::ConsumerOvertaken { consumer, offset });
         }
     }
 
@@ -225,14 +249,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// As [`Partition::trim`].
     pub async fn delete_segments(&self, count: u32) -> Result<Trimmed, TrimError> {
-        let _running = self.inner.trims.begin();
-        self.delete(&self.oldest(count).await, Reason::Requested { spares_unread: true }).await
+        let _running = self.inner.running_trims.begin();
+        self.delete(
+            &self.oldest_segments(count).await,
+            DeletionReason::Requested { spares_unread: true },
+        )
+        .await
     }
 
-    async fn oldest(&self, count: u32) -> Vec<SealedSegment> {
-        let mut sealed = self.retained().await;
+    async fn oldest_segments(&self, count: u32) -> Vec<SealedSegment> {
+        let mut sealed = self.visible_sealed_segments().await;
         // Segments that only the bucket's manifest lists cannot be counted.
-        let unknown = self.inner.view.remote.as_ref().map(|remote| remote.unknown());
+        let unknown = self.inner.view.remote.as_ref().map(|remote| remote.unlisted_offsets());
         if let Some(unknown) = unknown.filter(|unknown| !unknown.is_empty()) {
             sealed.retain(|segment| segment.end_offset <= unknown.start);
         }
@@ -243,16 +271,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// How many of the oldest have expired. Times of another server may go back: what its segment
     /// ends with says nothing about the batches before, so all of them are looked at before it
     /// goes. That reads the segment, once; one a pass.
-    async fn expired(
+    async fn count_fully_expired(
         &self,
         sealed: &[SealedSegment],
         expiry: Option<Duration>,
         now_us: u64,
     ) -> usize {
-        let foreign = &self.inner.view.foreign;
-        let by_end = expired(sealed, expiry, now_us).min(SEGMENTS_A_PASS);
+        let foreign = &self.inner.view.adopted;
+        let by_end = expired(sealed, expiry, now_us).min(MAX_SEGMENTS_PER_PASS);
         let mut has_walked = false;
-        for (place, segment) in sealed[..by_end].iter().enumerate() {
+        for (index, segment) in sealed[..by_end].iter().enumerate() {
             if segment.first_offset >= foreign.end() {
                 break;
             }
@@ -262,14 +290,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             let is_new = foreign.latest(segment.first_offset).is_none();
             if is_new && std::mem::replace(&mut has_walked, true) {
-                return place;
+                return index;
             }
             let latest = latest_foreign(&self.inner.view, segment.first_offset).await;
             // What cannot be looked at now stays for now.
-            let Ok(latest) = latest else { return place };
+            let Ok(latest) = latest else { return index };
             let last_timestamp = segment.last_timestamp.max(latest);
             if expired(&[SealedSegment { last_timestamp, ..*segment }], expiry, now_us) == 0 {
-                return place;
+                return index;
             }
         }
         by_end
@@ -293,15 +321,15 @@ fn expired(sealed: &[SealedSegment], expiry: Option<Duration>, now_us: u64) -> u
 }
 
 /// How many of the oldest are above the budget. One whose length nobody knows counts as empty.
-fn over(sealed: &[SealedSegment], budget: Option<u64>) -> usize {
+fn count_over_budget(sealed: &[SealedSegment], budget: Option<u64>) -> usize {
     let Some(budget) = budget else { return 0 };
     let mut all: u64 = sealed.iter().filter_map(|segment| segment.bytes).sum();
-    let goes = |segment: &&SealedSegment| {
+    let is_deleted = |segment: &&SealedSegment| {
         let is_over = all > budget;
         all -= segment.bytes.unwrap_or(0);
         is_over
     };
-    sealed.iter().take_while(goes).count()
+    sealed.iter().take_while(is_deleted).count()
 }
 
 #[cfg(test)]
@@ -321,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn age_counts_from_the_last_batch_and_stops_at_the_first_young_one() {
+    fn expiry_uses_the_last_batch_and_stops_at_the_first_unexpired_segment() {
         let segments = sealed(&[(None, 10), (None, 20), (None, 90), (None, 30)]);
         for (expiry, now, count) in
             [(10, 19, 0), (10, 20, 1), (10, 30, 2), (10, 99, 2), (10, 100, 4), (u64::MAX, 9, 0)]
@@ -336,11 +364,11 @@ mod tests {
     }
 
     #[test]
-    fn size_drops_while_more_than_the_budget_is_left() {
+    fn the_oldest_segments_are_dropped_until_the_rest_fit_the_size_limit() {
         let segments = sealed(&[(Some(5), 1), (None, 1), (Some(7), 1), (Some(1), 1)]);
         for (budget, count) in [(13, 0), (12, 1), (8, 1), (7, 3), (1, 3), (0, 4)] {
-            assert_eq!(over(&segments, Some(budget)), count, "{budget}");
+            assert_eq!(count_over_budget(&segments, Some(budget)), count, "{budget}");
         }
-        assert_eq!(over(&segments, None), 0);
+        assert_eq!(count_over_budget(&segments, None), 0);
     }
 }

@@ -16,21 +16,21 @@ use super::{Inner, Partition, Retention};
 use crate::batch::Answer;
 use crate::condition::Condition;
 use crate::consumers::StoresOffsets;
-use crate::dir::Create;
+use crate::dir::CreateSegmentError;
 use crate::error::{AppendError, CloseError};
 use crate::notice::Notice;
 use crate::resources::FileOf;
-use crate::resources::open_files::Active;
-use crate::resources::scheduler::close_last;
+use crate::resources::open_files::ActiveFile;
+use crate::resources::scheduler::close_if_last;
 use crate::segment::index::SparseIndex;
-use crate::segment::set::Facts;
+use crate::segment::set::SealedInfo;
 
 /// Seals the active segment and begins the next. Appends go on as soon as it has begun; a close
 /// waits until index and mark are stored, too.
 pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     let end = inner.appender.borrow().appended();
-    if let Some(index) = seal_and_begin(inner, end).await {
-        inner.pump();
+    if let Some(index) = seal_and_start_next(inner, end).await {
+        inner.run_driver();
         inner.checkpoint_seal(end.segment, &index).await;
         inner.tiering.iter().for_each(|tiering| tiering.schedule_all());
         if inner.policy.get().sealed_bytes.is_some() {
@@ -38,11 +38,11 @@ pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
             let _ = Partition { inner: Rc::clone(inner) }.retain(Retention::default()).await;
         }
     }
-    inner.drive(|appender| appender.seal_ended());
+    inner.drive(|appender| appender.on_seal_ended());
 }
 
 /// The index of the segment that was sealed, where the next one has begun.
-async fn seal_and_begin<P: Platform, A: Answer>(
+async fn seal_and_start_next<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     end: Mark,
 ) -> Option<Rc<SparseIndex>> {
@@ -50,27 +50,31 @@ async fn seal_and_begin<P: Platform, A: Answer>(
         inner.poison(error);
         return None;
     }
-    inner.drive(|appender| appender.sealed(end));
+    inner.drive(|appender| appender.on_sealed(end));
     let next = async || {
-        inner.check_before_roll().await.map_err(Create::NotNow)?;
+        inner.check_before_roll().await.map_err(CreateSegmentError::Retryable)?;
         inner.files.dir.create_segment(end.next_offset, inner.config.enforce_fsync).await
     };
     let created = match next().await {
-        Err(Create::NotNow(error)) if inner.shared.gave_back(&error).await => next().await,
+        Err(CreateSegmentError::Retryable(error))
+            if inner.shared.reclaim_descriptors(&error).await =>
+        {
+            next().await
+        }
         created => created,
     };
     match created {
         // It was poisoned meanwhile.
         Ok(file) if inner.appender.borrow().fault().is_some() => drop(file.close().await),
-        Ok(file) => return Some(begin(inner, end, file)),
-        Err(Create::NotNow(error)) => {
+        Ok(file) => return Some(activate_next_segment(inner, end, file)),
+        Err(CreateSegmentError::Retryable(error)) => {
             match error.is_full() {
-                true => inner.refused_for_space(&error),
-                false => inner.shared.tell(&Notice::NoFile(&error)),
+                true => inner.report_disk_full(&error),
+                false => inner.shared.notify(&Notice::NoFile(&error)),
             }
-            inner.record(|appender| appender.roll_failed(error));
+            inner.update_appender(|appender| appender.on_roll_failed(error));
         }
-        Err(Create::Fault(error)) => inner.poison(error),
+        Err(CreateSegmentError::Fatal(error)) => inner.poison(error),
     }
     None
 }
@@ -85,17 +89,17 @@ async fn finish_file<P: Platform, A: Answer>(
         None => {
             // Parked, and it closes. So many close at a time as are allowed to: that is a limit, too.
             let file = Rc::new(inner.open_active().await?);
-            inner.hold(Rc::clone(&file), inner.shared.actives().enter());
+            inner.set_active_file(Rc::clone(&file), inner.shared.active_files().force_permit());
             file
         }
     };
     file.set_len(end.position).await?;
-    inner.view.tally.add(|c| &c.syncs, 1);
+    inner.view.counters.add(|c| &c.syncs, 1);
     inner.shared.sync_segment(&file).await
 }
 
 /// The next segment takes over; its file is empty and its name durable.
-fn begin<P: Platform, A: Answer>(
+fn activate_next_segment<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     sealed: Mark,
     file: FileOf<P>,
@@ -104,20 +108,20 @@ fn begin<P: Platform, A: Answer>(
     let index = Rc::new(inner.view.index.take());
     {
         let mut segments = inner.view.segments.borrow_mut();
-        segments.set_facts(sealed.segment, Facts::sealed_at(sealed));
+        segments.set_sealed_info(sealed.segment, SealedInfo::sealed_at(sealed));
         segments.push(mark.segment);
     }
-    inner.view.life.keep_index(sealed.segment, &index);
-    inner.view.memory.borrow_mut().start_segment();
+    inner.view.instance.cache_index(sealed.segment, &index);
+    inner.view.tail_cache.borrow_mut().start_segment();
     inner.file_id.set(file.id());
     if let Some(active) = &mut *inner.file.borrow_mut() {
         active.file = Rc::new(file);
     }
-    inner.record(|appender| appender.rolled(mark, 0));
-    inner.view.tally.add(|c| &c.sealed_segments, 1);
-    inner.has_space();
+    inner.update_appender(|appender| appender.on_rolled(mark, 0));
+    inner.view.counters.add(|c| &c.sealed_segments, 1);
+    inner.report_space_available();
     let (segment, bytes, next) = (sealed.segment, sealed.position, mark.segment);
-    inner.shared.tell(&Notice::Sealed { segment, bytes, next });
+    inner.shared.notify(&Notice::Sealed { segment, bytes, next });
     index
 }
 
@@ -139,36 +143,36 @@ pub(super) async fn close<P: Platform, A: Answer>(
             let _ = inner.checkpoint_close(None).await;
             Err(CloseError::Poisoned(fault))
         }
-        None => close_in_order(inner).await.and(offsets.map_err(CloseError::from)),
+        None => close_cleanly(inner).await.and(offsets.map_err(CloseError::from)),
     };
-    if let Some(error) = inner.appender.borrow().drain_failure().and_then(AppendError::io) {
+    if let Some(error) = inner.appender.borrow().drain_failure().and_then(AppendError::io_error) {
         // The rest of the backlog stays in the journal.
         result = result.and(Err(error.duplicate().into()));
     }
     // Polls read through handles of their own: this one is the last, and its lock goes with it.
-    if let Some(Active { file, permit: _permit }) = inner.file.take() {
-        result = result.and(close_last(Some(file)).await.map_err(CloseError::from));
+    if let Some(ActiveFile { file, permit: _permit }) = inner.file.take() {
+        result = result.and(close_if_last(Some(file)).await.map_err(CloseError::from));
     }
     // A log that cannot be read at its next opening does not say up to where it was stamped. What is
     // above the ceiling is none of ours.
     let stamped = inner.appender.borrow().last_timestamp();
     if stamped <= inner.shared.platform().clock().ceiling_us() {
-        inner.shared.lost_time(&inner.view.place, stamped);
+        inner.shared.record_last_timestamp(&inner.view.location, stamped);
     }
-    inner.view.life.end();
+    inner.view.instance.release_all();
     result
 }
 
-async fn close_in_order<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Result<(), CloseError> {
+async fn close_cleanly<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Result<(), CloseError> {
     let end = inner.appender.borrow().appended();
-    if inner.is_in_order(end) {
+    if inner.is_in_closed_state(end) {
         return Ok(inner.checkpoint_close(Some(end)).await?);
     }
     if let Err(error) = finish_file(inner, end).await {
         let _ = inner.checkpoint_close(None).await;
         return Err(error.into());
     }
-    inner.record(|appender| appender.sealed(end));
+    inner.update_appender(|appender| appender.on_sealed(end));
     inner.checkpoint_close(Some(end)).await?;
     inner.files.dir.sync().await?;
     Ok(())

@@ -14,11 +14,11 @@ use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::condition::{Condition, Operation};
 use crate::consumers::StoresOffsets;
-use crate::dir::manifest::Found;
+use crate::dir::manifest::LoadedManifest;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
 use crate::tier::TierError;
-use crate::tier::remote::Suspicion;
+use crate::tier::remote::DamageState;
 
 /// Shorter pauses are added up, and longer ones are split so that a close need not wait.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -52,38 +52,38 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// The partition was closed.
     pub async fn scrub(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
-        self.inner.unless_closed(self.scrub_step(offset, bytes_per_second)).await
+        self.inner.run_until_closed(self.scrub_step(offset, bytes_per_second)).await
     }
 
     async fn scrub_step(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
         let (inner, repairer) = (&self.inner, self.inner.repairer());
-        let (owed, result) = Default::default();
-        let scrub = Scrub { inner, repairer, bytes_per_second, owed, result };
+        let (pending_delay, result) = Default::default();
+        let scrub = Scrub { inner, repairer, bytes_per_second, pending_delay, result };
         let offset = offset.max(self.watermarks().start());
         let next = match inner.files.segment_of(offset) {
-            Some(segment) => scrub.local(segment).await,
+            Some(segment) => scrub.check_local_segment(segment).await,
             None => {
-                let known = inner.view.bucket().map(|(_, remote)| remote.known.borrow());
+                let known = inner.view.bucket().map(|(_, remote)| remote.manifest.borrow());
                 let end = known.and_then(|known| Some(known.from(offset).first()?.end));
                 let end = end.unwrap_or(u64::MAX).min(inner.files.local_start());
-                scrub.checked(scrub.evicted(offset..end));
+                scrub.report_if_failed(scrub.check_evicted(offset..end));
                 Some(end)
             }
         };
         match (next, &inner.tiering) {
             (Some(next), Some(tiering)) => {
-                scrub.checked(scrub.objects(tiering, offset..next).await)
+                scrub.report_if_failed(scrub.check_objects(tiering, offset..next).await)
             }
             (Some(_), None) => {}
-            (None, _) => scrub.checked(scrub.manifests().await),
+            (None, _) => scrub.report_if_failed(scrub.check_manifests().await),
         }
         if next.is_some_and(|next| inner.files.undeleted(offset..next).is_empty()) {
             scrub.result.replace_with(|it| Scrubbed { bytes: it.bytes, ..Scrubbed::default() });
         }
         repairer.record_damage().await;
-        scrub.pause(SEGMENT_COST).await.map_err(|_| AppendError::Closed)?;
+        scrub.throttle(SEGMENT_COST).await.map_err(|_| AppendError::Closed)?;
         if next.is_none() && inner.view.status.holds(Condition::DirectoryLost) {
-            scrub.found(false);
+            scrub.count_damage(false);
         }
         Ok(Scrubbed { next, ..scrub.result.take() })
     }
@@ -94,73 +94,75 @@ struct Scrub<'a, P: Platform, A: Answer> {
     repairer: &'a Rc<Repairer<P>>,
     bytes_per_second: u64,
     /// The pause that is due.
-    owed: Cell<Duration>,
+    pending_delay: Cell<Duration>,
     result: RefCell<Scrubbed>,
 }
 
 impl<P: Platform, A: Answer> Scrub<'_, P, A> {
-    async fn pace(&self, bytes: u64) -> Result<(), IoError> {
+    async fn count_and_throttle(&self, bytes: u64) -> Result<(), IoError> {
         self.result.borrow_mut().bytes += bytes;
-        self.pause(bytes).await
+        self.throttle(bytes).await
     }
 
-    async fn pause(&self, bytes: u64) -> Result<(), IoError> {
-        self.owed.update(|owed| {
-            owed + Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second.max(1))
+    async fn throttle(&self, bytes: u64) -> Result<(), IoError> {
+        self.pending_delay.update(|pending_delay| {
+            pending_delay + Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second.max(1))
         });
-        while self.owed.get() >= PAUSE_MIN && self.inner.view.status.allows(Operation::LongRead) {
-            let pause = self.owed.get().min(PAUSE_MAX);
+        while self.pending_delay.get() >= PAUSE_MIN
+            && self.inner.view.status.allows(Operation::LongRead)
+        {
+            let pause = self.pending_delay.get().min(PAUSE_MAX);
             self.inner.shared.platform().clock().sleep(pause).await;
-            self.owed.update(|owed| owed - pause);
+            self.pending_delay.update(|pending_delay| pending_delay - pause);
         }
-        self.inner.files.unpaced()(bytes).await
+        self.inner.files.unthrottled()(bytes).await
     }
 
-    fn found(&self, is_repaired: bool) {
+    fn count_damage(&self, is_repaired: bool) {
         self.result.borrow_mut().damaged += 1;
         self.result.borrow_mut().repaired += u64::from(is_repaired);
     }
 
-    fn checked(&self, outcome: Result<(), TierError>) {
+    fn report_if_failed(&self, outcome: Result<(), TierError>) {
         if let Some(error) =
             outcome.err().filter(|_| self.inner.view.status.allows(Operation::LongRead))
         {
             self.result.borrow_mut().unchecked += 1;
-            self.inner.shared.tell(&Notice::ScrubFailed(&error));
+            self.inner.shared.notify(&Notice::ScrubFailed(&error));
         }
     }
 
     /// Returns the end of `segment`, unless it is active.
-    async fn local(&self, segment: u64) -> Option<u64> {
+    async fn check_local_segment(&self, segment: u64) -> Option<u64> {
         let (offsets, bytes) = self.inner.files.extent_of(segment);
-        match self.repairer.verify(segment, &async |len| self.pace(len).await).await {
-            Ok(true) => self.found(self.repairer.await_attempt(segment, REPAIR_GRACE).await),
-            verified => self.checked(verified.map(drop).map_err(TierError::from)),
+        match self.repairer.verify(segment, &async |len| self.count_and_throttle(len).await).await {
+            Ok(true) => self.count_damage(self.repairer.await_attempt(segment, REPAIR_GRACE).await),
+            verified => self.report_if_failed(verified.map(drop).map_err(TierError::from)),
         }
         (bytes == u64::MAX).then_some(offsets.end)
     }
 
     /// Checks that the bucket lists the evicted `offsets`.
-    fn evicted(&self, offsets: Range<u64>) -> Result<(), TierError> {
+    fn check_evicted(&self, offsets: Range<u64>) -> Result<(), TierError> {
         let log = &self.inner.files;
         let no_store = || TierError::unavailable(Condition::NoStore.to_string());
-        let unknown = log.bucket().ok_or_else(no_store)?.1.unknown();
+        let unknown = log.bucket().ok_or_else(no_store)?.1.unlisted_offsets();
         if unknown.contains(&offsets.start) {
             return Err(TierError::unavailable("the bucket's manifest has not been read"));
         }
-        if log.listed(offsets.start).is_none()
+        if log.published_segment(offsets.start).is_none()
             && let Some(hole) =
                 log.evicted_holes().into_iter().find(|it| it.contains(&offsets.start))
             && let Some(Range { start, end }) = log.gaps.first_uncovered(log.undeleted(hole))
         {
-            log.shared.tell(&Notice::ScrubFoundDamage { segment: offsets.start, start, end });
-            self.found(false);
+            log.shared.notify(&Notice::ScrubFoundDamage { segment: offsets.start, start, end });
+            self.count_damage(false);
         }
         Ok(())
     }
 
     /// Checks the published segments that begin within `offsets`.
-    async fn objects(
+    async fn check_objects(
         &self,
         tiering: &Rc<Tiering<P>>,
         mut offsets: Range<u64>,
@@ -168,62 +170,67 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         let (inner, Tiering { tier, remote, .. }) = (self.inner, &**tiering);
         loop {
             let is_next = |it: &&RemoteSegment| it.base >= offsets.start;
-            let segment = remote.known.borrow().from(offsets.start).iter().find(is_next).copied();
+            let segment =
+                remote.manifest.borrow().from(offsets.start).iter().find(is_next).copied();
             let Some(segment) = segment.filter(|segment| segment.base < offsets.end) else {
                 return Ok(());
             };
             offsets.start = segment.end;
             let suspicion = || remote.suspects.borrow().get(&segment.base).copied();
             let object = inner.files.object(segment);
-            if inner.files.gaps.touches(&(segment.base..segment.end)) {
-                let audit = tier.audit(object, &async |len| self.pace(len).await).await?;
+            if inner.files.gaps.overlaps(&(segment.base..segment.end)) {
+                let audit =
+                    tier.audit(object, &async |len| self.count_and_throttle(len).await).await?;
                 self.repairer.withdraw_gaps(&audit).await?;
-                self.repairer.judge_object(&segment, &audit);
+                self.repairer.update_object_acceptance(&segment, &audit);
             }
             let is_local = || segment.end > inner.files.local_start();
             let has_log = if is_local() || suspicion().is_some() || segment.bytes == 0 {
-                tier.is_intact(object, &async |len| self.pace(len).await).await?
+                tier.is_intact(object, &async |len| self.count_and_throttle(len).await).await?
             } else {
-                tier.has_last_byte(object).await?
+                tier.has_full_length(object).await?
             };
             if has_log && tier.has_index(object).await? {
                 remote.suspects.borrow_mut().remove(&segment.base);
                 // The local file may have been put back from a backup.
                 if segment.is_damaged && is_local() {
-                    remote.suspect(segment.base);
+                    remote.request_verification(segment.base);
                 }
-            } else if inner.files.listed(segment.base) == Some(segment) {
-                remote.suspects.borrow_mut().insert(segment.base, Suspicion::Unchecked);
-                let is_pending = || suspicion().is_some_and(|known| known != Suspicion::Lost);
+            } else if inner.files.published_segment(segment.base) == Some(segment) {
+                remote.suspects.borrow_mut().insert(segment.base, DamageState::Unchecked);
+                let is_pending = || suspicion().is_some_and(|known| known != DamageState::Lost);
                 tiering.await_rounds(is_pending).await;
                 if !self.repairer.is_object_accepted(segment.base) {
-                    self.found(suspicion().is_none());
+                    self.count_damage(suspicion().is_none());
                 }
             }
         }
     }
 
-    async fn manifests(&self) -> Result<(), TierError> {
+    async fn check_manifests(&self) -> Result<(), TierError> {
         let inner = self.inner;
-        let Some(mut taken) = inner.files.marks.take().await.filter(|_| inner.files.may_maintain())
+        let Some(mut taken) =
+            inner.files.marks.lock_manifest().await.filter(|_| inner.files.may_maintain())
         else {
             return Ok(());
         };
-        if let Ok(Found::None | Found::Damaged) = inner.files.dir.load_manifest().await {
-            let marker = &mut taken.marker;
-            inner.files.dir.commit(marker, marker.bounds()).await?;
-            self.found(true);
+        if let Ok(LoadedManifest::Missing | LoadedManifest::Damaged) =
+            inner.files.dir.load_manifest().await
+        {
+            let marker = &mut taken.manifest;
+            inner.files.dir.commit_manifest(marker, marker.bounds()).await?;
+            self.count_damage(true);
         }
         drop(taken);
         // A damaged file is the evidence that the bucket's offsets count.
         let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_offsets);
         if !is_awaited && inner.scrub_offsets().await? {
-            self.found(true);
+            self.count_damage(true);
         }
         if let Some(tiering) = &inner.tiering {
             tiering.scrub_manifests().await;
-            if !tiering.remote.known.borrow().segments.is_empty() {
-                tiering.tier.require_bucket(inner.view.place.incarnation).await?;
+            if !tiering.remote.manifest.borrow().segments.is_empty() {
+                tiering.tier.require_bucket(inner.view.location.incarnation).await?;
             }
         }
         Ok(())

@@ -12,8 +12,8 @@ use super::Partition;
 use super::files::LogFiles;
 use crate::batch::Answer;
 use crate::resources::FileOf;
-use crate::segment::scanner::{Reached, walk_to};
-use crate::segment::set::Facts;
+use crate::segment::scanner::{WalkTarget, walk_to};
+use crate::segment::set::SealedInfo;
 
 /// A sealed segment. Its messages are those from `first_offset` up to, not with, `end_offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct SealedSegment {
 }
 
 impl SealedSegment {
-    pub(super) fn of(object: &RemoteSegment) -> Self {
+    pub(super) fn from_remote(object: &RemoteSegment) -> Self {
         let RemoteSegment { base, end, bytes, last_timestamp, .. } = *object;
         SealedSegment { first_offset: base, end_offset: end, bytes: Some(bytes), last_timestamp }
     }
@@ -48,7 +48,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let Some(remote) = &self.inner.view.remote else { return local };
         let first = self.inner.view.segments.borrow().first();
         let evicted = remote.evicted(first);
-        let evicted = evicted.iter().map(SealedSegment::of);
+        let evicted = evicted.iter().map(SealedSegment::from_remote);
         evicted.chain(local.into_iter().filter(|segment| segment.first_offset >= first)).collect()
     }
 }
@@ -58,15 +58,15 @@ type SizedFile<P> = (Rc<FileOf<P>>, u64);
 impl<P: Platform> LogFiles<P> {
     /// The sealed segments that have local files.
     pub(super) async fn local_segments(&self) -> Vec<SealedSegment> {
-        let firsts: Vec<u64> = self.segments.borrow().all().collect();
+        let firsts: Vec<u64> = self.segments.borrow().first_offsets().collect();
         let mut sealed = Vec::with_capacity(firsts.len());
         for pair in firsts.windows(2) {
             let (first_offset, end_offset) = (pair[0], pair[1]);
-            let known = self.segments.borrow().facts(first_offset);
+            let known = self.segments.borrow().sealed_info(first_offset);
             let (bytes, last_timestamp) = match known {
                 Some(facts) => (Some(facts.bytes), Some(facts.last_timestamp)),
                 None => {
-                    let measured = self.measure(first_offset, end_offset).await;
+                    let measured = self.read_len_and_last_timestamp(first_offset, end_offset).await;
                     if let Ok((bytes, _)) = measured {
                         self.segments.borrow_mut().set_file_bytes(first_offset, bytes.unwrap_or(0));
                     }
@@ -78,8 +78,8 @@ impl<P: Platform> LogFiles<P> {
                 continue;
             }
             if let (Some(bytes), Some(last_timestamp)) = (bytes, last_timestamp) {
-                let facts = Facts { bytes, last_timestamp };
-                self.segments.borrow_mut().set_facts(first_offset, facts);
+                let facts = SealedInfo { bytes, last_timestamp };
+                self.segments.borrow_mut().set_sealed_info(first_offset, facts);
             }
             let youngest = self.end.appended().last_timestamp;
             let last_timestamp = last_timestamp.unwrap_or(youngest);
@@ -96,14 +96,18 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// The length and the last timestamp of a sealed file. It has no timestamp if its end is damaged.
-    async fn measure(&self, first: u64, end: u64) -> Result<(Option<u64>, Option<u64>), IoError> {
+    async fn read_len_and_last_timestamp(
+        &self,
+        first: u64,
+        end: u64,
+    ) -> Result<(Option<u64>, Option<u64>), IoError> {
         let Some(file) = self.open_log(first).await? else {
             return Ok((self.bucket().map(|_| 0), None));
         };
         let hint = self.stored_index(first).await.entries().last().copied();
         let reached = self.walk(&file, first..end, hint).await?;
         let last = reached.filter(|it| it.batch.end_offset() == Some(end));
-        Ok((Some(file.1), last.map(|it| it.latest_us)))
+        Ok((Some(file.1), last.map(|it| it.max_timestamp_us)))
     }
 
     /// Calls [`walk_to`] for a file of this log.
@@ -112,7 +116,7 @@ impl<P: Platform> LogFiles<P> {
         (file, len): &SizedFile<P>,
         offsets: Range<u64>,
         hint: Option<IndexEntry>,
-    ) -> Result<Option<Reached>, IoError> {
-        walk_to(file, *len, self.place.partition_id, offsets, hint).await
+    ) -> Result<Option<WalkTarget>, IoError> {
+        walk_to(file, *len, self.location.partition_id, offsets, hint).await
     }
 }

@@ -16,9 +16,9 @@ use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
 use crate::condition::{Condition, Operation};
 use crate::consumers::CONSUMERS_FILE;
-use crate::dir::manifest::{MANIFEST_FILE, empty_at};
+use crate::dir::manifest::{MANIFEST_FILE, empty_segment_mark};
 use crate::error::{AppendError, LogError};
-use crate::journal::backlog::Entry;
+use crate::journal::backlog::BacklogEntry;
 
 /// A durable prefix of a log, with its consumer offsets. Until this is dropped, the partition refuses
 /// to trim, truncate or reset, so the bytes of that prefix stay in their files.
@@ -29,7 +29,7 @@ pub struct Snapshot {
     /// A replica serves nothing below this.
     visible_start: u64,
     /// Durable batches after the mark, which could not be drained.
-    journaled: Vec<Entry>,
+    journaled: Vec<BacklogEntry>,
     remote: Option<RemoteManifest>,
     sealed: Vec<u64>,
     offsets: Vec<OffsetEntry>,
@@ -46,7 +46,7 @@ impl Snapshot {
     /// the consumer groups in `groups` keep their offsets.
     pub fn restored_files(mut remote: RemoteManifest, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
         let (end, last_timestamp) = (remote.end(), remote.last_timestamp);
-        let (incarnation, mark) = (remote.incarnation, empty_at(end, last_timestamp));
+        let (incarnation, mark) = (remote.incarnation, empty_segment_mark(end, last_timestamp));
         let lowered = |entry: OffsetEntry| {
             Some(OffsetEntry { offset: entry.offset.min(end.checked_sub(1)?), ..entry })
         };
@@ -141,7 +141,7 @@ impl Snapshot {
     /// Records a replica's committed start and end. Its files alone do not show them.
     pub fn set_committed(&mut self, offsets: &Range<u64>) {
         self.visible_start = self.visible_start.max(offsets.start);
-        self.holes.push(self.mark_of_copy().next_offset..offsets.end);
+        self.holes.push(self.end_including_journaled().next_offset..offsets.end);
     }
 
     /// Describes a copy that has the evicted segments too, and does not refer to the bucket. Timestamps
@@ -152,7 +152,7 @@ impl Snapshot {
         self.remote = None;
     }
 
-    fn mark_of_copy(&self) -> Mark {
+    fn end_including_journaled(&self) -> Mark {
         self.journaled.last().map_or(self.end(), |last| Mark {
             segment: self.end().next_offset,
             position: self.journaled().map(|batch| batch.len() as u64).sum(),
@@ -165,7 +165,8 @@ impl Snapshot {
     /// groups in `groups` keep their offsets.
     pub fn metadata_files(&self, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
         let slots = [1, 2].map(|sequence| {
-            let local = Manifest { sequence, mark: self.mark_of_copy(), ..self.manifest };
+            let local =
+                Manifest { sequence, mark: self.end_including_journaled(), ..self.manifest };
             TieredManifest { local, log_start: self.log_start }.encode()
         });
         let mut files = vec![(MANIFEST_FILE.to_owned(), slots.concat())];
@@ -212,12 +213,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let pin = inner.files.pin.borrow().upgrade().unwrap_or_default();
         inner.files.pin.replace(Arc::downgrade(&pin));
         // Taken before the flush, so that none is beyond the prefix.
-        let offsets = inner.check(Operation::Backup).map(|()| inner.consumers.entries());
+        let offsets = inner.check_allowed(Operation::Backup).map(|()| inner.consumers.entries());
         let flushed = self.flush(Ack::Durable);
         async move {
             let offsets = offsets?;
             let _ = flushed.await;
-            let has_backlog = inner.view.in_backlog(|backlog| backlog.first().is_some());
+            let has_backlog = inner.view.query_backlog(|backlog| backlog.first().is_some());
             let drained = if has_backlog { super::drain::drain(&inner).await } else { Ok(()) };
             // With the mark stored, no recovery rewrites the sealed segments.
             let mark = inner.checkpoint_now().await.ok_or(AppendError::Closed)?;
@@ -229,19 +230,25 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 };
             let journaled = match drained {
                 Ok(()) => Vec::new(),
-                Err(error) => inner.journaled(mark.next_offset, end).ok_or(error)?,
+                Err(error) => inner.backlog_batches_between(mark.next_offset, end).ok_or(error)?,
             };
             let log_start = inner.appender.borrow().watermarks().start();
-            let remote = inner.view.remote.as_ref().map(|remote| remote.known.borrow().clone());
+            let remote = inner.view.remote.as_ref().map(|remote| remote.manifest.borrow().clone());
             let manifest = Manifest {
                 sequence: 0,
-                incarnation: inner.view.place.incarnation,
+                incarnation: inner.view.location.incarnation,
                 first_offset: inner.files.local_start(),
-                adopted_end: inner.view.foreign.end(),
+                adopted_end: inner.view.adopted.end(),
                 mark,
             };
-            let sealed = inner.view.segments.borrow().all().filter(|s| *s < mark.segment).collect();
-            let gaps = inner.files.gaps.repaired().into_iter().filter(|gap| gap.end > log_start);
+            let sealed = inner
+                .view
+                .segments
+                .borrow()
+                .first_offsets()
+                .filter(|s| *s < mark.segment)
+                .collect();
+            let gaps = inner.files.gaps.accepted().into_iter().filter(|gap| gap.end > log_start);
             let mut snapshot = Snapshot {
                 manifest,
                 log_start,
@@ -270,7 +277,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut holes = [log.evicted_holes(), log.evicted_damage(&snapshot.damaged)].concat();
         holes.push(snapshot.manifest.first_offset..bases[0]);
         if log.status.holds(Condition::JournalLost) {
-            holes.push(snapshot.mark_of_copy().next_offset..u64::MAX);
+            holes.push(snapshot.end_including_journaled().next_offset..u64::MAX);
         }
         // This measures the sealed files, which reveals those that end early.
         log.local_segments().await;
@@ -281,7 +288,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 match log.lost_in_file(offsets.clone(), bytes).await {
                     Ok(lost) => holes.extend(lost),
                     Err(_) => {
-                        self.check(Operation::Backup)?;
+                        self.check_allowed(Operation::Backup)?;
                         // A file that cannot be read is not proven to hold anything.
                         holes.push(offsets);
                     }
@@ -292,11 +299,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// The batches from `offset` to `end`, if the backlog has them all.
-    fn journaled(&self, offset: u64, end: u64) -> Option<Vec<Entry>> {
-        let entries: Vec<Entry> = self.view.in_backlog(|backlog| {
-            backlog.after(offset).take_while(|e| e.end_offset() <= end).cloned().collect()
+    fn backlog_batches_between(&self, offset: u64, end: u64) -> Option<Vec<BacklogEntry>> {
+        let entries: Vec<BacklogEntry> = self.view.query_backlog(|backlog| {
+            backlog.entries_after(offset).take_while(|e| e.end_offset() <= end).cloned().collect()
         });
-        let follow = |next, e: &Entry| (e.base_offset == next).then(|| e.end_offset());
+        let follow = |next, e: &BacklogEntry| (e.base_offset == next).then(|| e.end_offset());
         (entries.iter().try_fold(offset, follow)? == end).then_some(entries)
     }
 }

@@ -20,7 +20,7 @@ impl<P: Platform, A: Answer> TimedLog for Inner<P, A> {
             self.drive(|appender| appender.sync_segment(promise));
             // Storing the mark here puts its I/O and its descriptor under the timer's limits too.
             if let Some(Ok(())) = synced.await {
-                self.checkpoint_lagging().await;
+                self.checkpoint_without_delay().await;
             }
             drop(sync);
         });

@@ -23,11 +23,11 @@ use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::condition::Operation;
 use crate::consumers::StoresOffsets;
-use crate::dir::manifest::Bounds;
+use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, TrimError};
 use crate::notice::Notice;
 use crate::signal::Promise;
-use crate::tier::permit::{Denial, Reason};
+use crate::tier::permit::{DeletionDenial, DeletionReason};
 
 /// The result of deleting a log's oldest segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,8 +53,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn trim(&self, up_to: u64) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
         // A replica's start is decided by its cluster, whatever the state of its own bucket.
         let reason = match self.inner.shared.has_replicas() {
-            true => Reason::Recorded,
-            false => Reason::Requested { spares_unread: false },
+            true => DeletionReason::Recorded,
+            false => DeletionReason::Requested { spares_unread: false },
         };
         self.begin_trim(up_to, reason)
     }
@@ -63,13 +63,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub(super) fn begin_trim(
         &self,
         up_to: u64,
-        reason: Reason,
+        reason: DeletionReason,
     ) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
         let (promise, done) = Promise::new();
         let inner = Rc::clone(&self.inner);
-        let running = inner.trims.begin();
+        let running = inner.running_trims.begin();
         self.inner.spawn(async move {
-            promise.give(trim(&inner, up_to, reason).await);
+            promise.resolve(trim(&inner, up_to, reason).await);
             drop(running);
         });
         async move { done.await.unwrap_or(Err(TrimError::Closed)) }
@@ -79,34 +79,37 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 async fn trim<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     up_to: u64,
-    reason: Reason,
+    reason: DeletionReason,
 ) -> Result<Trimmed, TrimError> {
-    if let Reason::Requested { .. } = reason {
-        inner.view.status.decided(Operation::Trim).await;
+    if let DeletionReason::Requested { .. } = reason {
+        inner.view.status.wait_until_decided(Operation::Trim).await;
     }
     let spares = reason.spares_unread() && !canary::is(Canary::IgnoredBarrier);
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
-    if spares && first_kept(inner, up_to.min(read_to(inner.consumers.lowest()))).is_some() {
+    if spares && first_kept(inner, up_to.min(read_to(inner.consumers.lowest_offset()))).is_some() {
         // A crash must not undo the offsets that release the segments.
-        inner.offsets_stored().await;
+        inner.flush_offset_changes().await;
     }
-    let mut taken = inner.files.marks.take().await;
-    let permit = match inner.files.permit(reason) {
+    let mut taken = inner.files.marks.lock_manifest().await;
+    let permit = match inner.files.deletion_permit(reason) {
         Ok(permit) => Some(permit),
-        Err(Denial::Postponed) => None,
-        Err(Denial::NotCurrent) if inner.files.may_maintain() => return Err(TrimError::NotCurrent),
-        Err(Denial::NotCurrent) => return Err(TrimError::Closed),
-        Err(Denial::Unusable(why)) => {
-            return Err(match inner.refusal(why) {
+        Err(DeletionDenial::Postponed) => None,
+        Err(DeletionDenial::NotCurrent) if inner.files.may_maintain() => {
+            return Err(TrimError::NotCurrent);
+        }
+        Err(DeletionDenial::NotCurrent) => return Err(TrimError::Closed),
+        Err(DeletionDenial::Unusable(why)) => {
+            return Err(match inner.refusal_error(why) {
                 AppendError::Poisoned(fault) => TrimError::Poisoned(fault),
-                _ => TrimError::Manifest(IoError::other(IoOp::Open, &inner.view.place.dir, why)),
+                _ => TrimError::Manifest(IoError::other(IoOp::Open, &inner.view.location.dir, why)),
             });
         }
     };
     // A close waits for a trim that has got the marker.
-    let marker = &mut taken.as_mut().ok_or(TrimError::Closed)?.marker;
+    let marker = &mut taken.as_mut().ok_or(TrimError::Closed)?.manifest;
     // A consumer may have stored a lower offset while this waited for the marker.
-    let up_to = up_to.min(read_to(inner.consumers.lowest_for_good().filter(|_| spares)));
+    let up_to =
+        up_to.min(read_to(inner.consumers.lowest_current_or_durable_offset().filter(|_| spares)));
     let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start());
     // A segment that is not durable to its end is not sealed, whatever stands behind it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible.get());
@@ -118,21 +121,21 @@ async fn trim<P: Platform, A: Answer>(
     }
     if canary::is(Canary::EarlyUnlink) {
         let early: Vec<u64> =
-            inner.view.segments.borrow().all().take_while(|s| *s < first).collect();
+            inner.view.segments.borrow().first_offsets().take_while(|s| *s < first).collect();
         let _ = inner.files.dir.remove_segments(&early).await;
     }
-    let bounds = Bounds { mark: durable, ..marker.bounds() }.starting_at(first);
-    inner.files.dir.commit(marker, bounds).await.map_err(TrimError::Manifest)?;
-    inner.record(|appender| appender.trimmed(first));
+    let bounds = ManifestBounds { mark: durable, ..marker.bounds() }.starting_at(first);
+    inner.files.dir.commit_manifest(marker, bounds).await.map_err(TrimError::Manifest)?;
+    inner.update_appender(|appender| appender.on_trimmed(first));
     let before = inner.segment_count();
     let dropped = inner.files.forget_below(first);
     if let Some(remote) = &inner.view.remote {
-        remote.known.borrow_mut().trim(first);
+        remote.manifest.borrow_mut().trim(first);
         remote.local_start.set(marker.bounds().local_start);
     }
     let segments = before - inner.segment_count();
-    inner.view.tally.add(|c| &c.dropped_segments, segments as u64);
-    inner.shared.tell(&Notice::Dropped { start: first, segments });
+    inner.view.counters.add(|c| &c.dropped_segments, segments as u64);
+    inner.shared.notify(&Notice::Dropped { start: first, segments });
     inner.repairer.get().inspect(|repairer| repairer.forget_removed());
     let removed = inner.files.unlink(&dropped, &permit).await;
     removed.map_err(|error| TrimError::Remove { start: first, error })?;
@@ -147,5 +150,5 @@ pub(super) fn first_kept<P: Platform, A: Answer>(inner: &Inner<P, A>, up_to: u64
     };
     let first =
         if up_to < local.first() { remote.first_kept(up_to) } else { local.first_kept(up_to) };
-    (first > remote.known.borrow().start).then_some(first)
+    (first > remote.manifest.borrow().start).then_some(first)
 }

@@ -4,28 +4,28 @@
 use corelog_io::Platform;
 
 use super::LogView;
-use super::select::{Selection, Take};
+use super::select::{BatchDecision, Selection};
 use crate::resources::BytesOf;
 
 /// Serves as much as the selection takes, where the backlog holds its next offset.
 pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
     let Some(backlog) = &view.backlog else { return };
     let (backlog, mut run) = (backlog.borrow(), Vec::new());
-    for entry in backlog.after(selection.next()) {
+    for entry in backlog.entries_after(selection.next()) {
         let bytes = &entry.bytes[..];
         match selection.take(entry.base_offset, entry.message_count, bytes.len() as u64) {
-            Take::Skip => {}
-            Take::Stop => break,
-            Take::Whole => run.push(bytes),
-            Take::Part(messages) => {
-                selection.copied(run.concat().into());
+            BatchDecision::Skip => {}
+            BatchDecision::Stop => break,
+            BatchDecision::Whole => run.push(bytes),
+            BatchDecision::Part(messages) => {
+                selection.push_copied(run.concat().into());
                 run.clear();
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&bytes[at..][..into.len()]);
-                let slice = view.slices.cut(messages, read);
-                selection.header(&slice);
+                let slice = view.slices.slice(messages, read);
+                selection.push_header(&slice);
                 run.push(&bytes[slice.frames]);
             }
         }
     }
-    selection.copied(run.concat().into());
+    selection.push_copied(run.concat().into());
 }

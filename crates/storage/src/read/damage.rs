@@ -7,37 +7,42 @@ use corelog_format::{FormatError, FormatErrorKind, IndexEntry};
 use corelog_io::{BLOCK, IoError, Platform, align_down};
 
 use super::cursor::Cursor;
-use super::plan::Want;
-use super::source::Start;
-use crate::error::{HOLE_FIELD, PollError, SEGMENT_ENDED, newer_format};
-use crate::segment::audit::{READ_BYTES, UNREADABLE};
+use super::plan::ReadDemand;
+use super::source::ReadPosition;
+use crate::error::{HOLE_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format};
+use crate::segment::audit::{READ_BYTES, UNREADABLE_FILL};
 use crate::segment::scanner::{Damage, ReadFault};
 
 /// One batch is looked at, and nothing behind it.
-pub(super) const ONE_BATCH: Want = Want { bytes: 0, until: 0, way: 0, run: 0, batch_max: u64::MAX };
+pub(super) const ONE_BATCH: ReadDemand =
+    ReadDemand { bytes: 0, until: 0, skip_bytes: 0, run: 0, batch_max: u64::MAX };
 
 /// A search steps over this many unreadable blocks singly, and gives up after as many longer reads.
 const UNREADABLE_MAX: usize = 64;
 
 /// The poll's error for the fault that stopped `cursor`, with the place where reading may go on.
-pub(super) async fn failed<P: Platform>(cursor: &Cursor<P>, fault: ReadFault) -> PollError {
-    let behind = if fault.is_of_place() { behind(cursor).await } else { Ok(None) };
-    behind.map_or_else(PollError::Io, |behind| error(cursor, fault, behind))
+pub(super) async fn error_with_resume_offset<P: Platform>(
+    cursor: &Cursor<P>,
+    fault: ReadFault,
+) -> PollError {
+    let behind = if fault.is_localised() { next_intact_batch(cursor).await } else { Ok(None) };
+    behind.map_or_else(PollError::Io, |behind| poll_error(cursor, fault, behind))
 }
 
 /// The same, if the next sound batch was already searched for.
-pub(super) fn error<P: Platform>(
+pub(super) fn poll_error<P: Platform>(
     cursor: &Cursor<P>,
     fault: ReadFault,
-    behind: Option<Start>,
+    next_intact: Option<ReadPosition>,
 ) -> PollError {
     let (view, segment) = (&cursor.source.view, cursor.source.segment);
     let next_segment = || view.segments.borrow().after(segment);
     let journaled = || {
-        let first = view.in_backlog(|backlog| backlog.first().map(|first| first.base_offset));
+        let first = view.query_backlog(|backlog| backlog.first().map(|first| first.base_offset));
         first.filter(|first| *first > cursor.at.offset)
     };
-    let resume_offset = behind.map(|start| start.offset).or_else(next_segment).or_else(journaled);
+    let resume_offset =
+        next_intact.map(|start| start.offset).or_else(next_segment).or_else(journaled);
     match fault {
         // Not `Corrupt`, which would be skipped or repaired.
         ReadFault::Damage(Damage { why, .. }) if why.is_newer_format() => {
@@ -47,7 +52,7 @@ pub(super) fn error<P: Platform>(
             let error = PollError::Corrupt { segment, position, resume_offset, why };
             // The partition counts the holes of a replica, because it knows which ones are expected.
             if !(error.is_hole() && view.shared.has_replicas()) {
-                view.tally.add(|c| &c.corrupt_reads, 1);
+                view.counters.add(|c| &c.corrupt_reads, 1);
             }
             error
         }
@@ -60,25 +65,32 @@ pub(super) fn error<P: Platform>(
 }
 
 /// The first sound batch of the segment after the damage at which `cursor` stopped.
-pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Result<Option<Start>, IoError> {
+pub(super) async fn next_intact_batch<P: Platform>(
+    cursor: &Cursor<P>,
+) -> Result<Option<ReadPosition>, IoError> {
     let (source, mut at) = (&cursor.source, cursor.at.position);
     let (view, written) = (&source.view, source.view.end.extent().written);
     let sealed_end = view.segments.borrow().after(source.segment);
     let (offset_end, end) =
         sealed_end.map_or((written.next_offset, written.position), |it| (it, u64::MAX));
-    let hints = source.look(|index| index.entries().to_vec());
-    let mut walk = Walk::new(view.place.partition_id, cursor.at.offset..offset_end, at..end, hints);
+    let hints = source.with_index(|index| index.entries().to_vec());
+    let mut walk =
+        Walk::new(view.location.partition_id, cursor.at.offset..offset_end, at..end, hints);
     let first = OnceCell::new();
     let mut note = |found| match found {
         Found::Batch(header, position) if header.base_offset > cursor.at.offset => {
-            let _ = first.set(Start { position, offset: header.base_offset, hint: false });
+            let _ = first.set(ReadPosition {
+                position,
+                offset: header.base_offset,
+                is_from_index: false,
+            });
         }
         _ => {}
     };
     let (mut step, mut unreadable) = (BLOCK as u64, 0);
     while first.get().is_none() && at < end && unreadable < 2 * UNREADABLE_MAX {
         let len = (align_down(at) + step).min(end) - at;
-        let bytes = match source.bytes(at, len).await {
+        let bytes = match source.read_uncached(at, len).await {
             Ok(bytes) if bytes.is_empty() => break,
             Ok(bytes) => bytes,
             Err(error) if !error.is_unreadable() => return Err(error),
@@ -88,7 +100,7 @@ pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Result<Option<Sta
             }
             Err(_) => {
                 unreadable += 1;
-                vec![UNREADABLE; len as usize]
+                vec![UNREADABLE_FILL; len as usize]
             }
         };
         walk.feed(&bytes, &mut note);
@@ -99,24 +111,25 @@ pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Result<Option<Sta
     let is_later = |entry: &&IndexEntry| {
         entry.position >= at && (cursor.at.offset + 1..offset_end).contains(&entry.base_offset)
     };
-    let indexed =
-        source.look(|index| index.entries().iter().find(is_later).copied().map(Start::of));
+    let indexed = source.with_index(|index| {
+        index.entries().iter().find(is_later).copied().map(ReadPosition::from_entry)
+    });
     Ok(first.into_inner().or(indexed.filter(|_| unreadable == 2 * UNREADABLE_MAX)))
 }
 
 /// No segment holds `offset`: files are missing in front of `first`.
-pub(super) fn hole(offset: u64, first: u64) -> PollError {
+pub(super) fn hole_error(offset: u64, first: u64) -> PollError {
     let kind = FormatErrorKind::Mismatch { expected: offset, found: first };
     let why = FormatError::new(0, HOLE_FIELD, kind);
     PollError::Corrupt { segment: first, position: 0, resume_offset: Some(first), why }
 }
 
 /// A segment whose batches end before the next segment begins.
-pub(super) fn ended_early(segment: u64, position: u64, after: Option<u64>) -> PollError {
+pub(super) fn ended_early_error(segment: u64, position: u64, after: Option<u64>) -> PollError {
     PollError::Corrupt { segment, position, resume_offset: after, why: segment_ended(position) }
 }
 
 /// A sealed file ends at `position`, where another batch should begin.
 pub(super) fn segment_ended(position: u64) -> FormatError {
-    FormatError::new(position, "batch_header", SEGMENT_ENDED)
+    FormatError::new(position, "batch_header", SEGMENT_ENDED_EARLY)
 }

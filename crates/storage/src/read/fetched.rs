@@ -4,16 +4,16 @@ use bytes::Bytes;
 use corelog_format::BatchHeader;
 use corelog_io::Platform;
 
-use super::select::{Selection, Take};
-use super::{LogView, PollQuery, Polled, Reader, Served, remote};
+use super::select::{BatchDecision, Selection};
+use super::{LogView, PollQuery, Polled, ReaderKind, Served, remote};
 use crate::error::PollError;
 use crate::resources::BytesOf;
-use crate::tier::remote::Remote;
+use crate::tier::remote::RemoteLog;
 
 /// Whole batches of a published segment, from the one that holds `offset`.
 pub(crate) async fn read_published<P: Platform>(
     view: &LogView<P>,
-    remote: &Remote,
+    remote: &RemoteLog,
     offset: u64,
     max_bytes: usize,
 ) -> Result<Bytes, PollError> {
@@ -27,22 +27,22 @@ pub(crate) async fn read_published<P: Platform>(
 pub(crate) fn poll_fetched<P: Platform>(
     view: &LogView<P>,
     batches: &[(BatchHeader, Bytes)],
-    (query, reader): (PollQuery, Reader),
+    (query, reader): (PollQuery, ReaderKind),
     (from, end): (u64, u64),
 ) -> Result<Polled<BytesOf<P>>, PollError> {
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
-    selection.keeps_batches_whole = reader == Reader::Replicator;
+    selection.keeps_batches_whole = reader == ReaderKind::Replicator;
     selection.batch_max = reader.batch_max();
     for (header, batch) in batches {
         match selection.take(header.base_offset, header.message_count, header.batch_length) {
-            Take::Whole => selection.copied(Bytes::copy_from_slice(batch)),
-            Take::Part(messages) => {
+            BatchDecision::Whole => selection.push_copied(Bytes::copy_from_slice(batch)),
+            BatchDecision::Part(messages) => {
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&batch[at..][..into.len()]);
-                let slice = view.slices.cut(messages, read);
-                selection.header(&slice);
-                selection.copied(Bytes::copy_from_slice(&batch[slice.frames]));
+                let slice = view.slices.slice(messages, read);
+                selection.push_header(&slice);
+                selection.push_copied(Bytes::copy_from_slice(&batch[slice.frames]));
             }
-            Take::Skip | Take::Stop => break,
+            BatchDecision::Skip | BatchDecision::Stop => break,
         }
     }
     selection.into_reply(Served::FromFiles)

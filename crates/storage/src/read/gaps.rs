@@ -8,17 +8,17 @@ use crate::policy::OnGap;
 /// The gaps of one partition.
 pub(crate) struct Gaps {
     /// Ranges whose loss was accepted.
-    repaired: RefCell<Vec<Range<u64>>>,
+    accepted: RefCell<Vec<Range<u64>>>,
     last_skipped: Cell<Option<u64>>,
 }
 
 impl Gaps {
-    pub(crate) fn new(repaired: Vec<Range<u64>>) -> Self {
-        Gaps { repaired: RefCell::new(repaired), last_skipped: Cell::new(None) }
+    pub(crate) fn new(accepted: Vec<Range<u64>>) -> Self {
+        Gaps { accepted: RefCell::new(accepted), last_skipped: Cell::new(None) }
     }
 
-    pub(crate) fn repaired(&self) -> Vec<Range<u64>> {
-        self.repaired.borrow().clone()
+    pub(crate) fn accepted(&self) -> Vec<Range<u64>> {
+        self.accepted.borrow().clone()
     }
 
     /// True if the loss of all of `offsets` was accepted.
@@ -27,8 +27,8 @@ impl Gaps {
     }
 
     /// True if the loss of any of `offsets` was accepted.
-    pub(crate) fn touches(&self, offsets: &Range<u64>) -> bool {
-        self.repaired.borrow().iter().any(|gap| gap.start < offsets.end && offsets.start < gap.end)
+    pub(crate) fn overlaps(&self, offsets: &Range<u64>) -> bool {
+        self.accepted.borrow().iter().any(|gap| gap.start < offsets.end && offsets.start < gap.end)
     }
 
     /// The first run of `offsets` that lies in no gap.
@@ -36,7 +36,7 @@ impl Gaps {
         &self,
         Range { mut start, end }: Range<u64>,
     ) -> Option<Range<u64>> {
-        let gaps = self.repaired.borrow();
+        let gaps = self.accepted.borrow();
         while let Some(gap) = gaps.iter().find(|gap| gap.contains(&start)) {
             start = gap.end;
         }
@@ -46,25 +46,25 @@ impl Gaps {
 
     pub(crate) fn record(&self, gap: Range<u64>) {
         if !self.covers(&gap) {
-            self.repaired.borrow_mut().push(gap);
+            self.accepted.borrow_mut().push(gap);
         }
     }
 
     pub(crate) fn replace(&self, gap: &Range<u64>, parts: impl Iterator<Item = Range<u64>>) {
-        let mut gaps = self.repaired.borrow_mut();
+        let mut gaps = self.accepted.borrow_mut();
         gaps.retain(|other| other != gap);
         gaps.extend(parts);
     }
 
     /// Forgets the gaps within `offsets`, which are readable again, and returns them.
-    pub(crate) fn fill(&self, offsets: &Range<u64>) -> Vec<Range<u64>> {
+    pub(crate) fn remove_within(&self, offsets: &Range<u64>) -> Vec<Range<u64>> {
         let is_filled = |gap: &mut Range<u64>| offsets.start <= gap.start && gap.end <= offsets.end;
-        self.repaired.borrow_mut().extract_if(.., is_filled).collect()
+        self.accepted.borrow_mut().extract_if(.., is_filled).collect()
     }
 
     /// The offset at which a poll continues after damage, if it may. `wanted` is `None` for a lookup by time, and
     /// `resume` if the damage reaches the log's `end`.
-    pub(crate) fn resume(
+    pub(crate) fn resume_offset(
         &self,
         rule: OnGap,
         wanted: Option<u64>,
@@ -85,7 +85,7 @@ impl Gaps {
 
     /// False for a repeat of the last skip: a reader waiting at a gap at the end of the log skips
     /// it with every poll.
-    pub(crate) fn is_new(&self, resume: u64) -> bool {
+    pub(crate) fn record_skip(&self, resume: u64) -> bool {
         self.last_skipped.replace(Some(resume)) != Some(resume)
     }
 }

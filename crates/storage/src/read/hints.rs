@@ -28,7 +28,7 @@ pub(crate) struct Hint {
     /// Bytes that the reader has read in sequence.
     pub(crate) run: u64,
     /// The same, halved at every tick: about what it reads in one to two seconds.
-    pub(crate) pace: u64,
+    pub(crate) recent_bytes: u64,
     /// Length of the last batch that it read.
     pub(crate) batch_bytes: u64,
     /// The shard's tick at its last poll.
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_hint_goes() {
+    fn the_oldest_hint_is_evicted_at_capacity() {
         let mut hints = Hints::default();
         for offset in 0..=HINTS_MAX as u64 {
             hints.put(hint(offset, 0));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_is_followed_by_a_hint_close_behind_it_or_by_any_other_poll() {
+    fn a_reader_counts_as_followed_with_a_nearby_earlier_hint_or_a_concurrent_poll() {
         let mut hints = Hints::default();
         let _own = hints.begin_reading();
         hints.put(hint(7, 5));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_at_one_place_have_a_hint_each_and_trimmed_ones_are_gone() {
+    fn readers_at_one_position_keep_separate_hints_and_a_trim_drops_old_hints() {
         let mut hints = Hints::default();
         for _ in 0..3 {
             hints.put(hint(7, 5));

@@ -6,36 +6,36 @@ use bytes::Bytes;
 use corelog_io::Platform;
 
 use super::LogView;
-use super::select::{Selection, Take};
+use super::select::{BatchDecision, Selection};
 use crate::resources::BytesOf;
 
 /// Bytes of a batch up to which a part of it is made in a few microseconds.
-const QUICK_TO_CUT: u64 = 64 << 10;
+const FAST_SLICE_BYTES_MAX: u64 = 64 << 10;
 
 /// True where `offset` lies inside of a long batch: all of that may have to be walked.
-pub(super) fn is_slow_to_cut<P: Platform>(view: &LogView<P>, offset: u64) -> bool {
-    let memory = view.memory.borrow();
-    let place = memory.find_offset(offset).map(|index| memory.batches()[index]);
-    place.is_some_and(|place| place.base_offset < offset && place.len > QUICK_TO_CUT)
+pub(super) fn is_slow_to_slice<P: Platform>(view: &LogView<P>, offset: u64) -> bool {
+    let memory = view.tail_cache.borrow();
+    let batch = memory.find_offset(offset).map(|index| memory.batches()[index]);
+    batch.is_some_and(|batch| batch.base_offset < offset && batch.len > FAST_SLICE_BYTES_MAX)
 }
 
 /// Serves as much as the selection takes, where its next offset is in memory. Memory reaches up to
 /// the end of the log, so the poll is complete then.
 pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
-    let memory = view.memory.borrow();
+    let memory = view.tail_cache.borrow();
     let Some(first) = memory.find_offset(selection.next()) else { return };
-    view.shared.tail_was_read();
+    view.shared.record_tail_read();
     let start = memory.batches()[first].position;
     let mut run = start..start;
-    for place in memory.batches().range(first..) {
-        match selection.take(place.base_offset, place.message_count, place.len) {
-            Take::Skip | Take::Stop => break,
-            Take::Whole => run.end = place.end(),
-            Take::Part(messages) => {
-                let position = |at: usize| place.position + at as u64;
-                let slice = view.slices.cut(messages, |at, into| copy(view, position(at), into));
+    for batch in memory.batches().range(first..) {
+        match selection.take(batch.base_offset, batch.message_count, batch.len) {
+            BatchDecision::Skip | BatchDecision::Stop => break,
+            BatchDecision::Whole => run.end = batch.end(),
+            BatchDecision::Part(messages) => {
+                let position = |at: usize| batch.position + at as u64;
+                let slice = view.slices.slice(messages, |at, into| copy(view, position(at), into));
                 add(view, selection, run);
-                selection.header(&slice);
+                selection.push_header(&slice);
                 run = position(slice.frames.start)..position(slice.frames.end);
             }
         }
@@ -48,17 +48,18 @@ pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<By
 
 /// Adds the bytes at these positions.
 fn add<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>, run: Range<u64>) {
-    let memory = view.memory.borrow();
-    let rest = memory.cover(run.start, run.end, |bytes, range| selection.view(bytes, range));
+    let memory = view.tail_cache.borrow();
+    let rest =
+        memory.visit_range(run.start, run.end, |bytes, range| selection.push_view(bytes, range));
     if rest < run.end {
-        selection.copied(Bytes::copy_from_slice(&view.end.unsent(rest..run.end)));
+        selection.push_copied(Bytes::copy_from_slice(&view.end.unsent(rest..run.end)));
     }
 }
 
 /// Fills `into` with the bytes at position `from`.
 fn copy<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
     let (to, mut filled) = (from + into.len() as u64, 0);
-    let rest = view.memory.borrow().cover(from, to, |bytes, range| {
+    let rest = view.tail_cache.borrow().visit_range(from, to, |bytes, range| {
         into[filled..][..range.len()].copy_from_slice(&bytes.as_ref()[range.clone()]);
         filled += range.len();
     });
@@ -69,16 +70,20 @@ fn copy<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
 
 /// Offset of the first batch in memory at or after `time`, where no batch outside of memory can
 /// be the first.
-pub(super) fn first_at<P: Platform>(view: &LogView<P>, time: u64, start: u64) -> Option<u64> {
-    let memory = view.memory.borrow();
+pub(super) fn offset_at_time<P: Platform>(view: &LogView<P>, time: u64, start: u64) -> Option<u64> {
+    let memory = view.tail_cache.borrow();
     let found = memory.find_time(time).map(|index| memory.batches()[index].base_offset);
-    found.or_else(|| first_behind(view, time, start))
+    found.or_else(|| offset_at_time_from(view, time, start))
 }
 
 /// Offset of the first batch in memory at or after `time`, where memory reaches back to offset
 /// `from` and nothing before that qualifies.
-pub(super) fn first_behind<P: Platform>(view: &LogView<P>, time: u64, from: u64) -> Option<u64> {
-    let memory = view.memory.borrow();
+pub(super) fn offset_at_time_from<P: Platform>(
+    view: &LogView<P>,
+    time: u64,
+    from: u64,
+) -> Option<u64> {
+    let memory = view.tail_cache.borrow();
     let batches = memory.batches();
     batches.front().filter(|first| first.base_offset <= from)?;
     batches.get(batches.partition_point(|batch| batch.base_timestamp < time)).map(|b| b.base_offset)

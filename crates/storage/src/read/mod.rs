@@ -26,18 +26,18 @@ use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::{Platform, SharedBytes};
 
 pub(crate) use fetched::{poll_fetched, read_published};
-pub(crate) use foreign::{Foreign, latest_foreign};
+pub(crate) use foreign::{ForeignTimestamps, latest_foreign};
 pub(crate) use gaps::Gaps;
 pub(crate) use hints::Hints;
-pub(crate) use remote::first_at as first_published_at;
-pub(crate) use slices::Slices;
-pub(crate) use view::{Extent, LogEnd, LogView, Reader};
+pub(crate) use remote::published_offset_at_time as first_published_at;
+pub(crate) use slices::BatchSlicer;
+pub(crate) use view::{LogEnd, LogExtent, LogView, ReaderKind};
 
 use crate::consumer_key::ConsumerKey;
 use crate::error::PollError;
 use crate::journal::backlog::Backlog;
 use crate::resources::BytesOf;
-use plan::{Begin, Source};
+use plan::{PollStart, Source};
 use select::Selection;
 
 /// The start position of a poll. It is clamped to the retained, readable range.
@@ -58,9 +58,9 @@ pub enum From {
 impl From {
     /// The first offset of a poll in a log readable from `start` to `end`; `None` for a lookup by time.
     pub(crate) fn offset(self, start: u64, end: u64) -> Option<u64> {
-        match plan::begin(self, start, end) {
-            Begin::At(offset) => Some(offset),
-            Begin::Time(_) => None,
+        match plan::resolve_start(self, start, end) {
+            PollStart::At(offset) => Some(offset),
+            PollStart::Time(_) => None,
         }
     }
 }
@@ -154,16 +154,16 @@ impl<B: SharedBytes> AsRef<[u8]> for Piece<B> {
 pub(crate) fn poll_memory<P: Platform>(
     view: &LogView<P>,
     query: PollQuery,
-    reader: Reader,
+    reader: ReaderKind,
 ) -> Option<Polled<BytesOf<P>>> {
-    let (start, end) = view.readable(reader).ok()?;
+    let (start, end) = view.readable_range(reader).ok()?;
     let from = query.from.offset(start, end)?;
-    let is_in_memory = matches!(source(view, from, end), Source::Memory | Source::Backlog);
+    let is_in_memory = matches!(current_source(view, from, end), Source::Memory | Source::Backlog);
     if query.max_messages == 0 || !is_in_memory {
         return None;
     }
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
-    if [from, selection.until()].into_iter().any(|cut| memory::is_slow_to_cut(view, cut)) {
+    if [from, selection.until()].into_iter().any(|cut| memory::is_slow_to_slice(view, cut)) {
         return None;
     }
     selection.batch_max = reader.batch_max();
@@ -178,7 +178,7 @@ fn serve_memory<P: Platform>(
     end: u64,
 ) -> bool {
     let before = into.next();
-    match source(view, before, end) {
+    match current_source(view, before, end) {
         Source::Memory => memory::serve(view, into),
         Source::Backlog => backlog::serve(view, into),
         _ => {}
@@ -190,29 +190,29 @@ fn serve_memory<P: Platform>(
 pub(crate) async fn poll<P: Platform>(
     view: &Rc<LogView<P>>,
     query: PollQuery,
-    reader: Reader,
+    reader: ReaderKind,
     start: u64,
     end: u64,
 ) -> Result<Polled<BytesOf<P>>, PollError> {
-    let from = match plan::begin(query.from, start, end) {
-        Begin::At(offset) => offset,
+    let from = match plan::resolve_start(query.from, start, end) {
+        PollStart::At(offset) => offset,
         // What waits for the disk is boxed, here and below: a poll of the tail's memory is a small
         // future, which is moved a few times on its way into a task.
-        Begin::Time(time) => Box::pin(first_at(view, time, start, end))
+        PollStart::Time(time) => Box::pin(offset_at_time(view, time, start, end))
             .await?
-            .clamp(start, view.limit(reader, start)),
+            .clamp(start, view.visibility_limit(reader, start)),
     };
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
-    selection.keeps_batches_whole = reader == Reader::Replicator;
+    selection.keeps_batches_whole = reader == ReaderKind::Replicator;
     selection.batch_max = reader.batch_max();
-    let (mut held, mut served) = (view.shared.hold(), Served::FromMemory);
+    let (mut held, mut served) = (view.shared.track_held_buffers(), Served::FromMemory);
     while !selection.is_done() {
-        let step = match source(view, selection.next(), end) {
+        let step = match current_source(view, selection.next(), end) {
             // Batches after the backlog may have left the tail.
             Source::Memory | Source::Backlog if serve_memory(view, &mut selection, end) => Ok(()),
-            Source::Nobody | Source::Memory | Source::Backlog => break,
+            Source::EndOfLog | Source::Memory | Source::Backlog => break,
             // The next segment is waited for: see `Held::is_too_much`.
-            Source::Segment(_) if selection.has_any() && held.is_too_much() => break,
+            Source::Segment(_) if selection.has_any() && held.is_over_limit() => break,
             Source::Segment(segment) => {
                 served = Served::FromFiles;
                 Box::pin(disk::serve(view, segment, &mut selection, &mut held)).await
@@ -222,7 +222,7 @@ pub(crate) async fn poll<P: Platform>(
                 served = Served::FromFiles;
                 Box::pin(remote::serve(view, remote, &mut selection, first, query.max_bytes)).await
             }
-            Source::Hole(first) => Err(damage::hole(selection.next(), first)),
+            Source::Hole(first) => Err(damage::hole_error(selection.next(), first)),
         };
         match step {
             Ok(()) => {}
@@ -235,38 +235,41 @@ pub(crate) async fn poll<P: Platform>(
 }
 
 /// Who serves `offset` now.
-fn source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Source {
-    if offset < end && view.in_backlog(|backlog| backlog.holds(offset)) {
+fn current_source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Source {
+    if offset < end && view.query_backlog(|backlog| backlog.contains_offset(offset)) {
         return Source::Backlog;
     }
-    let memory = view.memory.borrow().batches().front().map(|batch| batch.base_offset);
+    let memory = view.tail_cache.borrow().batches().front().map(|batch| batch.base_offset);
     let segments = view.segments.borrow();
-    match plan::source(offset, end, memory, segments.holding(offset), segments.first()) {
+    match plan::source(offset, end, memory, segments.containing(offset), segments.first()) {
         Source::Hole(first) if view.remote.is_some() => Source::Remote(first),
         source => source,
     }
 }
 
 /// Offset of the first batch at or after `time`; `end` where there is none.
-async fn first_at<P: Platform>(
+async fn offset_at_time<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
     end: u64,
 ) -> Result<u64, PollError> {
-    let Some(remote) = &view.remote else { return first_local(view, time, start, end).await };
+    let Some(remote) = &view.remote else {
+        return local_offset_at_time(view, time, start, end).await;
+    };
     loop {
         let first = view.segments.borrow().first();
         let last = remote.evicted(first).last().copied();
         if let Some(offset) =
-            remote::first_at(view, remote, time, || view.segments.borrow().first()).await?
+            remote::published_offset_at_time(view, remote, time, || view.segments.borrow().first())
+                .await?
         {
             return Ok(offset.max(start));
         }
         let local = start.max(last.map_or(0, |last| last.end)).max(remote.local_start.get());
-        let found = first_local(view, time, local, end).await?;
-        if found <= local && !remote.unknown().is_empty() {
-            remote::learn(view, remote).await?;
+        let found = local_offset_at_time(view, time, local, end).await?;
+        if found <= local && !remote.unlisted_offsets().is_empty() {
+            remote::await_evicted_segments(view, remote).await?;
         } else if view.segments.borrow().first() == first
             && remote.evicted(first).last() == last.as_ref()
         {
@@ -277,7 +280,7 @@ async fn first_at<P: Platform>(
 }
 
 /// The same in local files and memory.
-async fn first_local<P: Platform>(
+async fn local_offset_at_time<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
@@ -285,23 +288,25 @@ async fn first_local<P: Platform>(
 ) -> Result<u64, PollError> {
     // Missing files before the first one may hide the batch that is asked for.
     let first = view.segments.borrow().first();
-    let unhidden = |found: u64| match start < first.min(view.foreign.end()) && found <= first {
-        true => Err(damage::hole(start, first)),
+    let unhidden = |found: u64| match start < first.min(view.adopted.end()) && found <= first {
+        true => Err(damage::hole_error(start, first)),
         false => Ok(found),
     };
-    let torn = match time::first_foreign(view, time, start).await? {
-        time::Foreign::Found(offset) => return unhidden(offset),
-        time::Foreign::None(torn) => torn,
+    let torn = match time::find_in_foreign_batches(view, time, start).await? {
+        time::ForeignLookup::Found(offset) => return unhidden(offset),
+        time::ForeignLookup::None(torn) => torn,
     };
-    let ours = start.max(view.foreign.end());
-    let found = first_of_ours(view, time, ours, end).await?;
+    let ours = start.max(view.adopted.end());
+    let found = own_offset_at_time(view, time, ours, end).await?;
     // Damage just before that batch, or at the end of the log, may hide an earlier match.
     let torn = if found <= ours || found >= end { &torn[..] } else { &[] };
-    unhidden(time::first_in(view, torn, time).await?.map_or(found, |hidden| hidden.max(start)))
+    unhidden(
+        time::find_in_segments(view, torn, time).await?.map_or(found, |hidden| hidden.max(start)),
+    )
 }
 
 /// Offset of the first of our batches at or after `time`; `end` where there is none.
-async fn first_of_ours<P: Platform>(
+async fn own_offset_at_time<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
@@ -311,26 +316,27 @@ async fn first_of_ours<P: Platform>(
         if time > view.end.extent().last_timestamp {
             return Ok(end);
         }
-        if let Some(offset) = memory::first_at(view, time, start) {
+        if let Some(offset) = memory::offset_at_time(view, time, start) {
             return Ok(offset);
         }
         let journaled = |backlog: &Backlog| {
             backlog.first().filter(|first| first.base_timestamp < time)?;
-            backlog.first_at(time)
+            backlog.first_offset_at_time(time)
         };
-        if let Some(offset) = view.in_backlog(journaled) {
+        if let Some(offset) = view.query_backlog(journaled) {
             return Ok(offset.max(start));
         }
         let written = view.end.extent().written.next_offset;
-        if let Some(offset) = time::first_of_ours(view, time, start).await? {
+        if let Some(offset) = time::find_in_own_batches(view, time, start).await? {
             return Ok(offset);
         }
         // It stands behind what was written then: in memory, unless it was written meanwhile.
         let (mut from, mut found) = (written, None);
-        if view.in_backlog(|backlog| backlog.holds(written)) {
-            (from, found) = view.in_backlog(|all| (all.end_offset(), all.first_at(time)));
+        if view.query_backlog(|backlog| backlog.contains_offset(written)) {
+            (from, found) =
+                view.query_backlog(|all| (all.end_offset(), all.first_offset_at_time(time)));
         }
-        if let Some(offset) = found.or_else(|| memory::first_behind(view, time, from)) {
+        if let Some(offset) = found.or_else(|| memory::offset_at_time_from(view, time, from)) {
             return Ok(offset);
         }
         if view.end.extent().written.next_offset == written {

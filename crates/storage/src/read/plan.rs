@@ -13,7 +13,7 @@ use corelog_io::{BLOCK, align_down, align_up};
 
 use super::From;
 use crate::config::SharedLimits;
-use crate::resources::window::Cut;
+use crate::resources::window::WindowBounds;
 use crate::segment::index::SparseIndex;
 
 /// Windows are not cut smaller than this where there is more to read.
@@ -21,7 +21,7 @@ const WINDOW_MIN: u64 = 64 << 10;
 
 /// Where a poll begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Begin {
+pub(crate) enum PollStart {
     /// At this offset.
     At(u64),
     /// At the first batch at or after this time: to be looked for.
@@ -29,12 +29,12 @@ pub(crate) enum Begin {
 }
 
 /// Where a poll of `from` begins in a log that is retained from `start` and readable up to `end`.
-pub(crate) fn begin(from: From, start: u64, end: u64) -> Begin {
+pub(crate) fn resolve_start(from: From, start: u64, end: u64) -> PollStart {
     match from {
-        From::Offset(offset) => Begin::At(offset.max(start)),
-        From::First => Begin::At(start),
-        From::Last(count) => Begin::At(end.saturating_sub(u64::from(count)).max(start)),
-        From::Timestamp(time) => Begin::Time(time),
+        From::Offset(offset) => PollStart::At(offset.max(start)),
+        From::First => PollStart::At(start),
+        From::Last(count) => PollStart::At(end.saturating_sub(u64::from(count)).max(start)),
+        From::Timestamp(time) => PollStart::Time(time),
         From::Next(_) => unreachable!("what a consumer has stored was looked up before"),
     }
 }
@@ -43,7 +43,7 @@ pub(crate) fn begin(from: From, start: u64, end: u64) -> Begin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     /// Nobody: the poll is at its end.
-    Nobody,
+    EndOfLog,
     /// The memory of the tail, and all behind it.
     Memory,
     /// The backlog of journaled batches.
@@ -67,7 +67,7 @@ pub(crate) fn source(
     first: u64,
 ) -> Source {
     if offset >= end {
-        return Source::Nobody;
+        return Source::EndOfLog;
     }
     if memory.is_some_and(|from| from <= offset) {
         return Source::Memory;
@@ -77,13 +77,13 @@ pub(crate) fn source(
 
 /// What a reader at a batch's first byte wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Want {
+pub(crate) struct ReadDemand {
     /// Bytes that the poll may still take.
     pub(crate) bytes: u64,
     /// First offset that it does not take.
     pub(crate) until: u64,
     /// Bytes on the way from an index entry to the first batch that it takes: these at most.
-    pub(crate) way: u64,
+    pub(crate) skip_bytes: u64,
     /// Bytes that the reader has read in sequence recently; 0 where it is not known to be sequential.
     pub(crate) run: u64,
     /// The walk ends before a longer batch, unless that has been read already.
@@ -92,11 +92,11 @@ pub(crate) struct Want {
 
 /// How to read for a reader: see [`Want::reach`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Reach {
+pub(crate) struct WindowLimits {
     /// Blocks of a window, bytes.
     size: u64,
     /// A window holds one step of the index, a long batch perhaps, up to this length, bytes.
-    long: u64,
+    extended_size: u64,
     /// How far to read, counted from the reader's place, bytes.
     ahead: u64,
     /// Offset from which on nothing is wanted.
@@ -104,46 +104,52 @@ pub(crate) struct Reach {
     /// Windows have this length instead of ending at index entries, which lie too far apart.
     stride: Option<u64>,
     /// The reader's batches are known to fit into `size`.
-    is_ample: bool,
+    batches_fit: bool,
 }
 
-impl Reach {
+impl WindowLimits {
     /// This reach with windows of at most `size` bytes, rounded up to a power of two.
-    pub(crate) fn at_most(self, size: u64) -> Reach {
-        Reach { size: self.size.min(size.next_power_of_two().max(BLOCK as u64)), ..self }
+    pub(crate) fn at_most(self, size: u64) -> WindowLimits {
+        WindowLimits { size: self.size.min(size.next_power_of_two().max(BLOCK as u64)), ..self }
     }
 
     /// This reach for a reader that may keep `share` bytes in the cache and whose last batch had
     /// `batch` bytes (0 if unknown). Buffers come in powers of two, so a window may cost twice its
     /// length.
-    pub(crate) fn within(self, share: u64, batch: u64) -> Reach {
+    pub(crate) fn for_cache_share(self, share: u64, batch: u64) -> WindowLimits {
         let whole = 1 << share.max(WINDOW_MIN / 2).ilog2();
         if whole <= WINDOW_MIN && batch > 0 {
             let stride = Some(((whole - BLOCK as u64) / batch).max(1) * batch);
-            return Reach { stride, ahead: 0, ..self };
+            return WindowLimits { stride, ahead: 0, ..self };
         }
         let size = self.size.min((whole / 2).max(2 * WINDOW_MIN));
         let cost = size.max((batch + BLOCK as u64).next_power_of_two());
         let ahead = (share / cost).saturating_sub(1) * cost / 2;
-        Reach { size, ahead: self.ahead.min(ahead), is_ample: batch > 0 && cost == size, ..self }
+        WindowLimits {
+            size,
+            ahead: self.ahead.min(ahead),
+            batches_fit: batch > 0 && cost == size,
+            ..self
+        }
     }
 }
 
-impl Want {
+impl ReadDemand {
     /// How to read for this reader: what its poll may take, and what a sequential one will ask for
     /// next. As much is read ahead as was read in sequence, so one that stops early cost little.
     /// `step` is the log's index step.
-    pub(crate) fn reach(&self, limits: &SharedLimits, step: u64) -> Reach {
+    pub(crate) fn window_limits(&self, limits: &SharedLimits, step: u64) -> WindowLimits {
         let (window_max, ahead_max) = (limits.read_bytes as u64, limits.read_ahead_bytes as u64);
-        let size = self.bytes.saturating_add(self.way).max(self.run);
+        let size = self.bytes.saturating_add(self.skip_bytes).max(self.run);
         let size = size.clamp(WINDOW_MIN, window_max.max(WINDOW_MIN)).next_power_of_two();
         let until = if self.run > 0 { u64::MAX } else { self.until };
-        let ahead = self.bytes.saturating_add(self.way).max(self.run).min(ahead_max);
+        let ahead = self.bytes.saturating_add(self.skip_bytes).max(self.run).min(ahead_max);
         let size = size.min(window_max.next_power_of_two()).max(BLOCK as u64);
         // A longer step is one long batch, which is read whole in any case; or steps are that long,
         // and then only who reads all of it wants it.
-        let long = if step <= size.max(self.run) { (2 * ahead_max).max(size) } else { size };
-        Reach { size, long, ahead, until, stride: None, is_ample: false }
+        let extended_size =
+            if step <= size.max(self.run) { (2 * ahead_max).max(size) } else { size };
+        WindowLimits { size, extended_size, ahead, until, stride: None, batches_fit: false }
     }
 }
 
@@ -154,67 +160,69 @@ pub(crate) fn window(
     end: u64,
     position: u64,
     at_least: u64,
-    reach: Reach,
-) -> Cut {
+    window_limits: WindowLimits,
+) -> WindowBounds {
     let base = align_down(position);
     let entries = index.entries();
     let entries = &entries[entries.partition_point(|entry| entry.position <= position)..];
-    let unwanted = entries.get(entries.partition_point(|e| e.base_offset < reach.until));
+    let unwanted = entries.get(entries.partition_point(|e| e.base_offset < window_limits.until));
     let stop = unwanted.map_or(end, |entry| entry.position.min(end));
     let fits = |to: u64, len: u64| align_up(to).saturating_sub(base) <= len;
     let first = entries.first().map(|entry| entry.position).filter(|first| *first < end);
-    let fitting = entries.partition_point(|e| e.position <= stop && fits(e.position, reach.size));
-    let cut = if let Some(stride) = reach.stride {
-        Cut { from: position, to: (position + stride).min(end), whole: false }
-    } else if fits(stop, reach.size) {
-        Cut { from: position, to: stop, whole: true }
+    let fitting =
+        entries.partition_point(|e| e.position <= stop && fits(e.position, window_limits.size));
+    let cut = if let Some(stride) = window_limits.stride {
+        WindowBounds { from: position, to: (position + stride).min(end), ends_at_batch: false }
+    } else if fits(stop, window_limits.size) {
+        WindowBounds { from: position, to: stop, ends_at_batch: true }
     } else if let Some(last) = fitting.checked_sub(1) {
-        Cut { from: position, to: entries[last].position, whole: true }
-    } else if let Some(first) = first.filter(|first| fits(*first, reach.long)) {
-        Cut { from: position, to: first, whole: true }
+        WindowBounds { from: position, to: entries[last].position, ends_at_batch: true }
+    } else if let Some(first) = first.filter(|first| fits(*first, window_limits.extended_size)) {
+        WindowBounds { from: position, to: first, ends_at_batch: true }
     } else {
         // A batch as long as the window begins and ends inside of blocks: one more on either side.
-        let slack = if reach.is_ample { 0 } else { 2 * BLOCK as u64 };
-        let to = (base + reach.size + slack).min(end);
-        Cut { from: position, to, whole: false }
+        let slack = if window_limits.batches_fit { 0 } else { 2 * BLOCK as u64 };
+        let to = (base + window_limits.size + slack).min(end);
+        WindowBounds { from: position, to, ends_at_batch: false }
     };
     let need = position.saturating_add(at_least).min(end);
-    if cut.to < need { Cut { from: position, to: need, whole: true } } else { cut }
+    if cut.to < need { WindowBounds { from: position, to: need, ends_at_batch: true } } else { cut }
 }
 
 /// The longest window at `position`, of at most `size` bytes, that the poll reads to its end.
-pub(crate) fn taken(
+pub(crate) fn fully_consumed_window(
     index: &SparseIndex,
     end: u64,
     position: u64,
-    want: &Want,
+    want: &ReadDemand,
     size: u64,
-) -> Option<Cut> {
+) -> Option<WindowBounds> {
     let limit = position.saturating_add(want.bytes).min(align_down(position) + size).min(end);
     let entries = index.entries();
     let count = entries.partition_point(|e| e.position <= limit && e.base_offset <= want.until);
     let to = entries[..count].last()?.position;
-    (to > position).then_some(Cut { from: position, to, whole: true })
+    (to > position).then_some(WindowBounds { from: position, to, ends_at_batch: true })
 }
 
 /// The next window to read ahead for a reader at `position`, behind those that are there:
 /// `there(position)` is the end of one that holds a batch at `position`, and whether it is whole.
-pub(crate) fn missing(
+pub(crate) fn next_read_ahead(
     index: &SparseIndex,
     end: u64,
     position: u64,
-    reach: Reach,
-    mut there: impl FnMut(u64) -> Option<(u64, bool)>,
-) -> Option<Cut> {
-    let horizon = position.saturating_add(reach.ahead).min(end);
+    window_limits: WindowLimits,
+    mut cached_at: impl FnMut(u64) -> Option<(u64, bool)>,
+) -> Option<WindowBounds> {
+    let horizon = position.saturating_add(window_limits.ahead).min(end);
     let mut at = position;
     while at < horizon {
-        match there(at) {
+        match cached_at(at) {
             Some((to, true)) if to > at => at = to,
             Some(_) => return None,
             None => {
-                let wanted = index.at_position(at).is_none_or(|e| e.base_offset < reach.until);
-                return wanted.then(|| window(index, end, at, 0, reach));
+                let wanted =
+                    index.at_position(at).is_none_or(|e| e.base_offset < window_limits.until);
+                return wanted.then(|| window(index, end, at, 0, window_limits));
             }
         }
     }

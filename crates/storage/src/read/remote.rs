@@ -13,58 +13,67 @@ use corelog_io::task::then;
 use corelog_io::{Clock, IoError, IoOp, Platform, Spawn};
 
 use super::LogView;
-use super::damage::hole;
-use super::select::{Selection, Take};
+use super::damage::hole_error;
+use super::select::{BatchDecision, Selection};
 use crate::condition::Operation;
 use crate::error::PollError;
 use crate::resources::BytesOf;
 use crate::signal::first_of;
 use crate::tier::Tier;
-use crate::tier::cache::Batches;
-use crate::tier::fetch::{Miss, Object};
-use crate::tier::remote::{Remote, Suspicion};
+use crate::tier::cache::FetchedBatches;
+use crate::tier::fetch::{CacheMiss, SegmentObject};
+use crate::tier::remote::{DamageState, RemoteLog};
 
 /// Polls of a shard that may wait for the store, so that the others keep their places.
-const WAITING_MAX: u64 = 512;
+const WAITING_POLLS_MAX: u64 = 512;
 /// A poll that has this much does not wait for more.
 const ENOUGH_BYTES: usize = 256 << 10;
 /// A reader that has read this much in sequence will also take the rest of a range.
-const STEADY_BYTES: u64 = 32 << 20;
+const SEQUENTIAL_READER_BYTES: u64 = 32 << 20;
 /// How long to wait after [`Miss::Later`].
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves one range from the selection's next offset, which is below the local segment `first`.
 pub(super) async fn serve<P: Platform>(
     view: &LogView<P>,
-    remote: &Remote,
+    remote: &RemoteLog,
     selection: &mut Selection<BytesOf<P>>,
     first: u64,
     max_bytes: usize,
 ) -> Result<(), PollError> {
     let offset = selection.next();
-    let segment = remote.known.borrow().from(offset).first().copied();
+    let segment = remote.manifest.borrow().from(offset).first().copied();
     let segment = match segment {
         Some(segment) if segment.base <= offset => segment,
-        None if remote.unknown().contains(&offset) => return learn(view, remote).await,
+        None if remote.unlisted_offsets().contains(&offset) => {
+            return await_evicted_segments(view, remote).await;
+        }
         _ if offset < remote.local_start.get() && !remote.confirms_loss(offset, false) => {
             return wait_for_manifest(view, remote, || remote.confirms_loss(offset, false)).await;
         }
-        next => return Err(hole(offset, next.map_or(first, |next| next.base.min(first)))),
+        next => return Err(hole_error(offset, next.map_or(first, |next| next.base.min(first)))),
     };
-    let reader = Reader::new(view, remote, segment)?;
+    let reader = SegmentReader::new(view, remote, segment)?;
     let (tier, may_wait) = (reader.tier, max_bytes - selection.bytes_left() < ENOUGH_BYTES);
     let attempt = || {
-        let entry = tier.range(reader.object, offset, false)?;
-        let served = take(view, tier, tier.batches(&entry)?, entry.run >= STEADY_BYTES, selection);
+        let entry = tier.range_entry(reader.object, offset, false)?;
+        let served = select_batches(
+            view,
+            tier,
+            tier.batches(&entry)?,
+            entry.sequential_bytes >= SEQUENTIAL_READER_BYTES,
+            selection,
+        );
         let Ok(is_past_half) = served else { return Ok(served.map(drop)) };
-        if is_past_half || entry.run > 0 {
+        if is_past_half || entry.sequential_bytes > 0 {
             tier.read_ahead(&entry, |offset| {
-                let segment = *remote.known.borrow().holding(offset).filter(|_| offset < first)?;
-                Some(Object { segment, ..reader.object })
+                let segment =
+                    *remote.manifest.borrow().holding(offset).filter(|_| offset < first)?;
+                Some(SegmentObject { segment, ..reader.object })
             });
         }
         if selection.next() == entry.end {
-            entry.spend();
+            entry.mark_consumed();
         }
         Ok(Ok(()))
     };
@@ -76,43 +85,43 @@ pub(super) async fn serve<P: Platform>(
 }
 
 /// Takes consecutive batches. True if that reaches the second half of them.
-fn take<P: Platform>(
+fn select_batches<P: Platform>(
     view: &LogView<P>,
     tier: &Tier<P>,
-    batches: &Batches,
+    batches: &FetchedBatches,
     is_steady: bool,
     selection: &mut Selection<BytesOf<P>>,
 ) -> Result<bool, Lost> {
-    let Batches { bytes, places, lost } = batches;
+    let FetchedBatches { bytes, locations, lost } = batches;
     if let Some(lost) = lost.iter().find(|lost| lost.offsets.contains(&selection.next())) {
         return Err(lost.clone());
     }
     let add = |selection: &mut Selection<BytesOf<P>>, range: std::ops::Range<usize>| {
-        tier.count(|stats| stats.served_bytes += range.len() as u64);
+        tier.update_stats(|stats| stats.served_bytes += range.len() as u64);
         // A short reply must not keep a long range alive beyond the cache's budget.
-        selection.copied(match range.len() >= bytes.len() / if is_steady { 8 } else { 2 } {
+        selection.push_copied(match range.len() >= bytes.len() / if is_steady { 8 } else { 2 } {
             true => bytes.slice(range),
             false => Bytes::copy_from_slice(&bytes[range]),
         });
     };
-    let first = places.partition_point(|place| place.base_offset <= selection.next()) - 1;
-    let mut run = places[first].at as usize..places[first].at as usize;
-    for place in &places[first..] {
+    let first = locations.partition_point(|place| place.base_offset <= selection.next()) - 1;
+    let mut run = locations[first].at as usize..locations[first].at as usize;
+    for place in &locations[first..] {
         let (at, len) = (place.at as usize, place.len as usize);
         if place.base_offset > selection.next() || at != run.end {
             break;
         }
-        match selection.take(place.base_offset, place.count, len as u64) {
-            Take::Whole => run.end += len,
-            Take::Part(messages) => {
+        match selection.take(place.base_offset, place.message_count, len as u64) {
+            BatchDecision::Whole => run.end += len,
+            BatchDecision::Part(messages) => {
                 let batch = &bytes[at..at + len];
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&batch[at..][..into.len()]);
-                let slice = view.slices.cut(messages, read);
+                let slice = view.slices.slice(messages, read);
                 add(selection, run);
-                selection.header(&slice);
+                selection.push_header(&slice);
                 run = at + slice.frames.start..at + slice.frames.end;
             }
-            Take::Skip | Take::Stop => break,
+            BatchDecision::Skip | BatchDecision::Stop => break,
         }
     }
     let is_past_half = run.end >= bytes.len() / 2;
@@ -121,9 +130,9 @@ fn take<P: Platform>(
 }
 
 /// The first batch at or after `time` in the published segments that end by the offset `limit`.
-pub(crate) async fn first_at<P: Platform>(
+pub(crate) async fn published_offset_at_time<P: Platform>(
     view: &LogView<P>,
-    remote: &Remote,
+    remote: &RemoteLog,
     time: u64,
     limit: impl Fn() -> u64,
 ) -> Result<Option<u64>, PollError> {
@@ -133,7 +142,7 @@ pub(crate) async fn first_at<P: Platform>(
         let Some(segment) = remote.evicted(limit()).iter().find(may_hold).copied() else {
             return Ok(None);
         };
-        let reader = Reader::new(view, remote, segment)?;
+        let reader = SegmentReader::new(view, remote, segment)?;
         let (tier, object) = (reader.tier, reader.object);
         let older = || {
             tier.with_index(object, false, |index| {
@@ -141,20 +150,20 @@ pub(crate) async fn first_at<P: Platform>(
                 older.filter(|_| !segment.time_goes_back).map_or(segment.base, |e| e.base_offset)
             })
         };
-        offset = reader.patiently(true, older).await?;
-        let (searched, below) = remote.searched.get();
+        offset = reader.retry_until_timeout(true, older).await?;
+        let (searched, below) = remote.time_search_progress.get();
         if searched == time {
             offset = offset.max(below);
         }
         while offset < segment.end {
             let attempt = || {
-                let entry = tier.range(object, offset, false)?;
-                let Batches { places, lost, .. } = tier.batches(&entry)?;
-                let found = places.iter().find(|place| place.timestamp >= time);
-                let found = found.map(|place| place.base_offset);
+                let entry = tier.range_entry(object, offset, false)?;
+                let FetchedBatches { locations, lost, .. } = tier.batches(&entry)?;
+                let found = locations.iter().find(|batch| batch.timestamp >= time);
+                let found = found.map(|batch| batch.base_offset);
                 // Damage just before it may hide the batch that is asked for.
                 let hides = |lost: &&Lost| lost.offsets.end == found.unwrap_or(entry.end);
-                entry.spend();
+                entry.mark_consumed();
                 Ok(lost.iter().find(hides).cloned().map_or(Ok((found, entry.end)), Err))
             };
             match reader.read(true, attempt).await? {
@@ -162,160 +171,170 @@ pub(crate) async fn first_at<P: Platform>(
                 (None, end) => offset = end,
             }
             if segment.time_goes_back {
-                remote.searched.set((time, offset));
+                remote.time_search_progress.set((time, offset));
             }
         }
     }
 }
 
 /// Waits until the bucket's manifest has been read, where the local copy lacks evicted segments.
-pub(super) async fn learn<P: Platform>(
+pub(super) async fn await_evicted_segments<P: Platform>(
     view: &LogView<P>,
-    remote: &Remote,
+    remote: &RemoteLog,
 ) -> Result<(), PollError> {
-    wait_for_manifest(view, remote, || remote.unknown().is_empty()).await
+    wait_for_manifest(view, remote, || remote.unlisted_offsets().is_empty()).await
 }
 
 async fn wait_for_manifest<P: Platform>(
     view: &LogView<P>,
-    remote: &Remote,
+    remote: &RemoteLog,
     is_read: impl Fn() -> bool,
 ) -> Result<(), PollError> {
-    let reader = Reader::new(view, remote, RemoteSegment::default())?;
-    let attempt = || is_read().then_some(()).ok_or(Miss::Later);
-    match reader.patiently(true, attempt).await {
+    let reader = SegmentReader::new(view, remote, RemoteSegment::default())?;
+    let attempt = || is_read().then_some(()).ok_or(CacheMiss::RetryLater);
+    match reader.retry_until_timeout(true, attempt).await {
         Err(PollError::Fetching) if !reader.tier.config.read_timeout.is_zero() => {
             let why = "the local copy of this manifest is outdated, and the bucket's has not been read yet";
-            Err(reader.failed(&manifest_key(view.place.incarnation), io::Error::other(why)))
+            Err(reader.fetch_error(&manifest_key(view.location.incarnation), io::Error::other(why)))
         }
         result => result,
     }
 }
 
 /// A poll's access to one remote segment.
-struct Reader<'a, P: Platform> {
+struct SegmentReader<'a, P: Platform> {
     view: &'a LogView<P>,
-    remote: &'a Remote,
+    remote: &'a RemoteLog,
     tier: &'a Rc<Tier<P>>,
-    object: Object,
+    object: SegmentObject,
 }
 
 /// Counts a poll that waits.
-struct Waiting<'a, P: Platform>(&'a Tier<P>);
+struct WaitingPollGuard<'a, P: Platform>(&'a Tier<P>);
 
-impl<P: Platform> Drop for Waiting<'_, P> {
+impl<P: Platform> Drop for WaitingPollGuard<'_, P> {
     fn drop(&mut self) {
-        self.0.count(|stats| stats.waiting_polls -= 1);
+        self.0.update_stats(|stats| stats.waiting_polls -= 1);
     }
 }
 
-impl<'a, P: Platform> Reader<'a, P> {
+impl<'a, P: Platform> SegmentReader<'a, P> {
     fn new(
         view: &'a LogView<P>,
-        remote: &'a Remote,
+        remote: &'a RemoteLog,
         segment: RemoteSegment,
     ) -> Result<Self, PollError> {
         view.check(Operation::Fetch)?;
         let tier = view.shared.tier().expect("a log without a store refuses to fetch");
-        let (incarnation, partition_id) = (view.place.incarnation, view.place.partition_id);
-        Ok(Reader { view, remote, tier, object: Object { incarnation, partition_id, segment } })
+        let (incarnation, partition_id) = (view.location.incarnation, view.location.partition_id);
+        Ok(SegmentReader {
+            view,
+            remote,
+            tier,
+            object: SegmentObject { incarnation, partition_id, segment },
+        })
     }
 
     /// As [`Reader::patiently`], for an `attempt` that may find damage.
     async fn read<T>(
         &self,
         may_wait: bool,
-        mut attempt: impl FnMut() -> Result<Result<T, Lost>, Miss>,
+        mut attempt: impl FnMut() -> Result<Result<T, Lost>, CacheMiss>,
     ) -> Result<T, PollError> {
         let confirmed = || match attempt()? {
             Err(_) if !self.remote.confirms_loss(self.object.segment.base, false) => {
-                Err(Miss::Later)
+                Err(CacheMiss::RetryLater)
             }
             result => Ok(result),
         };
-        self.patiently(may_wait, confirmed).await?.map_err(|lost| self.corrupt(&lost))
+        self.retry_until_timeout(may_wait, confirmed)
+            .await?
+            .map_err(|lost| self.report_corruption(&lost))
     }
 
     /// Repeats `attempt` whenever what it missed may have arrived, up to the read timeout.
-    async fn patiently<T>(
+    async fn retry_until_timeout<T>(
         &self,
         may_wait: bool,
-        mut attempt: impl FnMut() -> Result<T, Miss>,
+        mut attempt: impl FnMut() -> Result<T, CacheMiss>,
     ) -> Result<T, PollError> {
         let (tier, clock) = (self.tier, self.tier.platform.clock());
         let timeout = tier.config.read_timeout;
-        let (mut over, mut is_over) = (pin!(clock.sleep(timeout)), false);
+        let (mut deadline, mut has_timed_out) = (pin!(clock.sleep(timeout)), false);
         loop {
             let segment = self.object.segment;
-            let listed = self.remote.known.borrow().holding(segment.base).copied();
+            let listed = self.remote.manifest.borrow().holding(segment.base).copied();
             if segment.end > 0 && listed.is_some_and(|now| now != segment) {
                 // It was uploaded again, so the partition repeats the poll.
                 return Err(PollError::Fetching);
             }
             let arrival = match attempt() {
                 Ok(done) => return Ok(done),
-                Err(Miss::Fetching(arrival)) => Some(arrival),
-                Err(Miss::Later) => None,
-                Err(Miss::Missing) if !self.remote.confirms_loss(segment.base, false) => None,
-                Err(Miss::Missing) => return Err(self.missing()),
-                Err(Miss::Failed(error))
+                Err(CacheMiss::Fetching(arrival)) => Some(arrival),
+                Err(CacheMiss::RetryLater) => None,
+                Err(CacheMiss::Missing) if !self.remote.confirms_loss(segment.base, false) => None,
+                Err(CacheMiss::Missing) => return Err(self.missing_object_error()),
+                Err(CacheMiss::Failed(error))
                     if error.kind == StoreErrorKind::Conflict
-                        && !is_over
+                        && !has_timed_out
                         && !self.remote.confirms_loss(segment.base, true) =>
                 {
                     None
                 }
-                Err(Miss::Failed(error)) => return Err(self.unavailable(io::Error::other(error))),
+                Err(CacheMiss::Failed(error)) => {
+                    return Err(self.unavailable_error(io::Error::other(error)));
+                }
             };
             self.view.check(Operation::LongRead)?;
-            if arrival.is_none() && self.remote.awaits_round(segment.base) {
+            if arrival.is_none() && self.remote.must_polls_wait(segment.base) {
                 self.view.check(Operation::Maintain)?;
             }
-            if is_over && arrival.is_some() {
-                return Err(self.unavailable(io::ErrorKind::TimedOut.into()));
+            if has_timed_out && arrival.is_some() {
+                return Err(self.unavailable_error(io::ErrorKind::TimedOut.into()));
             }
-            if is_over
+            if has_timed_out
                 || !may_wait
                 || timeout.is_zero()
-                || tier.stats().waiting_polls >= WAITING_MAX
+                || tier.stats().waiting_polls >= WAITING_POLLS_MAX
             {
                 return Err(PollError::Fetching);
             }
-            tier.count(|stats| stats.waiting_polls += 1);
-            let _waiting = Waiting(tier);
+            tier.update_stats(|stats| stats.waiting_polls += 1);
+            let _waiting = WaitingPollGuard(tier);
             let changed = async {
                 match arrival {
                     Some(arrival) => arrival.await,
                     None => clock.sleep(PAUSE).await,
                 }
             };
-            let changed = first_of(changed, self.view.status.refused(Operation::LongRead));
-            first_of(changed, then(over.as_mut(), |()| is_over = true)).await;
+            let changed =
+                first_of(changed, self.view.status.wait_until_refused(Operation::LongRead));
+            first_of(changed, then(deadline.as_mut(), |()| has_timed_out = true)).await;
         }
     }
 
-    fn unavailable(&self, why: io::Error) -> PollError {
-        self.failed(&self.object.segment.key(self.object.incarnation, FileKind::Log), why)
+    fn unavailable_error(&self, why: io::Error) -> PollError {
+        self.fetch_error(&self.object.segment.key(self.object.incarnation, FileKind::Log), why)
     }
 
-    fn failed(&self, key: &str, why: io::Error) -> PollError {
+    fn fetch_error(&self, key: &str, why: io::Error) -> PollError {
         IoError::new(IoOp::Fetch, format!("{}/{key}", self.tier.store.location()), why).into()
     }
 
-    fn missing(&self) -> PollError {
+    fn missing_object_error(&self) -> PollError {
         let RemoteSegment { base, end, bytes, .. } = self.object.segment;
         let kind = FormatErrorKind::Truncated { needed: bytes, have: 0 };
         let why = FormatError::new(0, "remote object", kind);
-        self.corrupt(&Lost { offsets: base..end, position: 0, why })
+        self.report_corruption(&Lost { offsets: base..end, position: 0, why })
     }
 
-    fn corrupt(&self, lost: &Lost) -> PollError {
+    fn report_corruption(&self, lost: &Lost) -> PollError {
         if lost.why.is_newer_format() {
-            return self.unavailable(io::Error::new(io::ErrorKind::Unsupported, lost.why));
+            return self.unavailable_error(io::Error::new(io::ErrorKind::Unsupported, lost.why));
         }
-        self.view.tally.add(|c| &c.corrupt_reads, 1);
+        self.view.counters.add(|c| &c.corrupt_reads, 1);
         if !self.object.segment.is_damaged {
-            self.remote.raise_suspicion(self.object.segment.base, Suspicion::Polled);
+            self.remote.raise_damage_state(self.object.segment.base, DamageState::FoundByPoll);
         }
         let (segment, resume_offset) = (self.object.segment.base, Some(lost.offsets.end));
         PollError::Corrupt { segment, position: lost.position, resume_offset, why: lost.why }

@@ -10,11 +10,11 @@ use super::{Piece, Polled, Served};
 use crate::error::PollError;
 
 /// With less room than this left, a poll that has something ends rather than read on.
-const WORTH_A_READ: usize = 64 << 10;
+const MIN_BYTES_FOR_ANOTHER_READ: usize = 64 << 10;
 
 /// What to do with a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Take {
+pub(crate) enum BatchDecision {
     /// It lies before the place where the poll starts.
     Skip,
     /// All of it.
@@ -39,7 +39,7 @@ pub(crate) struct Selection<S> {
     pub(crate) keeps_batches_whole: bool,
     /// The poll ends before a longer batch, without reading it.
     pub(crate) batch_max: u64,
-    refused: Option<u64>,
+    oversized_batch_len: Option<u64>,
 }
 
 impl<S: SharedBytes> Selection<S> {
@@ -55,7 +55,7 @@ impl<S: SharedBytes> Selection<S> {
             pieces: Vec::new(),
             keeps_batches_whole: false,
             batch_max: u64::MAX,
-            refused: None,
+            oversized_batch_len: None,
         }
     }
 
@@ -88,20 +88,20 @@ impl<S: SharedBytes> Selection<S> {
     pub(crate) fn stop_before(&mut self, len: Option<u64>) -> bool {
         let fits = match len {
             Some(len) => usize::try_from(len).is_ok_and(|len| len <= self.bytes_left),
-            None => self.bytes_left >= WORTH_A_READ,
+            None => self.bytes_left >= MIN_BYTES_FOR_ANOTHER_READ,
         };
         self.stopped |= self.has_any() && !fits;
         self.stopped
     }
 
     /// Ends the poll before a batch of `len` bytes, which exceeds `batch_max`.
-    pub(crate) fn refuse(&mut self, len: u64) {
-        (self.stopped, self.refused) = (true, Some(len));
+    pub(crate) fn stop_at_oversized_batch(&mut self, len: u64) {
+        (self.stopped, self.oversized_batch_len) = (true, Some(len));
     }
 
     /// The reply, unless a refused batch has kept this poll from serving anything.
     pub(crate) fn into_reply(self, served: Served) -> Result<Polled<S>, PollError> {
-        match self.refused.filter(|_| !self.has_any()) {
+        match self.oversized_batch_len.filter(|_| !self.has_any()) {
             Some(len) => Err(PollError::BatchTooLong(len as usize)),
             None => Ok(Polled { served, ..self.finish() }),
         }
@@ -117,10 +117,10 @@ impl<S: SharedBytes> Selection<S> {
 
     /// Decides about the batch of `count` messages from `base` on, `len` bytes long, and counts
     /// what is taken. Batches come in order.
-    pub(crate) fn take(&mut self, base: u64, count: u32, len: u64) -> Take {
+    pub(crate) fn take(&mut self, base: u64, count: u32, len: u64) -> BatchDecision {
         let batch_end = base + u64::from(count);
         if batch_end <= self.next {
-            return Take::Skip;
+            return BatchDecision::Skip;
         }
         let low = self.next.max(base);
         let high = batch_end.min(self.end).min(low.saturating_add(u64::from(self.messages_left)));
@@ -128,11 +128,11 @@ impl<S: SharedBytes> Selection<S> {
         let too_long = self.has_any() && len > self.bytes_left;
         if self.is_done() || low >= high || too_long {
             self.stopped = true;
-            return Take::Stop;
+            return BatchDecision::Stop;
         }
         if len as u64 > self.batch_max {
-            self.refuse(len as u64);
-            return Take::Stop;
+            self.stop_at_oversized_batch(len as u64);
+            return BatchDecision::Stop;
         }
         let (low, high) = if self.keeps_batches_whole { (base, batch_end) } else { (low, high) };
         // Within one batch: both differences fit.
@@ -142,11 +142,11 @@ impl<S: SharedBytes> Selection<S> {
         self.messages_left = self.messages_left.saturating_sub(to - from);
         self.bytes_left = self.bytes_left.saturating_sub(len);
         self.next = high;
-        if to - from == count { Take::Whole } else { Take::Part(from..to) }
+        if to - from == count { BatchDecision::Whole } else { BatchDecision::Part(from..to) }
     }
 
     /// Adds bytes of a shared buffer; what continues the last piece extends it.
-    pub(crate) fn view(&mut self, bytes: &S, range: Range<usize>) {
+    pub(crate) fn push_view(&mut self, bytes: &S, range: Range<usize>) {
         if let Some(Piece::View { bytes: last, range: before }) = self.pieces.last_mut()
             && before.end == range.start
             && std::ptr::eq(last.as_ref(), bytes.as_ref())
@@ -158,14 +158,14 @@ impl<S: SharedBytes> Selection<S> {
     }
 
     /// Adds bytes that are not shared.
-    pub(crate) fn copied(&mut self, bytes: Bytes) {
+    pub(crate) fn push_copied(&mut self, bytes: Bytes) {
         if !bytes.is_empty() {
             self.pieces.push(Piece::Copied(bytes));
         }
     }
 
     /// Adds the header of a slice; its frames follow.
-    pub(crate) fn header(&mut self, slice: &Slice) {
+    pub(crate) fn push_header(&mut self, slice: &Slice) {
         self.pieces.push(Piece::Header(Box::new(slice.header)));
     }
 
@@ -186,10 +186,10 @@ mod tests {
     use super::*;
     use std::rc::Rc;
 
-    type Plain = Selection<Rc<[u8]>>;
+    type TestSelection = Selection<Rc<[u8]>>;
 
     /// Takes batches of 10 messages and 100 bytes from offset 0 on, in order.
-    fn takes(mut selection: Plain) -> (Vec<Take>, Polled<Rc<[u8]>>) {
+    fn select_all(mut selection: TestSelection) -> (Vec<BatchDecision>, Polled<Rc<[u8]>>) {
         let mut takes = Vec::new();
         for base in (0..100).step_by(10) {
             if selection.is_done() {
@@ -201,10 +201,10 @@ mod tests {
     }
 
     #[test]
-    fn selection_table() {
-        use Take::{Part, Skip, Stop, Whole};
+    fn a_selection_respects_its_start_end_message_and_byte_limits() {
+        use BatchDecision::{Part, Skip, Stop, Whole};
         // from, end, max_messages, max_bytes -> what is taken, next offset
-        let cases: Vec<(u64, u64, u32, usize, Vec<Take>, u64)> = vec![
+        let cases: Vec<(u64, u64, u32, usize, Vec<BatchDecision>, u64)> = vec![
             (0, 100, 10, 1000, vec![Whole], 10),
             (5, 100, 10, 1000, vec![Part(5..10), Part(0..5)], 15),
             (12, 100, 3, 1000, vec![Skip, Part(2..5)], 15),
@@ -216,33 +216,33 @@ mod tests {
             (30, 100, u32::MAX, 100, vec![Skip, Skip, Skip, Whole, Stop], 40),
         ];
         for (from, end, messages, bytes, expected, next) in cases {
-            let (takes, polled) = takes(Plain::new(from, end, messages, bytes));
+            let (takes, polled) = select_all(TestSelection::new(from, end, messages, bytes));
             assert_eq!(takes, expected, "from {from} to {end}, {messages} messages, {bytes} bytes");
             assert_eq!(polled.next_offset, next);
         }
     }
 
     #[test]
-    fn no_read_is_begun_for_what_will_not_fit() {
-        let mut selection = Plain::new(0, 100, u32::MAX, WORTH_A_READ + 200);
+    fn a_selection_stops_before_a_read_that_is_unlikely_to_fit() {
+        let mut selection = TestSelection::new(0, 100, u32::MAX, MIN_BYTES_FOR_ANOTHER_READ + 200);
         assert!(!selection.stop_before(Some(u64::MAX)), "the first batch is served, however long");
         selection.take(0, 10, 100);
         assert!(!selection.stop_before(None));
-        assert!(!selection.stop_before(Some(WORTH_A_READ as u64 + 100)));
+        assert!(!selection.stop_before(Some(MIN_BYTES_FOR_ANOTHER_READ as u64 + 100)));
         selection.take(10, 10, 101);
         assert!(selection.stop_before(None));
         assert!(selection.is_done());
     }
 
     #[test]
-    fn neighbours_in_one_buffer_become_one_view() {
+    fn adjacent_ranges_of_one_buffer_merge_into_one_piece() {
         let buffer: Rc<[u8]> = (0..100u8).collect();
         let other: Rc<[u8]> = (0..100u8).collect();
-        let mut selection = Plain::new(0, 1, 1, 1);
-        selection.view(&buffer, 0..10);
-        selection.view(&buffer, 10..20);
-        selection.view(&other, 20..30);
-        selection.view(&other, 40..50);
+        let mut selection = TestSelection::new(0, 1, 1, 1);
+        selection.push_view(&buffer, 0..10);
+        selection.push_view(&buffer, 10..20);
+        selection.push_view(&other, 20..30);
+        selection.push_view(&other, 40..50);
         let ranges: Vec<_> = selection.finish().pieces.iter().map(|p| p.as_ref().len()).collect();
         assert_eq!(ranges, [20, 10, 10]);
     }

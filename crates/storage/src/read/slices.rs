@@ -12,13 +12,13 @@ const ENDS_MAX: usize = 64;
 
 /// Where recent slices ended: an offset, and the position of its frame in its batch.
 #[derive(Default)]
-pub(crate) struct Slices {
+pub(crate) struct BatchSlicer {
     ends: RefCell<VecDeque<(u64, usize)>>,
 }
 
-impl Slices {
+impl BatchSlicer {
     /// Slices a batch that was admitted or verified. `read` copies its bytes from a position.
-    pub(super) fn cut(&self, messages: Range<u32>, read: impl Fn(usize, &mut [u8])) -> Slice {
+    pub(super) fn slice(&self, messages: Range<u32>, read: impl Fn(usize, &mut [u8])) -> Slice {
         let mut header = [0; BATCH_HEADER_LEN];
         read(0, &mut header);
         let header = BatchHeader::parse(&header).expect("the batch was verified");
@@ -56,9 +56,9 @@ mod tests {
         (0..1000).for_each(|n| builder.push(Message::new(&vec![1; 1 + n % 7])).unwrap());
         let bytes = builder.finish().unwrap();
         let batch = UnverifiedBatch::new(&bytes).unwrap().verify_layout().unwrap();
-        let (slices, reads) = (Slices::default(), Cell::new(0));
+        let (slices, reads) = (BatchSlicer::default(), Cell::new(0));
         for first in (0..1000).step_by(10) {
-            let slice = slices.cut(first..first + 10, |at, into| {
+            let slice = slices.slice(first..first + 10, |at, into| {
                 reads.update(|reads| reads + 1);
                 into.copy_from_slice(&bytes[at..][..into.len()]);
             });

@@ -5,12 +5,12 @@
 
 use std::ops::Range;
 
-use super::survey::resync::Later;
-use super::survey::walk::Walked;
-use crate::journal::backlog::Entry;
+use super::survey::resync::LaterFile;
+use super::survey::walk::TailWalk;
+use crate::journal::backlog::BacklogEntry;
 
 /// The first offsets from `next` on that bypassed the journal and are proven synced.
-fn first_gap(journaled: &[Entry], mut next: u64) -> Option<Range<u64>> {
+fn first_synced_gap(journaled: &[BacklogEntry], mut next: u64) -> Option<Range<u64>> {
     for entry in journaled.iter().take_while(|entry| !entry.may_be_torn && !entry.may_follow_loss) {
         if entry.base_offset > next {
             return Some(next..entry.base_offset);
@@ -22,17 +22,18 @@ fn first_gap(journaled: &[Entry], mut next: u64) -> Option<Range<u64>> {
 
 /// True if sound batches end the log, and begin in the same gap as the damage. Leaving the
 /// damage in place then neither hides a journaled batch nor keeps a torn write.
-pub(super) fn proves_sync(journaled: &[Entry], walked: &Walked) -> bool {
-    let (stop, tail) = (walked.end.next_offset, walked.sound_tail());
-    let gap = first_gap(journaled, stop).filter(|gap| gap.start == stop);
-    gap.zip(tail.first()).is_some_and(|(gap, first)| gap.contains(&first.next_offset))
+pub(super) fn proves_sync(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
+    let (stop, tail) = (walked.end.next_offset, walked.valid_tail());
+    let gap = first_synced_gap(journaled, stop).filter(|gap| gap.start == stop);
+    gap.zip(tail.first()).is_some_and(|(gap, first)| gap.contains(&first.first_offset))
 }
 
 /// The journal's copies of the damaged batches, if they precede a gap: a truncation would remove that too.
-pub(super) fn copies(journaled: &[Entry], walked: &Walked) -> Option<Vec<u8>> {
+pub(super) fn journal_copies(journaled: &[BacklogEntry], walked: &TailWalk) -> Option<Vec<u8>> {
     let stop = walked.end.next_offset;
-    let gap = first_gap(journaled, stop).filter(|gap| gap.start < walked.found.next_offset)?;
-    let limit = walked.behind.first().map_or(gap.start, |later| later.segment.min(gap.start));
+    let gap = first_synced_gap(journaled, stop)
+        .filter(|gap| gap.start < walked.possible_end.next_offset)?;
+    let limit = walked.later_files.first().map_or(gap.start, |later| later.segment.min(gap.start));
     let (mut bytes, mut next) = (Vec::new(), stop);
     for entry in journaled.iter().skip_while(|entry| entry.base_offset < stop) {
         if entry.base_offset != next || entry.end_offset() > limit || entry.bytes.is_empty() {
@@ -46,7 +47,7 @@ pub(super) fn copies(journaled: &[Entry], walked: &Walked) -> Option<Vec<u8>> {
 
 /// True if the journal holds every offset and every byte that may be in use after the end of the walk. Then
 /// a truncation loses nothing, whether or not these bytes were synced.
-pub(super) fn is_replayable(journaled: &[Entry], walked: &Walked) -> bool {
+pub(super) fn is_replayable(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
     let (mut next, mut last_us) = (walked.end.next_offset, walked.end.last_timestamp);
     let mut position = walked.end.position;
     for entry in journaled.iter().skip_while(|entry| entry.base_offset < walked.end.next_offset) {
@@ -57,7 +58,7 @@ pub(super) fn is_replayable(journaled: &[Entry], walked: &Walked) -> bool {
         position += entry.bytes.len() as u64;
     }
     next > walked.end.next_offset
-        && next >= walked.known.and(walked.found).next_offset
-        && position >= walked.rest.used
-        && walked.behind.iter().all(Later::is_blank)
+        && next >= walked.known_end.max_with(walked.possible_end).next_offset
+        && position >= walked.rest_of_file.used_end
+        && walked.later_files.iter().all(LaterFile::is_blank)
 }

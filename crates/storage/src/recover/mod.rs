@@ -19,8 +19,8 @@ mod survey;
 mod table;
 
 pub use report::{OpenDamage, OpenReport};
-pub(crate) use survey::Records;
-pub(crate) use survey::bucket::published;
+pub(crate) use survey::DirRecords;
+pub(crate) use survey::bucket::fetch_published_manifest;
 
 use std::io::ErrorKind;
 use std::rc::Rc;
@@ -29,23 +29,23 @@ use corelog_format::{JournalTear, Mark};
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use self::execute::Executor;
-use self::plan::change::Change;
-use self::plan::{Context, Space};
+use self::plan::change::ClosedLogChange;
+use self::plan::{DiskSpace, RecoveryContext};
 use self::step::Step;
 use self::survey::Survey;
-use self::survey::walk::{self, Walked};
-use self::table::Verdict;
+use self::survey::walk::{self, TailWalk};
+use self::table::RecoveryAction;
 use crate::config::{LogConfig, Place};
-use crate::dir::manifest::{MANIFEST_FILE, Marker};
+use crate::dir::manifest::{MANIFEST_FILE, ManifestState};
 use crate::dir::{DirReader, PartitionDir};
 use crate::error::OpenError;
-use crate::journal::backlog::Entry;
-use crate::resources::scheduler::close_last;
+use crate::journal::backlog::BacklogEntry;
+use crate::resources::scheduler::close_if_last;
 use crate::resources::{FileOf, Shared};
 use crate::segment::index::SparseIndex;
 
 /// What recovery hands over to a running partition.
-pub(crate) struct Opened<P: Platform> {
+pub(crate) struct OpenedLog<P: Platform> {
     /// First offsets, ascending. The last is the active segment.
     pub(crate) segments: Vec<u64>,
     pub(crate) end: Mark,
@@ -54,15 +54,15 @@ pub(crate) struct Opened<P: Platform> {
     pub(crate) file: Option<Rc<FileOf<P>>>,
     /// The bytes of that file from the last block boundary to its end.
     pub(crate) last_block: Vec<u8>,
-    pub(crate) marker: Marker,
-    pub(crate) records: Records,
+    pub(crate) marker: ManifestState,
+    pub(crate) records: DirRecords,
     /// Why the partition refuses appends.
     pub(crate) fault: Option<IoError>,
     /// Where the durable part ends, if that is before `end`. Only with a fault.
     pub(crate) unsynced_from: Option<Mark>,
 }
 
-impl<P: Platform> Opened<P> {
+impl<P: Platform> OpenedLog<P> {
     /// True if recovery changed nothing, because the file system is read-only.
     pub(crate) fn is_read_only(&self) -> bool {
         self.unsynced_from.is_some() && self.fault.as_ref().is_some_and(IoError::is_read_only)
@@ -70,7 +70,7 @@ impl<P: Platform> Opened<P> {
 
     /// Releases the active segment's lock, before the log is changed or recovered again.
     pub(crate) async fn close_file(&mut self) -> Result<(), IoError> {
-        close_last(self.file.take()).await
+        close_if_last(self.file.take()).await
     }
 }
 
@@ -78,29 +78,29 @@ impl<P: Platform> Opened<P> {
 /// segments were durable when the partition was closed after a fault.
 pub(crate) async fn open<P: Platform>(
     shared: &Shared<P>,
-    place: &Place,
+    location: &Place,
     config: &LogConfig,
-    journaled: &[Entry],
+    journaled: &[BacklogEntry],
     synced: Option<Mark>,
-) -> Result<(Opened<P>, OpenReport), OpenError> {
+) -> Result<(OpenedLog<P>, OpenReport), OpenError> {
     let (dir, clock) =
-        (PartitionDir::new(shared.clone(), Rc::new(place.clone())), shared.platform().clock());
-    let mut context = Context {
-        place,
+        (PartitionDir::new(shared.clone(), Rc::new(location.clone())), shared.platform().clock());
+    let mut context = RecoveryContext {
+        location,
         config,
         journaled,
         synced,
         is_replica: shared.has_replicas(),
         is_tiered: shared.tier().is_some(),
         now_us: clock.now_us(),
-        ceiling_us: clock.ceiling_us(),
-        space: Space::Available,
-        progress: plan::Progress::default(),
+        timestamp_limit_us: clock.ceiling_us(),
+        space: DiskSpace::Available,
+        progress: plan::RecoveryProgress::default(),
     };
     let (mut report, mut fault) = (OpenReport::default(), None);
     for number in 0..context.rounds_max() {
         let reader = DirReader::new(&dir);
-        let (mut survey, marker) = Survey::take(&reader).await?;
+        let (mut survey, marker) = Survey::read(&reader).await?;
         if survey.has_quarantine && !journaled.is_empty() {
             survey.read_tears(&reader).await?;
         }
@@ -113,12 +113,12 @@ pub(crate) async fn open<P: Platform>(
                 context.journaled = &journaled[..first];
             }
         }
-        survey.records.superseded = journaled.len() - context.journaled.len();
+        survey.records.superseded_batches = journaled.len() - context.journaled.len();
         let mut executor = Executor::new(&dir, config, marker, &mut report);
-        match round(&mut context, survey, &mut executor).await {
+        match run_round(&mut context, survey, &mut executor).await {
             Ok(Some(mut opened)) => {
                 opened.fault = fault.or(opened.fault);
-                if context.space == Space::ReadOnly {
+                if context.space == DiskSpace::ReadOnly {
                     // If the durable end is unknown, any valid batch may have been acknowledged and is served.
                     opened.unsynced_from.get_or_insert(opened.end);
                     report.replay_errno =
@@ -131,57 +131,58 @@ pub(crate) async fn open<P: Platform>(
                 return Ok((opened, report));
             }
             Ok(None) => {}
-            Err(OpenError::Io(error)) if error.is_full() && context.lower_space() => {
+            Err(OpenError::Io(error)) if error.is_full() && context.downgrade_space() => {
                 fault = Some(error)
             }
             Err(OpenError::Io(error))
                 if Box::pin(DirReader::new(&dir).confirms_read_only(&error)).await
-                    && context.stop_writing() =>
+                    && context.switch_to_read_only() =>
             {
                 fault = Some(error)
             }
             Err(error) => return Err(error),
         }
-        executor.run(vec![Step::Close]).await?;
+        executor.run(vec![Step::CloseActive]).await?;
     }
     unreachable!("every round that asks for another one makes progress")
 }
 
 /// Plans and executes one round. Returns `None` if the directory must be surveyed again.
-async fn round<P: Platform>(
-    context: &mut Context<'_>,
+async fn run_round<P: Platform>(
+    context: &mut RecoveryContext<'_>,
     mut survey: Survey,
     executor: &mut Executor<'_, P>,
-) -> Result<Option<Opened<P>>, OpenError> {
+) -> Result<Option<OpenedLog<P>>, OpenError> {
     let (shared, dir) = (&executor.dir.shared, &DirReader::new(executor.dir));
     context.progress.is_creating = survey.is_new;
-    if !context.is_replica && survey.lacks_end(context.place) {
-        survey.published = Some(Box::pin(published(shared, context.place)).await?);
+    if !context.is_replica && survey.needs_end_from_bucket(context.location) {
+        survey.published =
+            Some(Box::pin(fetch_published_manifest(shared, context.location)).await?);
     }
     let steps = plan::directory::prepare(context, &mut survey, executor.report);
-    let is_read_only = context.space == Space::ReadOnly;
+    let is_read_only = context.space == DiskSpace::ReadOnly;
     let needs_write =
-        || IoError::new(IoOp::Write, &dir.place.dir, ErrorKind::ReadOnlyFilesystem.into());
+        || IoError::new(IoOp::Write, &dir.location.dir, ErrorKind::ReadOnlyFilesystem.into());
     if !is_read_only {
         executor.run(steps).await?;
     }
-    let mut continued = Walked::default();
+    let mut continued = TailWalk::default();
     let (steps, outcome) = if survey.is_new {
-        plan::end::create(&survey, executor.report)
+        plan::end::plan_creation(&survey, executor.report)
     } else {
-        let (walked, file) = walk::walk(dir, context, &survey).await?;
+        let (walked, file) = walk::walk_tail(dir, context, &survey).await?;
         executor.active = file.map(|file| (walked.end.segment, file));
         executor.report.bytes_read += walked.bytes_read;
-        if let Some(steps) = plan::end::restore(context, &walked) {
+        if let Some(steps) = plan::end::plan_restore_from_journal(context, &walked) {
             if is_read_only {
                 return Err(needs_write().into());
             }
             executor.run(steps).await?;
-            context.progress.restored = Some(walked.end.next_offset);
+            context.progress.restored_at = Some(walked.end.next_offset);
             return Ok(None);
         }
-        let planned = plan::end::recover(context, &survey, &walked, executor.report)?;
-        if walked.row().verdict != Verdict::NewSegment {
+        let planned = plan::end::plan_tail_recovery(context, &survey, &walked, executor.report)?;
+        if walked.rule().action != RecoveryAction::NewSegment {
             continued = walked;
         }
         planned
@@ -193,33 +194,34 @@ async fn round<P: Platform>(
         // Polls would take the end of the local files for the end of the log.
         return Err(needs_write().into());
     }
-    executor.report.cut_bytes += outcome.cut_bytes;
-    if context.space == Space::Available
-        && executor.failure.is_none()
-        && let Some(steps) = plan::change::follow_up(context, &survey, &outcome, executor.report)
+    executor.report.cut_bytes += outcome.truncated_bytes;
+    if context.space == DiskSpace::Available
+        && executor.commit_error.is_none()
+        && let Some(steps) =
+            plan::change::follow_up_steps(context, &survey, &outcome, executor.report)
     {
         return executor.run(steps).await.map(|()| None);
     }
-    Ok(Some(Opened {
+    Ok(Some(OpenedLog {
         segments: outcome.segments,
         end: outcome.bounds.mark,
         index: continued.index,
         file: executor.active.take().map(|(_, file)| file),
         last_block: continued.last_block,
-        marker: executor.marker.take().unwrap_or(Marker::new(outcome.bounds)),
+        marker: executor.marker.take().unwrap_or(ManifestState::new(outcome.bounds)),
         records: survey.records,
-        fault: executor.failure.take().or(executor.dir.check().err()),
+        fault: executor.commit_error.take().or(executor.dir.check_not_failed().err()),
         unsynced_from: outcome.unsynced_from,
     }))
 }
 
 /// Applies `change` to the files of a closed partition, durably.
-pub(crate) async fn change<P: Platform>(
+pub(crate) async fn apply_change<P: Platform>(
     dir: &PartitionDir<P>,
     config: &LogConfig,
-    change: Change,
+    change: ClosedLogChange,
 ) -> Result<(), OpenError> {
-    let (survey, marker) = Survey::take(&DirReader::new(dir)).await?;
+    let (survey, marker) = Survey::read(&DirReader::new(dir)).await?;
     let lost =
         || IoError::other(IoOp::Read, dir.path(MANIFEST_FILE), "the manifest became unreadable");
     let steps = change.plan(&survey, survey.bounds.ok_or_else(lost)?, dir.shared.tier().is_some());
@@ -227,14 +229,14 @@ pub(crate) async fn change<P: Platform>(
 }
 
 /// Stores journaled batches that are not replayed in quarantine.
-pub(crate) async fn keep_batches<P: Platform>(
+pub(crate) async fn quarantine_batches<P: Platform>(
     dir: &PartitionDir<P>,
     config: &LogConfig,
-    batches: &[Entry],
+    batches: &[BacklogEntry],
     tear: Option<JournalTear>,
     report: &mut OpenReport,
 ) -> Result<(), OpenError> {
     Executor::new(dir, config, None, report)
-        .run(plan::replay::keep(batches, tear).into_iter().collect())
+        .run(plan::replay::quarantine_step(batches, tear).into_iter().collect())
         .await
 }

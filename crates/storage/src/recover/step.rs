@@ -5,14 +5,14 @@ use std::ops::Range;
 use corelog_format::Mark;
 use corelog_format::tier::Fork;
 
-use super::survey::walk::Above;
-use crate::dir::manifest::Bounds;
+use super::survey::walk::UnsyncedBatches;
+use crate::dir::manifest::ManifestBounds;
 
 /// While one of these empty files exists, a change may look complete although a power cut would undo it. They
 /// need not be durable: after a power cut, whatever is visible is.
 ///
 /// This one covers a truncation or reset: the manifest, the directory, and the last segment's name and length.
-pub(super) const CUT_INTENT: &str = "cut.tmp";
+pub(super) const TRUNCATE_INTENT: &str = "cut.tmp";
 /// This one also covers the replacement of the last segment by a copy.
 pub(super) const COPY_INTENT: &str = "unlink.tmp";
 /// That copy while it is written.
@@ -24,25 +24,25 @@ pub(super) enum Step {
     /// Records durably that the segment with this offset is damaged.
     RecordDamage(u64),
     /// Quarantines bytes of the active segment that no crash explains. The log ends at `offset` before them.
-    KeepAltered {
+    QuarantineAltered {
         offset: u64,
         range: Range<u64>,
     },
     /// Quarantines a part of a segment, as a numbered copy of `stem`.
-    KeepPart {
+    QuarantineRange {
         segment: u64,
         stem: String,
         range: Range<u64>,
     },
     /// Quarantines journaled batches under this name.
-    KeepBatches(String, Vec<u8>),
+    QuarantineBatches(String, Vec<u8>),
 
     CreateDirectory,
     /// Creates an empty file.
     Touch(String),
     RecordFork(Fork),
     /// Replaces a file atomically.
-    Install(&'static str, Vec<u8>),
+    ReplaceFile(&'static str, Vec<u8>),
     Rename(String, String),
     Remove(String),
     /// Removes files that are never served, durably. Failures are only reported.
@@ -54,12 +54,12 @@ pub(super) enum Step {
     CreateSegment(u64),
     /// The same in place of a file, whose name may have had a failed sync. The name shows which offsets are taken,
     /// so it is replaced atomically.
-    RenewSegment(u64),
+    RecreateSegment(u64),
     /// Closes the active segment.
-    Close,
+    CloseActive,
     SyncSegment(u64),
     /// Writes batches again, gives their file this length, and syncs it.
-    Rewrite(Above, u64),
+    Rewrite(UnsyncedBatches, u64),
     /// Writes journaled batches over damaged ones in the active segment, which keeps its length `len`.
     Restore {
         position: u64,
@@ -67,7 +67,7 @@ pub(super) enum Step {
         len: u64,
     },
     /// Replaces the active segment, which a backup shares by hard link, by a copy of this length.
-    Unshare(u64),
+    BreakHardLink(u64),
     /// Sets the length of the active segment, durably.
     SetLen(u64),
     /// Truncates a segment to `len` if only preallocated space follows.
@@ -76,12 +76,12 @@ pub(super) enum Step {
         len: u64,
     },
     /// Makes a segment and its index stop at `end`, durably. With `must_copy` the file is replaced by a copy.
-    CutSegment {
+    TruncateSegment {
         end: Mark,
         must_copy: bool,
     },
     /// Moves the first `used` bytes of a segment to quarantine, durably, and removes the zeros after them.
-    SetAside {
+    QuarantineSegment {
         segment: u64,
         used: u64,
     },
@@ -90,23 +90,23 @@ pub(super) enum Step {
 
     CreateManifest,
     /// Makes the manifest durable as it was read.
-    SettleManifest,
+    RewriteManifest,
     /// Moves the mark over synced batches. After a failure it lags.
-    Advance(Mark),
-    Commit(Bounds),
+    AdvanceMark(Mark),
+    CommitManifest(ManifestBounds),
     /// Commits a mark that follows damage. A failure makes the log read-only, so that the damage is still reported.
-    Skip(Bounds),
+    CommitAfterDamage(ManifestBounds),
 }
 
 impl Step {
     /// True if it stores something that a later step may destroy.
-    pub(super) fn is_evidence(&self) -> bool {
+    pub(super) fn saves_evidence(&self) -> bool {
         matches!(
             self,
             Step::RecordDamage(_)
-                | Step::KeepAltered { .. }
-                | Step::KeepPart { .. }
-                | Step::KeepBatches(..)
+                | Step::QuarantineAltered { .. }
+                | Step::QuarantineRange { .. }
+                | Step::QuarantineBatches(..)
         )
     }
 }

@@ -5,7 +5,7 @@
 
 /// How the walk over the log's end stopped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum WalkStopReason {
     /// Behind the last batch of a file.
     #[default]
     End,
@@ -21,12 +21,12 @@ pub(crate) enum Stop {
 
 /// Where the walk stopped, by what the manifest says.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Position {
+pub(crate) enum StopPosition {
     /// Below the durable mark: these bytes were synced.
-    Below,
+    BelowMark,
     /// At the mark or above it.
     #[default]
-    Above,
+    AboveMark,
     /// There is no manifest: the files are the reference server's.
     NoManifest,
     /// Neither slot of the manifest can be used.
@@ -46,218 +46,234 @@ pub(crate) enum Proof {
 
 /// What stands behind the place where the walk stopped, in the same file or in files behind it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Behind {
+pub(crate) enum FollowingData {
     Nothing,
     /// Files without a byte that is not zero, made ahead of need or left by a roll.
-    Blank,
+    BlankFiles,
     /// A batch that verifies, a file with anything in it, or bytes that cannot be read.
     Bytes,
 }
 
 /// What is known about the end of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Facts {
-    pub(crate) stop: Stop,
-    pub(crate) position: Position,
+pub(crate) struct TailFacts {
+    pub(crate) stop: WalkStopReason,
+    pub(crate) position: StopPosition,
     pub(crate) proof: Proof,
-    pub(crate) behind: Behind,
+    pub(crate) following: FollowingData,
 }
 
 /// What is done about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum RecoveryAction {
     /// Create the partition.
     Create,
     /// Go on where the walk stopped.
     Keep,
     /// Cut the file where the walk stopped and take the files behind it away; whole batches in
     /// either go to quarantine first. Go on there.
-    Cut,
+    Truncate,
     /// Leave every byte. Go on in a new segment behind every offset that may be taken.
     NewSegment,
 }
 
 /// One row: it applies where each fact is one of those listed.
-pub(crate) struct Row {
+pub(crate) struct RecoveryRule {
     pub(crate) name: &'static str,
-    stop: &'static [Stop],
-    position: &'static [Case],
-    behind: &'static [Behind],
-    pub(crate) verdict: Verdict,
+    stop: &'static [WalkStopReason],
+    position: &'static [PositionPattern],
+    following: &'static [FollowingData],
+    pub(crate) action: RecoveryAction,
     /// Why it is done, for people.
     pub(crate) why: &'static str,
 }
 
 /// A position with any of these proofs.
-type Case = (Position, &'static [Proof]);
+type PositionPattern = (StopPosition, &'static [Proof]);
 
 const ANY_PROOF: &[Proof] = &[Proof::None, Proof::Synced, Proof::Journaled];
-const BELOW: Case = (Position::Below, ANY_PROOF);
-const PROVEN: Case = (Position::Above, &[Proof::Synced]);
-const ABOVE: Case = (Position::Above, &[Proof::None, Proof::Journaled]);
-const ABSENT: Case = (Position::NoManifest, ANY_PROOF);
-const LOST: Case = (Position::ManifestLost, ANY_PROOF);
-const ANY_POSITION: &[Case] = &[BELOW, PROVEN, ABOVE, ABSENT, LOST];
+const BELOW_MARK: PositionPattern = (StopPosition::BelowMark, ANY_PROOF);
+const PROVEN_SYNCED: PositionPattern = (StopPosition::AboveMark, &[Proof::Synced]);
+const ABOVE_MARK: PositionPattern = (StopPosition::AboveMark, &[Proof::None, Proof::Journaled]);
+const MANIFEST_ABSENT: PositionPattern = (StopPosition::NoManifest, ANY_PROOF);
+const MANIFEST_LOST: PositionPattern = (StopPosition::ManifestLost, ANY_PROOF);
+const ANY_POSITION: &[PositionPattern] =
+    &[BELOW_MARK, PROVEN_SYNCED, ABOVE_MARK, MANIFEST_ABSENT, MANIFEST_LOST];
 const JOURNALED: &[Proof] = &[Proof::Journaled];
 const UNJOURNALED: &[Proof] = &[Proof::None, Proof::Synced];
-const NO_MARK_OR_COPY: &[Case] =
-    &[(Position::NoManifest, UNJOURNALED), (Position::ManifestLost, UNJOURNALED)];
-const ANY: &[Behind] = &[Behind::Nothing, Behind::Blank, Behind::Bytes];
+const NO_MARK_OR_COPY: &[PositionPattern] =
+    &[(StopPosition::NoManifest, UNJOURNALED), (StopPosition::ManifestLost, UNJOURNALED)];
+const ANY_FOLLOWING: &[FollowingData] =
+    &[FollowingData::Nothing, FollowingData::BlankFiles, FollowingData::Bytes];
 
 /// Every combination of facts has exactly one row.
-pub(crate) const TABLE: &[Row] = &[
-    Row {
+pub(crate) const RULES: &[RecoveryRule] = &[
+    RecoveryRule {
         name: "new",
-        stop: &[Stop::Missing],
-        position: &[ABSENT],
-        behind: ANY,
-        verdict: Verdict::Create,
+        stop: &[WalkStopReason::Missing],
+        position: &[MANIFEST_ABSENT],
+        following: ANY_FOLLOWING,
+        action: RecoveryAction::Create,
         why: "no data exists; files left by an interrupted creation are reused",
     },
-    Row {
+    RecoveryRule {
         name: "whole",
-        stop: &[Stop::End],
-        position: &[ABOVE],
-        behind: &[Behind::Nothing, Behind::Blank],
-        verdict: Verdict::Keep,
+        stop: &[WalkStopReason::End],
+        position: &[ABOVE_MARK],
+        following: &[FollowingData::Nothing, FollowingData::BlankFiles],
+        action: RecoveryAction::Keep,
         why: "the log is intact; preallocated empty files are removed",
     },
-    Row {
+    RecoveryRule {
         name: "adopted",
-        stop: &[Stop::End],
-        position: &[ABSENT, LOST],
-        behind: &[Behind::Nothing],
-        verdict: Verdict::Keep,
+        stop: &[WalkStopReason::End],
+        position: &[MANIFEST_ABSENT, MANIFEST_LOST],
+        following: &[FollowingData::Nothing],
+        action: RecoveryAction::Keep,
         why: "the log is intact and has no manifest; one is created",
     },
-    Row {
+    RecoveryRule {
         name: "torn tail",
-        stop: &[Stop::Incomplete, Stop::Damage],
-        position: &[ABOVE, (Position::NoManifest, JOURNALED), (Position::ManifestLost, JOURNALED)],
-        behind: ANY,
-        verdict: Verdict::Cut,
+        stop: &[WalkStopReason::Incomplete, WalkStopReason::Damage],
+        position: &[
+            ABOVE_MARK,
+            (StopPosition::NoManifest, JOURNALED),
+            (StopPosition::ManifestLost, JOURNALED),
+        ],
+        following: ANY_FOLLOWING,
+        action: RecoveryAction::Truncate,
         why: "a write was interrupted; its remains must not reappear after new batches",
     },
-    Row {
+    RecoveryRule {
         name: "stray segment",
-        stop: &[Stop::End],
-        position: &[ABOVE],
-        behind: &[Behind::Bytes],
-        verdict: Verdict::Cut,
+        stop: &[WalkStopReason::End],
+        position: &[ABOVE_MARK],
+        following: &[FollowingData::Bytes],
+        action: RecoveryAction::Truncate,
         why: "a later file does not continue the log, so it is treated like a torn tail",
     },
-    Row {
+    RecoveryRule {
         name: "begun again",
-        stop: &[Stop::Missing],
-        position: &[ABOVE],
-        behind: ANY,
-        verdict: Verdict::Cut,
+        stop: &[WalkStopReason::Missing],
+        position: &[ABOVE_MARK],
+        following: ANY_FOLLOWING,
+        action: RecoveryAction::Truncate,
         why: "the mark is at the start of the missing file, so it held no synced data",
     },
-    Row {
+    RecoveryRule {
         name: "corrupt",
-        stop: &[Stop::Incomplete, Stop::Damage],
-        position: &[BELOW, PROVEN],
-        behind: ANY,
-        verdict: Verdict::NewSegment,
+        stop: &[WalkStopReason::Incomplete, WalkStopReason::Damage],
+        position: &[BELOW_MARK, PROVEN_SYNCED],
+        following: ANY_FOLLOWING,
+        action: RecoveryAction::NewSegment,
         why: "synced bytes changed, which no crash causes; nothing is truncated or repaired",
     },
-    Row {
+    RecoveryRule {
         name: "cut short",
-        stop: &[Stop::End],
-        position: &[BELOW, PROVEN],
-        behind: ANY,
-        verdict: Verdict::NewSegment,
+        stop: &[WalkStopReason::End],
+        position: &[BELOW_MARK, PROVEN_SYNCED],
+        following: ANY_FOLLOWING,
+        action: RecoveryAction::NewSegment,
         why: "the log ends before the mark: synced batches are lost and their offsets are not reused",
     },
-    Row {
+    RecoveryRule {
         name: "missing segment",
-        stop: &[Stop::Missing],
-        position: &[BELOW, PROVEN],
-        behind: ANY,
-        verdict: Verdict::NewSegment,
+        stop: &[WalkStopReason::Missing],
+        position: &[BELOW_MARK, PROVEN_SYNCED],
+        following: ANY_FOLLOWING,
+        action: RecoveryAction::NewSegment,
         why: "the file that holds the mark is missing; its offsets are not reused",
     },
-    Row {
+    RecoveryRule {
         name: "unreadable",
-        stop: &[Stop::Unreadable],
+        stop: &[WalkStopReason::Unreadable],
         position: ANY_POSITION,
-        behind: ANY,
-        verdict: Verdict::NewSegment,
+        following: ANY_FOLLOWING,
+        action: RecoveryAction::NewSegment,
         why: "a read error does not prove a torn write: acknowledged batches may be there",
     },
-    Row {
+    RecoveryRule {
         name: "incomplete batch",
-        stop: &[Stop::Incomplete],
+        stop: &[WalkStopReason::Incomplete],
         position: NO_MARK_OR_COPY,
-        behind: &[Behind::Nothing],
-        verdict: Verdict::Cut,
+        following: &[FollowingData::Nothing],
+        action: RecoveryAction::Truncate,
         why: "without a mark, only an incomplete last batch may be truncated",
     },
-    Row {
+    RecoveryRule {
         name: "incomplete batch inside",
-        stop: &[Stop::Incomplete],
+        stop: &[WalkStopReason::Incomplete],
         position: NO_MARK_OR_COPY,
-        behind: &[Behind::Blank, Behind::Bytes],
-        verdict: Verdict::NewSegment,
+        following: &[FollowingData::BlankFiles, FollowingData::Bytes],
+        action: RecoveryAction::NewSegment,
         why: "data follows it, so its length is damaged rather than torn",
     },
-    Row {
+    RecoveryRule {
         name: "damage without a mark",
-        stop: &[Stop::Damage],
+        stop: &[WalkStopReason::Damage],
         position: NO_MARK_OR_COPY,
-        behind: ANY,
-        verdict: Verdict::NewSegment,
+        following: ANY_FOLLOWING,
+        action: RecoveryAction::NewSegment,
         why: "without a mark, a torn write cannot be told from damage, so it counts as damage",
     },
-    Row {
+    RecoveryRule {
         name: "gap without a mark",
-        stop: &[Stop::End],
-        position: &[ABSENT, LOST],
-        behind: &[Behind::Blank, Behind::Bytes],
-        verdict: Verdict::NewSegment,
+        stop: &[WalkStopReason::End],
+        position: &[MANIFEST_ABSENT, MANIFEST_LOST],
+        following: &[FollowingData::BlankFiles, FollowingData::Bytes],
+        action: RecoveryAction::NewSegment,
         why: "a later file's name shows that stored batches are missing",
     },
-    Row {
+    RecoveryRule {
         name: "no log left",
-        stop: &[Stop::Missing],
-        position: &[LOST],
-        behind: ANY,
-        verdict: Verdict::NewSegment,
+        stop: &[WalkStopReason::Missing],
+        position: &[MANIFEST_LOST],
+        following: ANY_FOLLOWING,
+        action: RecoveryAction::NewSegment,
         why: "a manifest exists without a log: the log restarts, and this is reported",
     },
 ];
 
-impl Row {
-    fn fits(&self, facts: Facts) -> bool {
+impl RecoveryRule {
+    fn applies_to(&self, facts: TailFacts) -> bool {
         self.stop.contains(&facts.stop)
             && self
                 .position
                 .iter()
                 .any(|(at, proofs)| *at == facts.position && proofs.contains(&facts.proof))
-            && self.behind.contains(&facts.behind)
+            && self.following.contains(&facts.following)
     }
 }
 
 /// The row that applies.
-pub(crate) fn decide(facts: Facts) -> &'static Row {
+pub(crate) fn find_rule(facts: TailFacts) -> &'static RecoveryRule {
     // Total by test, over every combination there is.
-    TABLE.iter().find(|row| row.fits(facts)).expect("a row for every combination of facts")
+    RULES.iter().find(|row| row.applies_to(facts)).expect("a row for every combination of facts")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const STOPS: &[Stop] =
-        &[Stop::End, Stop::Incomplete, Stop::Damage, Stop::Unreadable, Stop::Missing];
+    const ALL_STOP_REASONS: &[WalkStopReason] = &[
+        WalkStopReason::End,
+        WalkStopReason::Incomplete,
+        WalkStopReason::Damage,
+        WalkStopReason::Unreadable,
+        WalkStopReason::Missing,
+    ];
 
-    fn all_facts() -> Vec<Facts> {
+    fn all_facts() -> Vec<TailFacts> {
         let mut all = Vec::new();
-        for &stop in STOPS {
+        for &stop in ALL_STOP_REASONS {
             for &(position, proofs) in ANY_POSITION {
                 for &proof in proofs {
-                    all.extend(ANY.iter().map(|&behind| Facts { stop, position, proof, behind }));
+                    all.extend(ANY_FOLLOWING.iter().map(|&following| TailFacts {
+                        stop,
+                        position,
+                        proof,
+                        following,
+                    }));
                 }
             }
         }
@@ -266,27 +282,35 @@ mod tests {
     }
 
     #[test]
-    fn every_combination_of_facts_has_exactly_one_row() {
+    fn every_combination_of_facts_matches_exactly_one_rule() {
         for facts in all_facts() {
-            let rows = TABLE.iter().filter(|row| row.fits(facts)).map(|row| row.name);
-            assert_eq!(Vec::from_iter(rows), [decide(facts).name], "{facts:?}");
+            let rows = RULES.iter().filter(|row| row.applies_to(facts)).map(|row| row.name);
+            assert_eq!(Vec::from_iter(rows), [find_rule(facts).name], "{facts:?}");
         }
-        for row in TABLE {
-            assert!(all_facts().into_iter().any(|it| row.fits(it)), "{} is unreachable", row.name);
+        for row in RULES {
+            assert!(
+                all_facts().into_iter().any(|it| row.applies_to(it)),
+                "{} is unreachable",
+                row.name
+            );
         }
     }
 
     #[test]
-    fn synced_bytes_are_never_cut_and_nothing_unreadable_is() {
+    fn synced_or_unreadable_bytes_are_never_truncated() {
         for facts in all_facts() {
-            let is_proven = facts.position == Position::Above && facts.proof == Proof::Synced;
-            if is_proven || facts.position == Position::Below || facts.stop == Stop::Unreadable {
-                assert_eq!(decide(facts).verdict, Verdict::NewSegment, "{facts:?}");
+            let is_proven =
+                facts.position == StopPosition::AboveMark && facts.proof == Proof::Synced;
+            if is_proven
+                || facts.position == StopPosition::BelowMark
+                || facts.stop == WalkStopReason::Unreadable
+            {
+                assert_eq!(find_rule(facts).action, RecoveryAction::NewSegment, "{facts:?}");
             }
         }
     }
 
-    fn words<T: Copy>(of: &[T], all: usize, word: impl Fn(T) -> &'static str) -> String {
+    fn format_cell<T: Copy>(of: &[T], all: usize, word: impl Fn(T) -> &'static str) -> String {
         if of.len() == all {
             return "any".into();
         }
@@ -294,41 +318,41 @@ mod tests {
     }
 
     /// The table as the document shows it.
-    fn markdown() -> String {
+    fn table_as_markdown() -> String {
         let mut lines = vec![
             "| row | the walk stops | position | data after it | action | reason |".to_owned(),
             "| --- | --- | --- | --- | --- | --- |".to_owned(),
         ];
-        for row in TABLE {
-            let stop = words(row.stop, STOPS.len(), |stop| match stop {
-                Stop::End => "at the end",
-                Stop::Incomplete => "in an incomplete batch",
-                Stop::Damage => "at damage",
-                Stop::Unreadable => "at an unreadable sector",
-                Stop::Missing => "before it begins: no file",
+        for row in RULES {
+            let stop = format_cell(row.stop, ALL_STOP_REASONS.len(), |stop| match stop {
+                WalkStopReason::End => "at the end",
+                WalkStopReason::Incomplete => "in an incomplete batch",
+                WalkStopReason::Damage => "at damage",
+                WalkStopReason::Unreadable => "at an unreadable sector",
+                WalkStopReason::Missing => "before it begins: no file",
             });
-            let place = words(row.position, ANY_POSITION.len(), |case| match case {
-                BELOW => "below the mark",
-                PROVEN => "proven",
-                ABOVE => "above the mark",
-                ABSENT => "absent",
-                LOST => "lost",
-                (Position::NoManifest, JOURNALED) => "absent (journaled)",
-                (Position::ManifestLost, JOURNALED) => "lost (journaled)",
-                (Position::NoManifest, UNJOURNALED) => "absent (not journaled)",
-                (Position::ManifestLost, UNJOURNALED) => "lost (not journaled)",
+            let place = format_cell(row.position, ANY_POSITION.len(), |case| match case {
+                BELOW_MARK => "below the mark",
+                PROVEN_SYNCED => "proven",
+                ABOVE_MARK => "above the mark",
+                MANIFEST_ABSENT => "absent",
+                MANIFEST_LOST => "lost",
+                (StopPosition::NoManifest, JOURNALED) => "absent (journaled)",
+                (StopPosition::ManifestLost, JOURNALED) => "lost (journaled)",
+                (StopPosition::NoManifest, UNJOURNALED) => "absent (not journaled)",
+                (StopPosition::ManifestLost, UNJOURNALED) => "lost (not journaled)",
                 _ => panic!("{case:?} has no description"),
             });
-            let behind = words(row.behind, ANY.len(), |behind| match behind {
-                Behind::Nothing => "nothing",
-                Behind::Blank => "blank files",
-                Behind::Bytes => "bytes",
+            let behind = format_cell(row.following, ANY_FOLLOWING.len(), |behind| match behind {
+                FollowingData::Nothing => "nothing",
+                FollowingData::BlankFiles => "blank files",
+                FollowingData::Bytes => "bytes",
             });
-            let done = match row.verdict {
-                Verdict::Create => "create",
-                Verdict::Keep => "keep",
-                Verdict::Cut => "truncate",
-                Verdict::NewSegment => "new segment",
+            let done = match row.action {
+                RecoveryAction::Create => "create",
+                RecoveryAction::Keep => "keep",
+                RecoveryAction::Truncate => "truncate",
+                RecoveryAction::NewSegment => "new segment",
             };
             let (name, why) = (row.name, row.why);
             lines.push(format!("| `{name}` | {stop} | {place} | {behind} | {done} | {why} |"));
@@ -337,9 +361,9 @@ mod tests {
     }
 
     #[test]
-    fn the_document_shows_this_table() {
+    fn internals_md_contains_the_current_recovery_table() {
         let document = include_str!("../../INTERNALS.md");
-        let table = markdown();
+        let table = table_as_markdown();
         assert!(document.contains(&table), "INTERNALS.md must show this table:\n\n{table}\n");
     }
 }

@@ -11,62 +11,62 @@ use std::rc::{Rc, Weak};
 
 use corelog_io::SharedBytes;
 
-use super::readers::Readers;
-use super::tail_cache::{Charged, Memory};
+use super::readers::ReaderCount;
+use super::tail_cache::{ChunkUsage, TailCache};
 use super::window::Window;
-use super::windows::{IDLE_TICKS, Stage, Windows};
+use super::windows::{IDLE_TICKS, WindowCache, WindowStage};
 
-pub(super) struct Cache<S> {
+pub(super) struct BufferCache<S> {
     limit: usize,
     /// Written buffers of all tails, the oldest first. Some may already be gone, for example after a roll.
     chunks: VecDeque<CachedChunk<S>>,
-    charged: Rc<Charged>,
-    pub(super) windows: Windows<S>,
-    pub(super) readers: Readers,
+    charged: Rc<ChunkUsage>,
+    pub(super) windows: WindowCache<S>,
+    pub(super) readers: ReaderCount,
     /// The tick at which a poll was last served from a tail.
-    pub(super) tail_read: u64,
+    pub(super) last_tail_read_tick: u64,
 }
 
 struct CachedChunk<S> {
-    memory: Weak<RefCell<Memory<S>>>,
+    tail_cache: Weak<RefCell<TailCache<S>>>,
     number: u64,
 }
 
 impl<S: SharedBytes> CachedChunk<S> {
     fn is_in_memory(&self) -> bool {
-        self.memory.upgrade().is_some_and(|memory| memory.borrow().first_chunk() <= self.number)
+        self.tail_cache.upgrade().is_some_and(|memory| memory.borrow().first_chunk() <= self.number)
     }
 }
 
 /// What the cache gave up. To be dropped where the cache is not borrowed.
-pub(super) enum Evicted<S> {
-    Chunk { memory: Weak<RefCell<Memory<S>>>, number: u64 },
+pub(super) enum EvictedBuffer<S> {
+    Chunk { memory: Weak<RefCell<TailCache<S>>>, number: u64 },
     Window(Rc<Window<S>>),
 }
 
-impl<S: SharedBytes> Evicted<S> {
+impl<S: SharedBytes> EvictedBuffer<S> {
     /// Lets go of the bytes. Readers that hold them keep them.
     pub(super) fn drop_bytes(self) {
         match self {
-            Evicted::Chunk { memory, number } => {
+            EvictedBuffer::Chunk { memory, number } => {
                 if let Some(memory) = memory.upgrade() {
                     memory.borrow_mut().evict(number);
                 }
             }
-            Evicted::Window(window) => drop(window),
+            EvictedBuffer::Window(window) => drop(window),
         }
     }
 }
 
-impl<S: SharedBytes> Cache<S> {
+impl<S: SharedBytes> BufferCache<S> {
     pub(super) fn new(limit: usize) -> Self {
-        Cache {
+        BufferCache {
             limit,
             chunks: VecDeque::new(),
             charged: Rc::default(),
-            windows: Windows::new(),
-            readers: Readers::default(),
-            tail_read: 0,
+            windows: WindowCache::new(),
+            readers: ReaderCount::default(),
+            last_tail_read_tick: 0,
         }
     }
 
@@ -74,56 +74,56 @@ impl<S: SharedBytes> Cache<S> {
         self.charged.bytes.get() + self.windows.bytes()
     }
 
-    pub(super) fn push_chunk(&mut self, memory: &Rc<RefCell<Memory<S>>>, number: u64) {
+    pub(super) fn push_chunk(&mut self, memory: &Rc<RefCell<TailCache<S>>>, number: u64) {
         // Eviction removes the entries of dropped chunks too, but only runs while the cache is full.
         if self.chunks.len() > 2 * self.charged.chunks.get() {
             self.chunks.retain(CachedChunk::is_in_memory);
         }
         memory.borrow_mut().charge(number, &self.charged);
-        self.chunks.push_back(CachedChunk { memory: Rc::downgrade(memory), number });
+        self.chunks.push_back(CachedChunk { tail_cache: Rc::downgrade(memory), number });
     }
 
     /// The memory that windows may take while they are needed.
     pub(super) fn window_budget(&self) -> usize {
-        let is_tailed = self.readers.tick() <= self.tail_read + IDLE_TICKS;
-        self.limit - self.charged.bytes.get().min(self.limit / if is_tailed { 2 } else { 8 })
+        let has_tail_readers = self.readers.tick() <= self.last_tail_read_tick + IDLE_TICKS;
+        self.limit - self.charged.bytes.get().min(self.limit / if has_tail_readers { 2 } else { 8 })
     }
 
     /// Each sequential reader's share. Short scans inflate the count of readers, so there is a floor
     /// while most of the budget is unused.
     pub(super) fn read_share(&self) -> usize {
         let budget = self.window_budget();
-        let needed = self.windows.bytes() - self.windows.bytes_in(Stage::Spent);
+        let needed = self.windows.bytes() - self.windows.bytes_in(WindowStage::Consumed);
         let floor = if needed < budget / 2 { budget.min(128 << 10) } else { 0 };
         (budget / self.readers.count()).max(floor)
     }
 
     /// True if `window` can be read ahead without evicting a window that is still needed.
-    pub(super) fn has_room(&self, window: &Window<S>) -> bool {
-        let ahead = self.windows.bytes_in(Stage::Ahead) + window.cost();
+    pub(super) fn can_read_ahead(&self, window: &Window<S>) -> bool {
+        let ahead = self.windows.bytes_in(WindowStage::ReadAhead) + window.cost();
         ahead <= self.limit / 2
-            && ahead + self.windows.bytes_in(Stage::Current) <= self.window_budget()
+            && ahead + self.windows.bytes_in(WindowStage::Current) <= self.window_budget()
     }
 
     /// Evicts one buffer, if a budget is exceeded.
-    pub(super) fn evict_excess(&mut self) -> Option<Evicted<S>> {
+    pub(super) fn evict_excess(&mut self) -> Option<EvictedBuffer<S>> {
         if self.bytes() <= self.limit {
             return None;
         }
-        let allowed = match self.windows.bytes_in(Stage::Spent) {
+        let allowed = match self.windows.bytes_in(WindowStage::Consumed) {
             0 => self.window_budget(),
             _ => self.limit / 2,
         };
         if self.windows.bytes() > allowed || self.charged.chunks.get() == 0 {
-            return self.windows.evict().map(Evicted::Window);
+            return self.windows.evict().map(EvictedBuffer::Window);
         }
         self.evict_chunk()
     }
 
     /// Gives up the oldest written buffer.
-    pub(super) fn evict_chunk(&mut self) -> Option<Evicted<S>> {
-        let CachedChunk { memory, number } = self.chunks.pop_front()?;
-        Some(Evicted::Chunk { memory, number })
+    pub(super) fn evict_chunk(&mut self) -> Option<EvictedBuffer<S>> {
+        let CachedChunk { tail_cache, number } = self.chunks.pop_front()?;
+        Some(EvictedBuffer::Chunk { memory: tail_cache, number })
     }
 }
 
@@ -131,34 +131,44 @@ impl<S: SharedBytes> Cache<S> {
 mod tests {
     use super::*;
     use crate::resources::tail_cache::Chunk;
-    use crate::resources::window::Cut;
+    use crate::resources::window::WindowBounds;
 
-    type Plain = Cache<Rc<[u8]>>;
+    type TestCache = BufferCache<Rc<[u8]>>;
 
     fn window(from: u64, blocks: u64) -> Rc<Window<Rc<[u8]>>> {
-        Rc::new(Window::new(Cut { from, to: from + blocks * 4096, whole: true }, u64::MAX))
+        Rc::new(Window::new(
+            WindowBounds { from, to: from + blocks * 4096, ends_at_batch: true },
+            u64::MAX,
+        ))
     }
 
-    fn cache_block(cache: &mut Plain, memory: &Rc<RefCell<Memory<Rc<[u8]>>>>) {
-        let chunk = Chunk { bytes: [].into(), start: 0, from: 0, end: 0, held: 4096, charge: None };
+    fn cache_block(cache: &mut TestCache, memory: &Rc<RefCell<TailCache<Rc<[u8]>>>>) {
+        let chunk = Chunk {
+            bytes: [].into(),
+            buffer_start: 0,
+            from: 0,
+            end: 0,
+            memory_bytes: 4096,
+            charge: None,
+        };
         let number = memory.borrow_mut().push_chunk(chunk);
         cache.push_chunk(memory, number);
     }
 
     /// What goes, one letter each: `c` a chunk, `w` a window.
-    fn excess(cache: &mut Plain) -> String {
-        let mut gone = String::new();
+    fn evict_all_excess(cache: &mut TestCache) -> String {
+        let mut evictions = String::new();
         while let Some(evicted) = cache.evict_excess() {
-            gone.push(if matches!(evicted, Evicted::Chunk { .. }) { 'c' } else { 'w' });
+            evictions.push(if matches!(evicted, EvictedBuffer::Chunk { .. }) { 'c' } else { 'w' });
             evicted.drop_bytes();
         }
-        gone
+        evictions
     }
 
     #[test]
-    fn each_kind_is_left_its_half() {
+    fn chunks_and_windows_each_keep_half_of_a_contended_budget() {
         // chunks and windows of a block each, in a budget of eight -> what goes
-        for (chunks, windows, gone) in [
+        for (chunks, windows, evictions) in [
             (8, 0, ""),
             (0, 8, ""),
             (10, 0, "cc"),
@@ -168,24 +178,28 @@ mod tests {
             (6, 6, "wwcc"),
             (100, 4, &"c".repeat(96)),
         ] {
-            let mut cache = Plain::new(8 * 4096);
-            let memory = Rc::new(RefCell::new(Memory::new(0)));
+            let mut cache = TestCache::new(8 * 4096);
+            let memory = Rc::new(RefCell::new(TailCache::new(0)));
             (0..chunks).for_each(|_| cache_block(&mut cache, &memory));
             for n in 0..windows {
-                cache.windows.insert(1, 0, &window(n * 4096, 1), Stage::Spent);
+                cache.windows.insert(1, 0, &window(n * 4096, 1), WindowStage::Consumed);
             }
-            assert_eq!(excess(&mut cache), gone, "{chunks} chunks, {windows} windows");
+            assert_eq!(
+                evict_all_excess(&mut cache),
+                evictions,
+                "{chunks} chunks, {windows} windows"
+            );
         }
     }
 
     #[test]
-    fn chunks_that_their_log_drops_leave_the_budget_and_the_list() {
-        let mut cache = Plain::new(8 * 4096);
-        let [idle, busy] = [(); 2].map(|()| Rc::new(RefCell::new(Memory::new(0))));
+    fn chunks_dropped_by_their_log_are_removed_from_the_cache_accounting() {
+        let mut cache = TestCache::new(8 * 4096);
+        let [idle, busy] = [(); 2].map(|()| Rc::new(RefCell::new(TailCache::new(0))));
         cache_block(&mut cache, &idle);
         for _ in 0..100 {
             (0..3).for_each(|_| cache_block(&mut cache, &busy));
-            assert_eq!((excess(&mut cache), cache.bytes()), (String::new(), 4 * 4096));
+            assert_eq!((evict_all_excess(&mut cache), cache.bytes()), (String::new(), 4 * 4096));
             busy.borrow_mut().start_segment();
             assert_eq!(cache.bytes(), 4096);
             assert!(cache.chunks.len() <= 9, "{}", cache.chunks.len());
@@ -197,13 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_ahead_stays_within_its_half() {
-        let mut cache = Plain::new(8 * 4096);
-        assert!(cache.has_room(&window(0, 4)) && !cache.has_room(&window(0, 5)));
+    fn read_ahead_is_limited_to_half_of_the_budget() {
+        let mut cache = TestCache::new(8 * 4096);
+        assert!(cache.can_read_ahead(&window(0, 4)) && !cache.can_read_ahead(&window(0, 5)));
         let first = window(0, 3);
-        cache.windows.insert(1, 0, &first, Stage::Ahead);
-        assert!(!cache.has_room(&window(4 * 4096, 1)), "three blocks cost four");
-        cache.windows.touch(1, 0, &first, Stage::Current);
-        assert!(cache.has_room(&window(4 * 4096, 4)));
+        cache.windows.insert(1, 0, &first, WindowStage::ReadAhead);
+        assert!(!cache.can_read_ahead(&window(4 * 4096, 1)), "three blocks cost four");
+        cache.windows.touch(1, 0, &first, WindowStage::Current);
+        assert!(cache.can_read_ahead(&window(4 * 4096, 4)));
     }
 }

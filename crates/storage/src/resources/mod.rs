@@ -20,34 +20,34 @@ use std::time::Duration;
 
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn, align_up};
 
-use self::open_files::Actives;
-use self::scheduler::{Devices, IoClass, Scheduler, Ticket, Transfer};
-use self::tail_cache::Memory;
+use self::open_files::ActiveFiles;
+use self::scheduler::{Devices, IoClass, IoTicket, Scheduler, Transfer};
+use self::tail_cache::TailCache;
 use self::window::Window;
-use self::windows::Stage;
+use self::windows::WindowStage;
 use crate::config::{LogConfig, Place, SharedLimits};
 use crate::coordinator::{Coordinator, CoordinatorSlot};
 use crate::notice::{Notice, Observer};
 use crate::segment::index::SparseIndex;
-use crate::stats::{Counters, Counts, Tally};
+use crate::stats::{Counters, Counts, PartitionCounters};
 use crate::tier::{Ownership, Tier};
-use cache::Cache;
-use lru::ByLife;
+use cache::BufferCache;
+use lru::SegmentLru;
 
 /// How often, and how far apart, a buffer is asked for that something waits for: one second.
-const ALLOC_TRIES: u32 = 1000;
-const ALLOC_PAUSE: Duration = Duration::from_millis(1);
+const ALLOC_ATTEMPTS: u32 = 1000;
+const ALLOC_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Handles that are closed where descriptors have run out: a file needs two while it is opened.
-const HANDLES_BACK: usize = 4;
+const HANDLES_TO_RECLAIM: usize = 4;
 
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 pub(crate) type FileOf<P> = <<P as Platform>::Disk as Disk>::File;
-type MemoryOf<P> = RefCell<Memory<BytesOf<P>>>;
+type TailCacheOf<P> = RefCell<TailCache<BytesOf<P>>>;
 
 /// One a shard; cheap to clone.
 pub struct Shared<P: Platform> {
-    inner: Rc<Inner<P>>,
+    inner: Rc<SharedInner<P>>,
     /// For the device of the partition that this handle is for.
     scheduler: Rc<Scheduler<P>>,
     /// Of the partition that this handle is for.
@@ -61,45 +61,45 @@ impl<P: Platform> Clone for Shared<P> {
     }
 }
 
-struct Inner<P: Platform> {
+struct SharedInner<P: Platform> {
     platform: P,
     limits: SharedLimits,
-    cache: RefCell<Cache<BytesOf<P>>>,
-    handles: RefCell<ByLife<FileOf<P>>>,
-    actives: Rc<Actives>,
-    indexes: RefCell<ByLife<SparseIndex>>,
+    cache: RefCell<BufferCache<BytesOf<P>>>,
+    read_handles: RefCell<SegmentLru<FileOf<P>>>,
+    active_files: Rc<ActiveFiles>,
+    indexes: RefCell<SegmentLru<SparseIndex>>,
     /// Bytes that polls in progress hold.
-    held: Cell<usize>,
+    held_bytes: Cell<usize>,
     /// Lives that have begun and not ended, and the first segment of each that is not trimmed.
-    alive: RefCell<HashMap<u64, u64>>,
-    lives: Cell<u64>,
+    open_instances: RefCell<HashMap<u64, u64>>,
+    last_instance_id: Cell<u64>,
     /// Held by whoever makes an index again: one at a time.
-    reindex: Rc<()>,
-    repairs: repairs::Repairs,
+    reindex_token: Rc<()>,
+    repairs: repairs::RepairLimits,
     devices: Devices,
     schedulers: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
     /// A block kept for whoever cannot do without one: readers may hold all the others.
-    spare: RefCell<Option<<P::Disk as Disk>::Buf>>,
+    spare_block: RefCell<Option<<P::Disk as Disk>::Buf>>,
     /// Incarnation and last timestamp of each partition that had a fault or was closed.
-    stamped_us: RefCell<HashMap<PathBuf, (u64, u64)>>,
+    last_timestamps: RefCell<HashMap<PathBuf, (u64, u64)>>,
     /// What all partitions have counted since the shard began.
     counters: Rc<Counters>,
     /// Partitions that have a fault now.
-    poisoned: Cell<usize>,
+    poisoned_count: Cell<usize>,
     has_replicas: Cell<bool>,
     sync_interval: Cell<Option<Duration>>,
     coordinator: RefCell<CoordinatorSlot>,
     tier: OnceCell<Rc<Tier<P>>>,
     ownership: RefCell<std::sync::Arc<Ownership>>,
     /// Of the partitions that were opened last.
-    configs: RefCell<VecDeque<Rc<LogConfig>>>,
+    recent_configs: RefCell<VecDeque<Rc<LogConfig>>>,
 }
 
 /// One opening of one partition. Its handles, indexes and windows go with it.
-pub(crate) struct Life<P: Platform> {
+pub(crate) struct PartitionInstance<P: Platform> {
     shared: Shared<P>,
-    number: u64,
-    pub(crate) tally: Tally,
+    id: u64,
+    pub(crate) counters: PartitionCounters,
     poisoned: Cell<bool>,
 }
 
@@ -112,28 +112,28 @@ impl<P: Platform> Shared<P> {
     /// As [`Shared::new`], for one of several shards that use the same `devices`.
     pub fn with_devices(platform: P, limits: SharedLimits, devices: Devices) -> Self {
         let scheduler = Scheduler::new(&devices, 0, limits.flying_bytes);
-        let inner = Inner {
-            cache: RefCell::new(Cache::new(limits.cache_bytes)),
-            handles: RefCell::new(ByLife::new(limits.open_files)),
-            actives: Actives::new(limits.active_files),
-            indexes: RefCell::new(ByLife::new(limits.loaded_indexes)),
-            held: Cell::new(0),
-            alive: RefCell::default(),
-            lives: Cell::new(0),
-            reindex: Rc::default(),
-            repairs: repairs::Repairs::default(),
+        let inner = SharedInner {
+            cache: RefCell::new(BufferCache::new(limits.cache_bytes)),
+            read_handles: RefCell::new(SegmentLru::new(limits.open_files)),
+            active_files: ActiveFiles::new(limits.active_files),
+            indexes: RefCell::new(SegmentLru::new(limits.loaded_indexes)),
+            held_bytes: Cell::new(0),
+            open_instances: RefCell::default(),
+            last_instance_id: Cell::new(0),
+            reindex_token: Rc::default(),
+            repairs: repairs::RepairLimits::default(),
             devices,
             schedulers: RefCell::new([(0, Rc::clone(&scheduler))].into()),
-            spare: RefCell::default(),
-            stamped_us: RefCell::default(),
+            spare_block: RefCell::default(),
+            last_timestamps: RefCell::default(),
             counters: Rc::default(),
-            poisoned: Cell::new(0),
+            poisoned_count: Cell::new(0),
             has_replicas: Cell::new(false),
             sync_interval: Cell::new(None),
             coordinator: RefCell::default(),
             tier: OnceCell::new(),
             ownership: RefCell::default(),
-            configs: RefCell::default(),
+            recent_configs: RefCell::default(),
             platform,
             limits,
         };
@@ -160,9 +160,9 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Partitions with the same configuration share one copy of it, if it is among the recent ones.
-    pub(crate) fn intern(&self, config: LogConfig) -> Rc<LogConfig> {
+    pub(crate) fn intern_config(&self, config: LogConfig) -> Rc<LogConfig> {
         const RECENT: usize = 32;
-        let mut recent = self.inner.configs.borrow_mut();
+        let mut recent = self.inner.recent_configs.borrow_mut();
         if let Some(known) = recent.iter().find(|known| ***known == config) {
             return Rc::clone(known);
         }
@@ -171,8 +171,8 @@ impl<P: Platform> Shared<P> {
         Rc::clone(&recent[0])
     }
 
-    pub(crate) fn actives(&self) -> &Rc<Actives> {
-        &self.inner.actives
+    pub(crate) fn active_files(&self) -> &Rc<ActiveFiles> {
+        &self.inner.active_files
     }
 
     /// The platform.
@@ -192,12 +192,12 @@ impl<P: Platform> Shared<P> {
 
     /// Open handles of segments, for reading.
     pub fn open_handles(&self) -> usize {
-        self.inner.handles.borrow().len()
+        self.inner.read_handles.borrow().len()
     }
 
     /// Open handles of active segments, for writing.
     pub fn active_handles(&self) -> usize {
-        self.inner.actives.len()
+        self.inner.active_files.len()
     }
 
     /// Loaded indexes of sealed segments.
@@ -207,12 +207,12 @@ impl<P: Platform> Shared<P> {
 
     /// Partitions that are open, those with a fault included.
     pub fn open_partitions(&self) -> usize {
-        self.inner.alive.borrow().len()
+        self.inner.open_instances.borrow().len()
     }
 
     /// Partitions that take no appends since a fault.
     pub fn poisoned_partitions(&self) -> usize {
-        self.inner.poisoned.get()
+        self.inner.poisoned_count.get()
     }
 
     /// What all partitions have counted since the shard began, those that are closed included.
@@ -234,35 +234,35 @@ impl<P: Platform> Shared<P> {
 
     /// Puts a written chunk of `memory` under the cache's budget. Chunks of one memory come in
     /// order.
-    pub(crate) fn cache(&self, memory: &Rc<MemoryOf<P>>, number: u64) {
+    pub(crate) fn cache_chunk(&self, memory: &Rc<TailCacheOf<P>>, number: u64) {
         self.inner.cache.borrow_mut().push_chunk(memory, number);
         self.trim_cache();
     }
 
     /// A buffer of `len` bytes to write to `path`, waited for where writes in flight have them all;
     /// one block of them is kept for this.
-    pub(crate) async fn alloc_soon(
+    pub(crate) async fn alloc_with_retry(
         &self,
         len: usize,
         path: &Path,
     ) -> Result<<P::Disk as Disk>::Buf, IoError> {
-        for _ in 0..ALLOC_TRIES {
+        for _ in 0..ALLOC_ATTEMPTS {
             if let Some(buf) = self.alloc(len) {
-                self.keep_spare();
+                self.refill_spare_block();
                 return Ok(buf);
             }
-            let spare = self.inner.spare.borrow_mut().take_if(|_| len <= BLOCK);
+            let spare = self.inner.spare_block.borrow_mut().take_if(|_| len <= BLOCK);
             if let Some(spare) = spare {
                 return Ok(spare);
             }
-            self.inner.platform.clock().sleep(ALLOC_PAUSE).await;
+            self.inner.platform.clock().sleep(ALLOC_RETRY_DELAY).await;
         }
         Err(IoError::new(IoOp::Write, path, std::io::ErrorKind::WouldBlock.into()))
     }
 
     /// Keeps a block apart while there is one.
-    fn keep_spare(&self) {
-        let mut spare = self.inner.spare.borrow_mut();
+    fn refill_spare_block(&self) {
+        let mut spare = self.inner.spare_block.borrow_mut();
         if spare.is_none() {
             *spare = self.inner.platform.disk().alloc(BLOCK);
         }
@@ -282,43 +282,44 @@ impl<P: Platform> Shared<P> {
             }
             len = align_up(len as u64 / 2) as usize;
         }
-        self.alloc_soon(BLOCK, path).await
+        self.alloc_with_retry(BLOCK, path).await
     }
 
     /// Opens a file. Where no descriptor is left, handles that are only kept are closed for it.
-    pub(crate) async fn open(&self, path: &Path, how: Open) -> Result<FileOf<P>, IoError> {
+    pub(crate) async fn open(&self, path: &Path, options: Open) -> Result<FileOf<P>, IoError> {
         let disk = self.inner.platform.disk();
-        match disk.open(path, how).await {
-            Err(error) if self.gave_back(&error).await => disk.open(path, how).await,
+        match disk.open(path, options).await {
+            Err(error) if self.reclaim_descriptors(&error).await => disk.open(path, options).await,
             opened => opened,
         }
     }
 
     /// Closes handles that nobody uses now where `error` says that no descriptor is left. True
     /// where there are some again: what failed is worth another try.
-    pub(crate) async fn gave_back(&self, error: &IoError) -> bool {
+    pub(crate) async fn reclaim_descriptors(&self, error: &IoError) -> bool {
         if !error.is_out_of_files() {
             return false;
         }
         let mut closed = false;
-        for _ in 0..HANDLES_BACK {
-            let idle = self.inner.handles.borrow_mut().take_idle();
+        for _ in 0..HANDLES_TO_RECLAIM {
+            let idle = self.inner.read_handles.borrow_mut().take_idle();
             let Some(idle) = idle else { break };
             // Of a file that was only read: its close has nothing to say, and frees the number
             // whatever it answers.
             let _ = idle.close().await;
             closed = true;
         }
-        closed || self.inner.actives.park_one().await
+        closed || self.inner.active_files.park_one().await
     }
 
     /// The turn to make an index again, until it is dropped; `None` where another has it.
     pub(crate) fn begin_reindex(&self) -> Option<Rc<()>> {
-        (Rc::strong_count(&self.inner.reindex) == 1).then(|| Rc::clone(&self.inner.reindex))
+        (Rc::strong_count(&self.inner.reindex_token) == 1)
+            .then(|| Rc::clone(&self.inner.reindex_token))
     }
 
     /// Advances the cache's time for a poll of files, and returns the tick.
-    pub(crate) fn read_tick(&self) -> u64 {
+    pub(crate) fn advance_read_tick(&self) -> u64 {
         let mut cache = self.inner.cache.borrow_mut();
         let tick = cache.readers.advance(self.platform().clock().now_us());
         cache.windows.advance(tick);
@@ -331,7 +332,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Sequential readers that polled recently; at least one.
-    pub(crate) fn readers(&self) -> usize {
+    pub(crate) fn sequential_readers(&self) -> usize {
         self.inner.cache.borrow().readers.count()
     }
 
@@ -341,9 +342,9 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Notes that a poll was served from a tail.
-    pub(crate) fn tail_was_read(&self) {
+    pub(crate) fn record_tail_read(&self) {
         let mut cache = self.inner.cache.borrow_mut();
-        cache.tail_read = cache.readers.tick();
+        cache.last_tail_read_tick = cache.readers.tick();
     }
 
     /// Gives up what is over the budget. Bytes are dropped outside of the borrow: giving memory
@@ -367,32 +368,32 @@ impl<P: Platform> Shared<P> {
 
     /// A partition has a fault, or is closed, and had stamped up to `time_us`: what it loses of that is
     /// in no log, and in this process no new clock begins above it.
-    pub(crate) fn lost_time(&self, place: &Place, time_us: u64) {
-        let last = (place.incarnation, self.stamped_us(place).max(time_us));
-        self.inner.stamped_us.borrow_mut().insert(place.dir.clone(), last);
+    pub(crate) fn record_last_timestamp(&self, location: &Place, time_us: u64) {
+        let last = (location.incarnation, self.last_timestamp_us(location).max(time_us));
+        self.inner.last_timestamps.borrow_mut().insert(location.dir.clone(), last);
     }
 
     /// The partition at `place` stamps above this when it is opened again.
-    pub(crate) fn stamped_us(&self, place: &Place) -> u64 {
-        match self.inner.stamped_us.borrow().get(&place.dir) {
-            Some(&(incarnation, time_us)) if incarnation == place.incarnation => time_us,
+    pub(crate) fn last_timestamp_us(&self, location: &Place) -> u64 {
+        match self.inner.last_timestamps.borrow().get(&location.dir) {
+            Some(&(incarnation, time_us)) if incarnation == location.incarnation => time_us,
             _ => 0,
         }
     }
 
     /// A partition is opened.
-    pub(crate) fn begin_life(&self) -> Life<P> {
-        let tally = Tally::beside(&self.inner.counters);
-        let number = self.inner.lives.get() + 1;
-        self.inner.lives.set(number);
-        self.inner.alive.borrow_mut().insert(number, 0);
-        self.keep_spare();
-        Life { shared: self.clone(), number, tally, poisoned: Cell::new(false) }
+    pub(crate) fn open_instance(&self) -> PartitionInstance<P> {
+        let counters = PartitionCounters::with_shard_totals(&self.inner.counters);
+        let id = self.inner.last_instance_id.get() + 1;
+        self.inner.last_instance_id.set(id);
+        self.inner.open_instances.borrow_mut().insert(id, 0);
+        self.refill_spare_block();
+        PartitionInstance { shared: self.clone(), id, counters, poisoned: Cell::new(false) }
     }
 
     /// Nothing is held by a poll that begins.
-    pub(crate) fn hold(&self) -> Held<P> {
-        Held { shared: self.clone(), bytes: 0 }
+    pub(crate) fn track_held_buffers(&self) -> HeldBuffers<P> {
+        HeldBuffers { shared: self.clone(), bytes: 0 }
     }
 
     /// This handle, for a partition that tells `observer` what happens to it.
@@ -403,7 +404,7 @@ impl<P: Platform> Shared<P> {
         shared
     }
 
-    pub(crate) fn tell(&self, notice: &Notice<'_>) {
+    pub(crate) fn notify(&self, notice: &Notice<'_>) {
         if let Some(observer) = &self.observer {
             observer.notice(notice);
         }
@@ -411,161 +412,171 @@ impl<P: Platform> Shared<P> {
 }
 
 /// Buffers that a poll in progress holds while it may wait for others.
-pub(crate) struct Held<P: Platform> {
+pub(crate) struct HeldBuffers<P: Platform> {
     shared: Shared<P>,
     bytes: usize,
 }
 
-impl<P: Platform> Held<P> {
+impl<P: Platform> HeldBuffers<P> {
     pub(crate) fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
-        let held = &self.shared.inner.held;
+        let held = &self.shared.inner.held_bytes;
         held.set(held.get() + bytes);
     }
 
     /// True where so much is held by polls that wait that one with something to serve ends rather
     /// than wait: buffers are finite, and all of them may be waiting for each other's.
-    pub(crate) fn is_too_much(&self) -> bool {
-        self.shared.inner.held.get() > self.shared.limits().held_bytes
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.shared.inner.held_bytes.get() > self.shared.limits().held_bytes
     }
 }
 
-impl<P: Platform> Drop for Held<P> {
+impl<P: Platform> Drop for HeldBuffers<P> {
     fn drop(&mut self) {
-        let held = &self.shared.inner.held;
+        let held = &self.shared.inner.held_bytes;
         held.set(held.get() - self.bytes);
     }
 }
 
-impl<P: Platform> Life<P> {
+impl<P: Platform> PartitionInstance<P> {
     /// The partition has a fault, until its end.
     pub(crate) fn poisoned(&self) {
         if !self.poisoned.replace(true) {
-            self.tally.add(|c| &c.faults, 1);
-            self.shared.inner.poisoned.update(|count| count + 1);
+            self.counters.add(|c| &c.faults, 1);
+            self.shared.inner.poisoned_count.update(|count| count + 1);
         }
     }
 
     /// A handle for reading the segment at `path`: an open one, or a new one in place of the least
     /// recently used.
-    pub(crate) async fn reader(&self, segment: u64, path: &Path) -> Result<Rc<FileOf<P>>, IoError> {
+    pub(crate) async fn open_for_reading(
+        &self,
+        segment: u64,
+        path: &Path,
+    ) -> Result<Rc<FileOf<P>>, IoError> {
         let inner = &self.shared.inner;
-        let key = (self.number, segment);
-        if let Some(file) = inner.handles.borrow_mut().get(key) {
+        let key = (self.id, segment);
+        if let Some(file) = inner.read_handles.borrow_mut().get(key) {
             return Ok(file);
         }
         let file = Rc::new(self.shared.open(path, Open::default()).await?);
-        if self.keeps(segment) {
-            inner.handles.borrow_mut().put(key, &file);
+        if self.may_cache(segment) {
+            inner.read_handles.borrow_mut().put(key, &file);
         }
         Ok(file)
     }
 
     /// The index of a sealed segment, where it is loaded.
     pub(crate) fn index(&self, segment: u64) -> Option<Rc<SparseIndex>> {
-        self.shared.inner.indexes.borrow_mut().get((self.number, segment))
+        self.shared.inner.indexes.borrow_mut().get((self.id, segment))
     }
 
     /// Keeps the index of a sealed segment, in place of the least recently used one.
-    pub(crate) fn keep_index(&self, segment: u64, index: &Rc<SparseIndex>) {
-        if self.keeps(segment) {
-            self.shared.inner.indexes.borrow_mut().put((self.number, segment), index);
+    pub(crate) fn cache_index(&self, segment: u64, index: &Rc<SparseIndex>) {
+        if self.may_cache(segment) {
+            self.shared.inner.indexes.borrow_mut().put((self.id, segment), index);
         }
     }
 
     /// The window that holds `position`, being read or ready.  
     pub(crate) fn window(&self, segment: u64, position: u64) -> Option<Rc<Window<BytesOf<P>>>> {
-        self.shared.inner.cache.borrow().windows.find(self.number, segment, position).cloned()
+        self.shared.inner.cache.borrow().windows.find(self.id, segment, position).cloned()
     }
 
     /// Records how much `window` is still needed.
-    pub(crate) fn touch(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>, stage: Stage) {
-        self.shared.inner.cache.borrow_mut().windows.touch(self.number, segment, window, stage);
+    pub(crate) fn touch(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>, stage: WindowStage) {
+        self.shared.inner.cache.borrow_mut().windows.touch(self.id, segment, window, stage);
     }
 
     /// Begins to read `window` from `file`, for everyone who will want it. False where it is read
     /// ahead and there is no room for it among those that wait for their readers.
     ///
     /// The read is a task of its own: who asked for it may be gone before it ends.
-    pub(crate) fn read(
+    pub(crate) fn start_read(
         &self,
         segment: u64,
         window: &Rc<Window<BytesOf<P>>>,
         file: &Rc<FileOf<P>>,
-        stage: Stage,
+        stage: WindowStage,
         is_urgent: bool,
     ) -> bool {
-        let has_room = || self.shared.inner.cache.borrow().has_room(window);
-        if stage == Stage::Ahead
-            && (!self.keeps(segment) || !has_room() || self.shared.has_read_backlog())
+        let has_room = || self.shared.inner.cache.borrow().can_read_ahead(window);
+        if stage == WindowStage::ReadAhead
+            && (!self.may_cache(segment) || !has_room() || self.shared.has_read_backlog())
         {
             return false;
         }
         if window.cost() > self.shared.limits().cache_bytes {
             // A long batch may need all the memory that reads have: the cache gives way.
             self.shared.drop_windows();
-        } else if self.keeps(segment) {
+        } else if self.may_cache(segment) {
             let mut cache = self.shared.inner.cache.borrow_mut();
-            let before = cache.windows.insert(self.number, segment, window, stage);
+            let before = cache.windows.insert(self.id, segment, window, stage);
             // Giving memory back may run code that comes here: see `trim_cache`.
             drop(cache);
             drop(before);
         }
         self.shared.trim_cache();
         let (window, file) = (Rc::clone(window), Rc::clone(file));
-        let tally = self.tally.clone();
-        let class = if stage == Stage::Ahead { IoClass::ReadAhead } else { IoClass::Poll };
+        let counters = self.counters.clone();
+        let class =
+            if stage == WindowStage::ReadAhead { IoClass::ReadAhead } else { IoClass::Poll };
         let admitted = self.shared.admit((class, Transfer::Read), window.len(), is_urgent);
         self.shared.platform().spawn().spawn(async move {
             let admitted = admitted.await;
-            let len = window.read(file, || admitted.into_iter().for_each(Ticket::completed)).await;
-            tally.add(|c| &c.disk_reads, 1);
-            tally.add(|c| &c.disk_read_bytes, len as u64);
+            let len = window.read(file, || admitted.into_iter().for_each(IoTicket::complete)).await;
+            counters.add(|c| &c.disk_reads, 1);
+            counters.add(|c| &c.disk_read_bytes, len as u64);
         });
         true
     }
 
     /// Removes a window from the cache. The caller still holds it, so no memory is freed under the borrow.
-    pub(crate) fn forget(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>) {
-        self.shared.inner.cache.borrow_mut().windows.remove(self.number, segment, window);
+    pub(crate) fn remove_window(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>) {
+        self.shared.inner.cache.borrow_mut().windows.remove(self.id, segment, window);
     }
 
     /// Forgets handles, indexes and windows of segments below `first`, whose files are about to be
     /// removed: each file closes when its last read is done, and only then its space is free.
     pub(crate) fn trim(&self, first: u64) {
-        if let Some(kept) = self.shared.inner.alive.borrow_mut().get_mut(&self.number) {
+        if let Some(kept) = self.shared.inner.open_instances.borrow_mut().get_mut(&self.id) {
             *kept = first;
         }
-        self.let_go(first);
+        self.release_segments_below(first);
     }
 
     /// Forgets everything; files close when their last read is done, and nothing new is kept.
-    pub(crate) fn end(&self) {
-        if self.shared.inner.alive.borrow_mut().remove(&self.number).is_some() {
+    pub(crate) fn release_all(&self) {
+        if self.shared.inner.open_instances.borrow_mut().remove(&self.id).is_some() {
             if self.poisoned.get() {
-                self.shared.inner.poisoned.update(|count| count - 1);
+                self.shared.inner.poisoned_count.update(|count| count - 1);
             }
-            self.let_go(u64::MAX);
+            self.release_segments_below(u64::MAX);
         }
     }
 
     /// Drops the handles, indexes and windows of the segments below `first`.
-    pub(crate) fn let_go(&self, first: u64) {
+    pub(crate) fn release_segments_below(&self, first: u64) {
         let inner = &self.shared.inner;
-        let stays = |(life, segment)| life != self.number || segment >= first;
-        inner.handles.borrow_mut().retain(stays);
+        let stays = |(instance, segment)| instance != self.id || segment >= first;
+        inner.read_handles.borrow_mut().retain(stays);
         inner.indexes.borrow_mut().retain(stays);
-        let windows = inner.cache.borrow_mut().windows.trim(self.number, first);
+        let windows = inner.cache.borrow_mut().windows.trim(self.id, first);
         drop(windows);
     }
 
-    fn keeps(&self, segment: u64) -> bool {
-        self.shared.inner.alive.borrow().get(&self.number).is_some_and(|first| segment >= *first)
+    fn may_cache(&self, segment: u64) -> bool {
+        self.shared
+            .inner
+            .open_instances
+            .borrow()
+            .get(&self.id)
+            .is_some_and(|first| segment >= *first)
     }
 }
 
-impl<P: Platform> Drop for Life<P> {
+impl<P: Platform> Drop for PartitionInstance<P> {
     fn drop(&mut self) {
-        self.end();
+        self.release_all();
     }
 }

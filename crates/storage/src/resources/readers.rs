@@ -3,14 +3,14 @@
 /// Readers counted in this tick and the one before. A tick is a second of the wall clock, which
 /// may jump either way.
 #[derive(Default)]
-pub(super) struct Readers {
+pub(super) struct ReaderCount {
     second: u64,
     tick: u64,
     current: usize,
     previous: usize,
 }
 
-impl Readers {
+impl ReaderCount {
     /// The tick at `now_us`.
     pub(super) fn advance(&mut self, now_us: u64) -> u64 {
         let second = now_us / 1_000_000;

@@ -5,41 +5,45 @@ use std::rc::Rc;
 use corelog_io::Platform;
 
 use super::Shared;
-use crate::turns::{Turn, Turns};
+use crate::semaphore::{Semaphore, SemaphorePermit};
 
 /// Polls that read from a repair source at a time. Each holds a few MiB.
-const RESCUES_MAX: usize = 16;
+const REPAIR_SOURCE_POLLS_MAX: usize = 16;
 
-pub(super) struct Repairs {
-    rescues: Rc<Turns>,
-    turn: Rc<Turns>,
+pub(super) struct RepairLimits {
+    source_poll_permits: Rc<Semaphore>,
+    repair_lock: Rc<Semaphore>,
     /// Each damaged segment holds a clone.
-    damaged: Rc<()>,
+    damaged_tokens: Rc<()>,
 }
 
-impl Default for Repairs {
+impl Default for RepairLimits {
     fn default() -> Self {
-        Repairs { rescues: Turns::new(RESCUES_MAX), turn: Turns::new(1), damaged: Rc::default() }
+        RepairLimits {
+            source_poll_permits: Semaphore::new(REPAIR_SOURCE_POLLS_MAX),
+            repair_lock: Semaphore::new(1),
+            damaged_tokens: Rc::default(),
+        }
     }
 }
 
 impl<P: Platform> Shared<P> {
     /// Local segments in which damage was found, and neither repaired nor accepted.
     pub fn damaged_segments(&self) -> usize {
-        Rc::strong_count(&self.inner.repairs.damaged) - 1
+        Rc::strong_count(&self.inner.repairs.damaged_tokens) - 1
     }
 
     /// Counts a damaged segment until the result is dropped.
-    pub(crate) fn count_damaged(&self) -> Rc<()> {
-        Rc::clone(&self.inner.repairs.damaged)
+    pub(crate) fn track_damaged_segment(&self) -> Rc<()> {
+        Rc::clone(&self.inner.repairs.damaged_tokens)
     }
 
-    pub(crate) async fn rescue_turns(&self, polls: usize) -> Turn {
-        self.inner.repairs.rescues.take(polls).await
+    pub(crate) async fn acquire_source_poll_permits(&self, polls: usize) -> SemaphorePermit {
+        self.inner.repairs.source_poll_permits.acquire(polls).await
     }
 
     /// One repair runs at a time.
-    pub(crate) async fn repair_turn(&self) -> Turn {
-        self.inner.repairs.turn.take(1).await
+    pub(crate) async fn acquire_repair_lock(&self) -> SemaphorePermit {
+        self.inner.repairs.repair_lock.acquire(1).await
     }
 }

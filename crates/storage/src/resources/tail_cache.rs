@@ -9,7 +9,7 @@ use corelog_io::SharedBytes;
 
 /// Where one appended batch stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct BatchPlace {
+pub(crate) struct BatchLocation {
     pub(crate) base_offset: u64,
     pub(crate) base_timestamp: u64,
     pub(crate) message_count: u32,
@@ -17,7 +17,7 @@ pub(crate) struct BatchPlace {
     pub(crate) len: u64,
 }
 
-impl BatchPlace {
+impl BatchLocation {
     pub(crate) fn end_offset(&self) -> u64 {
         self.base_offset + u64::from(self.message_count)
     }
@@ -30,25 +30,25 @@ impl BatchPlace {
 /// A dispatched buffer: `bytes` begin at file position `start`; `from..end` is what it added.
 pub(crate) struct Chunk<S> {
     pub(crate) bytes: S,
-    pub(crate) start: u64,
+    pub(crate) buffer_start: u64,
     pub(crate) from: u64,
     pub(crate) end: u64,
     /// Memory that keeping the chunk costs, bytes.
-    pub(crate) held: usize,
+    pub(crate) memory_bytes: usize,
     /// Set once the chunk is written and counts against the cache's budget.
     pub(crate) charge: Option<Charge>,
 }
 
 /// The chunks that count against a cache's budget.
 #[derive(Default)]
-pub(super) struct Charged {
+pub(super) struct ChunkUsage {
     pub(super) chunks: Cell<usize>,
     pub(super) bytes: Cell<usize>,
 }
 
 /// A chunk's part of [`Charged`]. It is released with the chunk, whatever drops that.
 pub(crate) struct Charge {
-    total: Rc<Charged>,
+    total: Rc<ChunkUsage>,
     bytes: usize,
 }
 
@@ -61,13 +61,13 @@ impl Drop for Charge {
 
 /// Chunks without a gap up to the tail's first unsent byte, and the batches that begin in them or
 /// behind them.
-pub(crate) struct Memory<S> {
+pub(crate) struct TailCache<S> {
     chunks: VecDeque<Chunk<S>>,
     /// Number of the first chunk; numbers count up for ever.
-    first: u64,
-    batches: VecDeque<BatchPlace>,
+    first_chunk_number: u64,
+    batches: VecDeque<BatchLocation>,
     /// First position that is in memory: the first chunk's `from`, or the tail's unsent bytes.
-    from: u64,
+    first_position: u64,
 }
 
 /// Gives back what a list that was long is far from needing; a steady one is left alone.
@@ -78,30 +78,35 @@ fn shrink<T>(list: &mut VecDeque<T>) {
     }
 }
 
-impl<S: SharedBytes> Memory<S> {
+impl<S: SharedBytes> TailCache<S> {
     /// An empty memory for a segment whose logical end is `end`.
     pub(crate) fn new(end: u64) -> Self {
-        Memory { chunks: VecDeque::new(), first: 0, batches: VecDeque::new(), from: end }
+        TailCache {
+            chunks: VecDeque::new(),
+            first_chunk_number: 0,
+            batches: VecDeque::new(),
+            first_position: end,
+        }
     }
 
     /// Forgets everything: a new segment begins, empty.
     pub(crate) fn start_segment(&mut self) {
-        self.first += self.chunks.len() as u64;
+        self.first_chunk_number += self.chunks.len() as u64;
         self.chunks.clear();
         self.batches.clear();
-        self.from = 0;
+        self.first_position = 0;
     }
 
     /// Remembers an appended batch, unless its first chunk was evicted while the rest of it was
     /// still being copied.
-    pub(crate) fn push_batch(&mut self, place: BatchPlace) {
-        if place.position >= self.from {
-            self.batches.push_back(place);
+    pub(crate) fn push_batch(&mut self, batch: BatchLocation) {
+        if batch.position >= self.first_position {
+            self.batches.push_back(batch);
         }
     }
 
     /// Makes room in the list for `count` more batches.
-    pub(crate) fn expect_batches(&mut self, count: usize) {
+    pub(crate) fn reserve_batches(&mut self, count: usize) {
         self.batches.reserve(count);
     }
 
@@ -111,42 +116,42 @@ impl<S: SharedBytes> Memory<S> {
             assert_eq!(last.end, chunk.from, "chunks must be contiguous");
         }
         self.chunks.push_back(chunk);
-        self.first + self.chunks.len() as u64 - 1
+        self.first_chunk_number + self.chunks.len() as u64 - 1
     }
 
     /// Chunk `number`; `None` where it was evicted or is not there yet.
     pub(crate) fn chunk(&self, number: u64) -> Option<&Chunk<S>> {
-        let place = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        self.chunks.get(place)
+        let index = usize::try_from(number.checked_sub(self.first_chunk_number)?).ok()?;
+        self.chunks.get(index)
     }
 
     /// Adds chunk `number`, which must be in memory, to `total` for as long as it stays there.
-    pub(super) fn charge(&mut self, number: u64, total: &Rc<Charged>) {
-        let chunk = &mut self.chunks[(number - self.first) as usize];
+    pub(super) fn charge(&mut self, number: u64, total: &Rc<ChunkUsage>) {
+        let chunk = &mut self.chunks[(number - self.first_chunk_number) as usize];
         total.chunks.update(|chunks| chunks + 1);
-        total.bytes.update(|bytes| bytes + chunk.held);
-        chunk.charge = Some(Charge { total: Rc::clone(total), bytes: chunk.held });
+        total.bytes.update(|bytes| bytes + chunk.memory_bytes);
+        chunk.charge = Some(Charge { total: Rc::clone(total), bytes: chunk.memory_bytes });
     }
 
     /// Number of the oldest chunk that is kept, or of the next one.
     pub(crate) fn first_chunk(&self) -> u64 {
-        self.first
+        self.first_chunk_number
     }
 
     /// True where every batch from `offset` on is whole in memory.
-    pub(crate) fn reaches_down_to(&self, offset: u64) -> bool {
+    pub(crate) fn holds_all_from(&self, offset: u64) -> bool {
         self.batches.front().is_some_and(|batch| batch.base_offset <= offset)
     }
 
     /// Drops chunk `number` and all before it. Readers that hold their bytes keep them.
     pub(crate) fn evict(&mut self, number: u64) {
-        while self.first <= number
+        while self.first_chunk_number <= number
             && let Some(chunk) = self.chunks.pop_front()
         {
-            self.first += 1;
-            self.from = chunk.end;
+            self.first_chunk_number += 1;
+            self.first_position = chunk.end;
         }
-        while self.batches.front().is_some_and(|batch| batch.position < self.from) {
+        while self.batches.front().is_some_and(|batch| batch.position < self.first_position) {
             self.batches.pop_front();
         }
         // The cache's budget bounds what is listed, and so must bound the lists.
@@ -163,7 +168,7 @@ impl<S: SharedBytes> Memory<S> {
 
     /// Drops the batches that begin at or above `position`, the end of one, and the chunks that
     /// hold nothing else.
-    pub(crate) fn cut(&mut self, position: u64) {
+    pub(crate) fn truncate(&mut self, position: u64) {
         while self.batches.back().is_some_and(|batch| batch.position >= position) {
             self.batches.pop_back();
         }
@@ -173,7 +178,7 @@ impl<S: SharedBytes> Memory<S> {
     }
 
     /// The batches that are whole in memory, oldest first.
-    pub(crate) fn batches(&self) -> &VecDeque<BatchPlace> {
+    pub(crate) fn batches(&self) -> &VecDeque<BatchLocation> {
         &self.batches
     }
 
@@ -200,11 +205,11 @@ impl<S: SharedBytes> Memory<S> {
 
     /// Calls `piece` with the parts of `from..to` that are in chunks, in order, as (bytes, range in
     /// them), and gives the position from which on the tail's unsent bytes must serve.
-    pub(crate) fn cover(
+    pub(crate) fn visit_range(
         &self,
         from: u64,
         to: u64,
-        mut piece: impl FnMut(&S, std::ops::Range<usize>),
+        mut visit: impl FnMut(&S, std::ops::Range<usize>),
     ) -> u64 {
         let mut at = from;
         let mut index = self.chunks.partition_point(|chunk| chunk.end <= at);
@@ -212,7 +217,10 @@ impl<S: SharedBytes> Memory<S> {
             && let Some(chunk) = self.chunks.get(index)
         {
             let end = chunk.end.min(to);
-            piece(&chunk.bytes, (at - chunk.start) as usize..(end - chunk.start) as usize);
+            visit(
+                &chunk.bytes,
+                (at - chunk.buffer_start) as usize..(end - chunk.buffer_start) as usize,
+            );
             at = end;
             index += 1;
         }
@@ -224,20 +232,20 @@ impl<S: SharedBytes> Memory<S> {
 mod tests {
     use super::*;
 
-    fn chunk(start: u64, from: u64, end: u64) -> Chunk<Rc<[u8]>> {
-        let bytes: Rc<[u8]> = (start..end).map(|i| i as u8).collect();
-        Chunk { bytes, start, from, end, held: 4096, charge: None }
+    fn chunk(buffer_start: u64, from: u64, end: u64) -> Chunk<Rc<[u8]>> {
+        let bytes: Rc<[u8]> = (buffer_start..end).map(|i| i as u8).collect();
+        Chunk { bytes, buffer_start, from, end, memory_bytes: 4096, charge: None }
     }
 
-    fn place(base_offset: u64, position: u64, len: u64) -> BatchPlace {
+    fn batch_at(base_offset: u64, position: u64, len: u64) -> BatchLocation {
         let base_timestamp = 100 + base_offset;
-        BatchPlace { base_offset, base_timestamp, message_count: 2, position, len }
+        BatchLocation { base_offset, base_timestamp, message_count: 2, position, len }
     }
 
-    fn memory() -> Memory<Rc<[u8]>> {
-        let mut memory = Memory::new(10);
+    fn sample_cache() -> TailCache<Rc<[u8]>> {
+        let mut memory = TailCache::new(10);
         for (n, position) in [(0, 10), (2, 30), (4, 50), (6, 70)] {
-            memory.push_batch(place(n, position, 20));
+            memory.push_batch(batch_at(n, position, 20));
         }
         assert_eq!(memory.push_chunk(chunk(0, 10, 40)), 0);
         assert_eq!(memory.push_chunk(chunk(32, 40, 75)), 1);
@@ -245,18 +253,18 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_covered_by_chunks_and_then_the_tail() {
-        let memory = memory();
+    fn a_range_is_read_from_the_chunks_up_to_the_unsubmitted_bytes() {
+        let memory = sample_cache();
         let mut got = Vec::new();
-        let rest = memory.cover(30, 90, |bytes, range| got.extend_from_slice(&bytes[range]));
+        let rest = memory.visit_range(30, 90, |bytes, range| got.extend_from_slice(&bytes[range]));
         assert_eq!(rest, 75);
         assert_eq!(got, (30..75).map(|i| i as u8).collect::<Vec<_>>());
-        assert_eq!(memory.cover(80, 90, |_, _| panic!("only in the tail")), 80);
+        assert_eq!(memory.visit_range(80, 90, |_, _| panic!("only in the tail")), 80);
     }
 
     #[test]
-    fn eviction_drops_the_batches_that_began_there() {
-        let mut memory = memory();
+    fn evicting_a_chunk_drops_the_batches_that_begin_in_it() {
+        let mut memory = sample_cache();
         memory.evict(0);
         assert_eq!(memory.batches().front().map(|b| b.base_offset), Some(4), "30..50 straddled");
         assert_eq!(memory.find_offset(3), None);
@@ -264,13 +272,13 @@ mod tests {
         assert_eq!(memory.find_offset(8), None);
         memory.evict(7);
         assert!(memory.batches().is_empty(), "70..90 straddles the chunk and the tail");
-        memory.push_batch(place(8, 90, 5));
+        memory.push_batch(batch_at(8, 90, 5));
         assert_eq!(memory.find_offset(9), Some(0));
     }
 
     #[test]
-    fn time_is_found_only_where_nothing_older_can_match() {
-        let memory = memory();
+    fn a_timestamp_lookup_succeeds_only_if_no_evicted_batch_can_match() {
+        let memory = sample_cache();
         assert_eq!(memory.find_time(100), None, "an evicted batch might match too");
         assert_eq!(memory.find_time(101), Some(1));
         assert_eq!(memory.find_time(107), None);

@@ -10,14 +10,14 @@ use crate::signal::Signal;
 
 /// One window to read: exact positions in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Cut {
+pub(crate) struct WindowBounds {
     /// A batch begins here.
     pub(crate) from: u64,
     /// Where the next window begins.
     pub(crate) to: u64,
     /// A batch begins at `to`, as far as the index says. Otherwise only the reader will know where
     /// the next one begins, and nothing is read ahead behind.
-    pub(crate) whole: bool,
+    pub(crate) ends_at_batch: bool,
 }
 
 /// Bytes of a segment from a batch's first byte on, rounded out to blocks.
@@ -29,31 +29,38 @@ pub(crate) struct Cut {
 /// | `to` | where the next window begins |
 /// | `limit` | first byte that was not in the file yet when the read was planned: never served |
 pub(crate) struct Window<S> {
-    pub(crate) cut: Cut,
+    pub(crate) bounds: WindowBounds,
     limit: u64,
     /// Set when the read ends; to `None` if it failed or was dropped.
     bytes: OnceCell<Option<S>>,
     error: Cell<Option<IoError>>,
     ended: Rc<Signal>,
     /// Batches back to back that have verified, so that no other reader checks them again.
-    sound: Cell<(u64, u64)>,
+    verified_range: Cell<(u64, u64)>,
 }
 
 impl<S: SharedBytes> Window<S> {
     /// A window that is about to be read; bytes at `limit` and above are not served.
-    pub(crate) fn new(cut: Cut, limit: u64) -> Self {
+    pub(crate) fn new(bounds: WindowBounds, limit: u64) -> Self {
         let (bytes, error, ended) = Default::default();
-        Window { cut, limit, bytes, error, ended, sound: Cell::new((cut.from, cut.from)) }
+        Window {
+            bounds,
+            limit,
+            bytes,
+            error,
+            ended,
+            verified_range: Cell::new((bounds.from, bounds.from)),
+        }
     }
 
     /// File position of the buffer's first byte.
     pub(crate) fn start(&self) -> u64 {
-        align_down(self.cut.from)
+        align_down(self.bounds.from)
     }
 
     /// Bytes that are read: whole blocks.
     pub(crate) fn len(&self) -> usize {
-        (align_up(self.cut.to) - self.start()) as usize
+        (align_up(self.bounds.to) - self.start()) as usize
     }
 
     /// Memory that the window costs: buffers come in powers of two.
@@ -80,24 +87,25 @@ impl<S: SharedBytes> Window<S> {
     /// True where `len` bytes from `position` on can be had from the window when it is ready, or
     /// the file ends before.
     pub(crate) fn covers(&self, position: u64, len: u64) -> bool {
-        let (asked, need) = (align_up(self.cut.to).min(self.limit), position.saturating_add(len));
+        let (read_end, need) =
+            (align_up(self.bounds.to).min(self.limit), position.saturating_add(len));
         let is_short = matches!(self.bytes.get(), Some(Some(it)) if it.as_ref().len() < self.len());
-        (self.cut.from..asked).contains(&position) && (need <= asked || is_short)
+        (self.bounds.from..read_end).contains(&position) && (need <= read_end || is_short)
     }
 
     /// True where the batch at `range` has verified, for whoever knows that one begins there.
-    pub(crate) fn is_sound(&self, range: &Range<u64>) -> bool {
-        let (from, to) = self.sound.get();
+    pub(crate) fn is_verified(&self, range: &Range<u64>) -> bool {
+        let (from, to) = self.verified_range.get();
         from <= range.start && range.end <= to
     }
 
     /// Remembers that the batch at `range` has verified.
-    pub(crate) fn verified(&self, range: Range<u64>) {
-        let (from, to) = self.sound.get();
+    pub(crate) fn mark_verified(&self, range: Range<u64>) {
+        let (from, to) = self.verified_range.get();
         if range.start == to {
-            self.sound.set((from, range.end));
+            self.verified_range.set((from, range.end));
         } else if from == to {
-            self.sound.set((range.start, range.end));
+            self.verified_range.set((range.start, range.end));
         }
     }
 
@@ -105,11 +113,11 @@ impl<S: SharedBytes> Window<S> {
     pub(crate) async fn read<F: File<Bytes = S>>(
         self: Rc<Self>,
         file: Rc<F>,
-        ended: impl FnOnce(),
+        on_completion: impl FnOnce(),
     ) -> usize {
-        let _reading = Reading(&self);
+        let _reading = ReadGuard(&self);
         let read = file.read_at(self.start(), self.len()).await;
-        ended();
+        on_completion();
         let len = read.as_ref().map_or(0, |bytes| bytes.as_ref().len());
         let _ = self.bytes.set(read.map_err(|error| self.error.set(Some(error))).ok());
         len
@@ -129,9 +137,9 @@ impl<S: SharedBytes> Window<S> {
 }
 
 /// Ends the wait of all when it is dropped.
-struct Reading<'a, S>(&'a Window<S>);
+struct ReadGuard<'a, S>(&'a Window<S>);
 
-impl<S> Drop for Reading<'_, S> {
+impl<S> Drop for ReadGuard<'_, S> {
     fn drop(&mut self) {
         self.0.bytes.get_or_init(|| None);
         self.0.ended.raise();
@@ -143,13 +151,13 @@ mod tests {
     use super::*;
 
     fn window(from: u64, to: u64, limit: u64, bytes: usize) -> Window<Rc<[u8]>> {
-        let window = Window::new(Cut { from, to, whole: true }, limit);
+        let window = Window::new(WindowBounds { from, to, ends_at_batch: true }, limit);
         window.bytes.set(Some(vec![7; bytes].into())).unwrap();
         window
     }
 
     #[test]
-    fn a_window_is_its_blocks_and_never_more_than_was_written() {
+    fn a_window_covers_whole_blocks_but_serves_only_written_bytes() {
         let whole = window(5_000, 20_000, u64::MAX, 16 << 10);
         assert_eq!((whole.start(), whole.len(), whole.cost()), (4_096, 16 << 10, 16 << 10));
         let bytes = whole.bytes().unwrap();
@@ -176,13 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unbroken_run_counts_as_verified() {
+    fn only_a_contiguous_run_of_batches_counts_as_verified() {
         let window = window(100, 20_000, u64::MAX, 20 << 10);
-        window.verified(300..400);
-        assert!(!window.is_sound(&(100..300)) && window.is_sound(&(300..400)));
-        window.verified(500..600);
-        assert!(!window.is_sound(&(500..600)), "400..500 is not known");
-        window.verified(400..500);
-        assert!(window.is_sound(&(300..500)) && !window.is_sound(&(400..501)));
+        window.mark_verified(300..400);
+        assert!(!window.is_verified(&(100..300)) && window.is_verified(&(300..400)));
+        window.mark_verified(500..600);
+        assert!(!window.is_verified(&(500..600)), "400..500 is not known");
+        window.mark_verified(400..500);
+        assert!(window.is_verified(&(300..500)) && !window.is_verified(&(400..501)));
     }
 }

@@ -14,47 +14,47 @@ use super::window::Window;
 pub(crate) const IDLE_TICKS: u64 = 5;
 /// Windows looked at in search of one that holds a position: those that begin last before it.
 /// Windows of one segment overlap only where polls began at odd places.
-const LOOKED_AT: usize = 8;
+const FIND_CANDIDATES_MAX: usize = 8;
 
 /// Where a window begins: life of the partition, first offset of the segment, position.
-type Place = (u64, u64, u64);
+type WindowKey = (u64, u64, u64);
 
 /// The windows of all partitions of a shard.
-pub(crate) struct Windows<S> {
-    kept: BTreeMap<Place, Kept<S>>,
+pub(crate) struct WindowCache<S> {
+    entries: BTreeMap<WindowKey, CachedWindow<S>>,
     /// Per stage: by number, the least recently used first.
-    order: [BTreeMap<u64, Place>; 3],
+    lru_order: [BTreeMap<u64, WindowKey>; 3],
     /// Per stage: memory of its windows.
     bytes: [usize; 3],
-    next: u64,
+    next_sequence: u64,
     tick: u64,
 }
 
 /// How much a window is still needed, in the order of eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum WindowStage {
     /// No sequential reader is known to need it.
-    Spent,
+    Consumed,
     /// It was read ahead, and its reader has not reached it.
-    Ahead,
+    ReadAhead,
     /// A sequential reader is in it.
     Current,
 }
 
-struct Kept<S> {
+struct CachedWindow<S> {
     window: Rc<Window<S>>,
-    number: u64,
+    sequence: u64,
     tick: u64,
-    stage: Stage,
+    stage: WindowStage,
 }
 
-impl<S: SharedBytes> Windows<S> {
+impl<S: SharedBytes> WindowCache<S> {
     pub(crate) fn new() -> Self {
-        Windows {
-            kept: BTreeMap::new(),
-            order: Default::default(),
+        WindowCache {
+            entries: BTreeMap::new(),
+            lru_order: Default::default(),
             bytes: [0; 3],
-            next: 0,
+            next_sequence: 0,
             tick: 0,
         }
     }
@@ -65,88 +65,104 @@ impl<S: SharedBytes> Windows<S> {
     }
 
     /// Memory of those in `stage`, bytes.
-    pub(crate) fn bytes_in(&self, stage: Stage) -> usize {
+    pub(crate) fn bytes_in(&self, stage: WindowStage) -> usize {
         self.bytes[stage as usize]
     }
 
     /// Advances the time: the windows of idle readers become spent.
     pub(crate) fn advance(&mut self, tick: u64) {
         self.tick = tick;
-        for stage in [Stage::Ahead, Stage::Current] {
-            while let Some((_, &place)) = self.order[stage as usize].first_key_value()
-                && self.kept[&place].tick + IDLE_TICKS < tick
+        for stage in [WindowStage::ReadAhead, WindowStage::Current] {
+            while let Some((_, &key)) = self.lru_order[stage as usize].first_key_value()
+                && self.entries[&key].tick + IDLE_TICKS < tick
             {
-                let window = Rc::clone(&self.kept[&place].window);
-                self.insert(place.0, place.1, &window, Stage::Spent);
+                let window = Rc::clone(&self.entries[&key].window);
+                self.insert(key.0, key.1, &window, WindowStage::Consumed);
             }
         }
     }
 
     /// The window in which a batch at `position` is looked for.
-    pub(crate) fn find(&self, life: u64, segment: u64, position: u64) -> Option<&Rc<Window<S>>> {
-        let before = self.kept.range((life, segment, 0)..=(life, segment, position));
-        let mut windows = before.rev().take(LOOKED_AT).map(|(_, kept)| &kept.window);
-        windows.find(|window| position < window.cut.to)
+    pub(crate) fn find(
+        &self,
+        instance: u64,
+        segment: u64,
+        position: u64,
+    ) -> Option<&Rc<Window<S>>> {
+        let before = self.entries.range((instance, segment, 0)..=(instance, segment, position));
+        let mut windows = before.rev().take(FIND_CANDIDATES_MAX).map(|(_, entry)| &entry.window);
+        windows.find(|window| position < window.bounds.to)
     }
 
     /// Moves `window`, if it is kept, to `stage`.
-    pub(crate) fn touch(&mut self, life: u64, segment: u64, window: &Rc<Window<S>>, stage: Stage) {
-        let Some(kept) = self.kept.get(&(life, segment, window.cut.from)) else { return };
-        if Rc::ptr_eq(&kept.window, window) && (kept.stage, kept.tick) != (stage, self.tick) {
-            self.insert(life, segment, window, stage);
+    pub(crate) fn touch(
+        &mut self,
+        instance: u64,
+        segment: u64,
+        window: &Rc<Window<S>>,
+        stage: WindowStage,
+    ) {
+        let Some(entry) = self.entries.get(&(instance, segment, window.bounds.from)) else {
+            return;
+        };
+        if Rc::ptr_eq(&entry.window, window) && (entry.stage, entry.tick) != (stage, self.tick) {
+            self.insert(instance, segment, window, stage);
         }
     }
 
     /// Keeps a window, in place of one that began there; that one is given back.
     pub(crate) fn insert(
         &mut self,
-        life: u64,
+        instance: u64,
         segment: u64,
         window: &Rc<Window<S>>,
-        stage: Stage,
+        stage: WindowStage,
     ) -> Option<Rc<Window<S>>> {
-        let place = (life, segment, window.cut.from);
-        let before = self.take(place);
-        let number = self.next;
-        self.next += 1;
+        let key = (instance, segment, window.bounds.from);
+        let before = self.take(key);
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
         self.bytes[stage as usize] += window.cost();
-        self.order[stage as usize].insert(number, place);
-        self.kept.insert(place, Kept { window: Rc::clone(window), number, tick: self.tick, stage });
+        self.lru_order[stage as usize].insert(sequence, key);
+        self.entries.insert(
+            key,
+            CachedWindow { window: Rc::clone(window), sequence, tick: self.tick, stage },
+        );
         before
     }
 
     /// Gives up `window`, where it is still kept.
     pub(crate) fn remove(
         &mut self,
-        life: u64,
+        instance: u64,
         segment: u64,
         window: &Rc<Window<S>>,
     ) -> Option<Rc<Window<S>>> {
-        let place = (life, segment, window.cut.from);
-        let kept = self.kept.get(&place)?;
-        if Rc::ptr_eq(&kept.window, window) { self.take(place) } else { None }
+        let key = (instance, segment, window.bounds.from);
+        let entry = self.entries.get(&key)?;
+        if Rc::ptr_eq(&entry.window, window) { self.take(key) } else { None }
     }
 
     /// Gives up the window that is worth least.
     pub(crate) fn evict(&mut self) -> Option<Rc<Window<S>>> {
         // Of needed windows the newest goes. Readers take turns, so dropping the oldest would make
         // every one of them miss as soon as they do not all fit.
-        let [spent, ahead, current] = &self.order;
+        let [spent, ahead, current] = &self.lru_order;
         let least = spent.first_key_value().or(ahead.last_key_value()).or(current.last_key_value());
         self.take(*least?.1)
     }
 
     /// Gives up the windows of a life in segments below `first`.
-    pub(crate) fn trim(&mut self, life: u64, first: u64) -> Vec<Rc<Window<S>>> {
-        let below = self.kept.range((life, 0, 0)..(life, first, 0));
-        let places: Vec<Place> = below.map(|(place, _)| *place).collect();
-        places.into_iter().filter_map(|place| self.take(place)).collect()
+    pub(crate) fn trim(&mut self, instance: u64, first: u64) -> Vec<Rc<Window<S>>> {
+        let below = self.entries.range((instance, 0, 0)..(instance, first, 0));
+        let keys: Vec<WindowKey> = below.map(|(key, _)| *key).collect();
+        keys.into_iter().filter_map(|key| self.take(key)).collect()
     }
 
-    fn take(&mut self, place: Place) -> Option<Rc<Window<S>>> {
-        let Kept { window, number, stage, .. } = self.kept.remove(&place)?;
+    fn take(&mut self, key: WindowKey) -> Option<Rc<Window<S>>> {
+        let CachedWindow { window, sequence, stage, .. } = self.entries.remove(&key)?;
         self.bytes[stage as usize] -= window.cost();
-        self.order[stage as usize].remove(&number);
+        self.lru_order[stage as usize].remove(&sequence);
         Some(window)
     }
 }
@@ -154,22 +170,27 @@ impl<S: SharedBytes> Windows<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resources::window::Cut;
+    use crate::resources::window::WindowBounds;
 
-    type Plain = Windows<Rc<[u8]>>;
+    type TestWindowCache = WindowCache<Rc<[u8]>>;
 
-    fn add(windows: &mut Plain, life: u64, from: u64, to: u64, is_used: bool) {
-        let window = Rc::new(Window::new(Cut { from, to, whole: true }, u64::MAX));
-        windows.insert(life, 0, &window, if is_used { Stage::Spent } else { Stage::Ahead });
+    fn add(windows: &mut TestWindowCache, instance: u64, from: u64, to: u64, is_used: bool) {
+        let window = Rc::new(Window::new(WindowBounds { from, to, ends_at_batch: true }, u64::MAX));
+        windows.insert(
+            instance,
+            0,
+            &window,
+            if is_used { WindowStage::Consumed } else { WindowStage::ReadAhead },
+        );
     }
 
-    fn evicted(windows: &mut Plain) -> Option<u64> {
-        windows.evict().map(|window| window.cut.from)
+    fn evict_and_get_start(windows: &mut TestWindowCache) -> Option<u64> {
+        windows.evict().map(|window| window.bounds.from)
     }
 
     #[test]
-    fn the_nearest_window_that_reaches_a_position_is_found() {
-        let mut windows = Plain::new();
+    fn find_returns_the_nearest_window_that_contains_the_position() {
+        let mut windows = TestWindowCache::new();
         add(&mut windows, 1, 0, 100_000, true);
         add(&mut windows, 1, 10_000, 20_000, true);
         add(&mut windows, 2, 0, 5_000, true);
@@ -184,48 +205,56 @@ mod tests {
             (2, 5_000, None),
             (3, 0, None),
         ] {
-            let found = windows.find(life, 0, position).map(|window| window.cut.from);
+            let found = windows.find(life, 0, position).map(|window| window.bounds.from);
             assert_eq!(found, from, "life {life} at {position}");
         }
         assert!(windows.find(1, 7, 0).is_none(), "another segment");
     }
 
     #[test]
-    fn spent_windows_go_first_then_the_furthest_ahead_then_current_ones() {
-        let mut windows = Plain::new();
+    fn eviction_takes_consumed_then_furthest_read_ahead_then_current_windows() {
+        let mut windows = TestWindowCache::new();
         (0..5).for_each(|n| add(&mut windows, 1, n << 12, (n + 1) << 12, n >= 3));
         let first = Rc::clone(windows.find(1, 0, 0).unwrap());
-        windows.touch(1, 0, &first, Stage::Current);
+        windows.touch(1, 0, &first, WindowStage::Current);
         assert_eq!(windows.bytes, [8_192, 8_192, 4_096]);
-        assert_eq!([(); 5].map(|()| evicted(&mut windows).unwrap() >> 12), [3, 4, 2, 1, 0]);
-        assert_eq!((windows.bytes(), evicted(&mut windows)), (0, None));
+        assert_eq!(
+            [(); 5].map(|()| evict_and_get_start(&mut windows).unwrap() >> 12),
+            [3, 4, 2, 1, 0]
+        );
+        assert_eq!((windows.bytes(), evict_and_get_start(&mut windows)), (0, None));
     }
 
     #[test]
-    fn a_window_whose_reader_never_comes_is_given_up() {
-        let mut windows = Plain::new();
+    fn a_read_ahead_window_counts_as_consumed_once_its_reader_is_idle() {
+        let mut windows = TestWindowCache::new();
         add(&mut windows, 9, 0, 4_096, false);
         windows.advance(IDLE_TICKS);
-        assert_eq!(windows.bytes_in(Stage::Spent), 0, "it is waited for");
+        assert_eq!(windows.bytes_in(WindowStage::Consumed), 0, "it is waited for");
         windows.advance(IDLE_TICKS + 1);
-        assert_eq!(windows.bytes_in(Stage::Spent), 4_096, "not any longer");
+        assert_eq!(windows.bytes_in(WindowStage::Consumed), 4_096, "not any longer");
     }
 
     #[test]
-    fn a_life_is_trimmed_alone_and_one_place_holds_one_window() {
-        let mut windows = Plain::new();
-        let cut = Cut { from: 0, to: 4_096, whole: true };
-        for (life, segment) in [(1, 0), (1, 10), (1, 20), (2, 0)] {
-            windows.insert(life, segment, &Rc::new(Window::new(cut, u64::MAX)), Stage::Ahead);
+    fn insert_replaces_the_same_key_and_trim_affects_only_one_instance() {
+        let mut windows = TestWindowCache::new();
+        let cut = WindowBounds { from: 0, to: 4_096, ends_at_batch: true };
+        for (instance, segment) in [(1, 0), (1, 10), (1, 20), (2, 0)] {
+            windows.insert(
+                instance,
+                segment,
+                &Rc::new(Window::new(cut, u64::MAX)),
+                WindowStage::ReadAhead,
+            );
         }
-        let again = Rc::new(Window::new(Cut { to: 8_192, ..cut }, u64::MAX));
-        let before = windows.insert(2, 0, &again, Stage::Spent).unwrap();
-        assert_eq!((before.cut.to, windows.bytes()), (4_096, 3 * 4_096 + 8_192));
+        let again = Rc::new(Window::new(WindowBounds { to: 8_192, ..cut }, u64::MAX));
+        let before = windows.insert(2, 0, &again, WindowStage::Consumed).unwrap();
+        assert_eq!((before.bounds.to, windows.bytes()), (4_096, 3 * 4_096 + 8_192));
         assert!(windows.remove(2, 0, &before).is_none(), "not the one that is kept");
         assert_eq!(windows.trim(1, 20).len(), 2);
         assert!(windows.find(1, 20, 0).is_some() && windows.find(2, 0, 0).is_some());
         assert_eq!(windows.trim(1, u64::MAX).len(), 1);
         assert!(windows.remove(2, 0, &again).is_some());
-        assert_eq!((windows.bytes(), windows.bytes_in(Stage::Ahead)), (0, 0));
+        assert_eq!((windows.bytes(), windows.bytes_in(WindowStage::ReadAhead)), (0, 0));
     }
 }

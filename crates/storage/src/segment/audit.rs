@@ -9,29 +9,29 @@ use corelog_io::{BLOCK, File, IoError, align_up};
 /// Bytes that are read and verified at once.
 pub(crate) const READ_BYTES: u64 = 256 << 10;
 /// Stands in for unreadable bytes. It is not zero, which a batch may really hold there.
-pub(crate) const UNREADABLE: u8 = 0xa5;
+pub(crate) const UNREADABLE_FILL: u8 = 0xa5;
 /// Batches after this many damaged ranges count as damaged too.
 const RUNS_MAX: usize = 4096;
 
 /// Consecutive batches that verify.
 #[derive(Debug, Clone)]
-pub(crate) struct Run {
+pub(crate) struct ValidRun {
     pub(crate) offsets: Range<u64>,
     pub(crate) positions: Range<u64>,
-    pub(crate) last: BatchHeader,
+    pub(crate) last_header: BatchHeader,
 }
 
 /// The sound batches of one copy of a segment.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
     /// Ascending.
-    pub(crate) runs: Vec<Run>,
+    pub(crate) runs: Vec<ValidRun>,
     /// The timestamp of the first sound batch.
     pub(crate) first_timestamp: Option<u64>,
     /// The length of the copy.
     pub(crate) bytes: u64,
     /// Some of what seems lost has a newer format.
-    pub(crate) newer: Option<FormatError>,
+    pub(crate) newer_format: Option<FormatError>,
 }
 
 impl Audit {
@@ -56,12 +56,12 @@ impl Audit {
             let step = if at < unreadable_below { BLOCK as u64 } else { READ_BYTES };
             let len = step.min(bytes - at);
             let mut feed = |read: &[u8]| {
-                walk.feed(&read[..read.len().min(len as usize)], &mut |found| audit.note(&found));
+                walk.feed(&read[..read.len().min(len as usize)], &mut |found| audit.record(&found));
             };
             match file.read_at(at, align_up(len) as usize).await {
                 Ok(read) => feed(read.as_ref()),
                 Err(error) if !error.is_unreadable() => return Err(error),
-                Err(_) if at < unreadable_below => feed(&[UNREADABLE; BLOCK]),
+                Err(_) if at < unreadable_below => feed(&[UNREADABLE_FILL; BLOCK]),
                 Err(_) => {
                     unreadable_below = at + len;
                     continue;
@@ -70,18 +70,18 @@ impl Audit {
             at += len;
             pace(len).await?;
         }
-        walk.finish(&mut |found| audit.note(&found));
+        walk.finish(&mut |found| audit.record(&found));
         Ok(audit)
     }
 
     /// The result of `audit`. A loss counts only if a second read has it too, because one bad read must not
     /// cost a sound copy. `None` if the second has a loss of its own.
-    pub(crate) async fn confirmed<E>(
+    pub(crate) async fn run_confirmed<E>(
         offsets: Range<u64>,
         audit: impl AsyncFn() -> Result<Audit, E>,
     ) -> Result<Option<Audit>, E> {
         let first = audit().await?;
-        if first.lost(offsets.clone()).next().is_none() {
+        if first.lost_offsets(offsets.clone()).next().is_none() {
             return Ok(Some(first));
         }
         let second = audit().await?;
@@ -89,27 +89,30 @@ impl Audit {
     }
 
     /// Adds what a walk has found next.
-    pub(crate) fn note(&mut self, found: &Found) {
-        let (last, position) = match found {
+    pub(crate) fn record(&mut self, found: &Found) {
+        let (last_header, position) = match found {
             Found::Batch(header, position) => (*header, *position),
             Found::Lost(lost) => {
-                self.newer = self.newer.or(Some(lost.why).filter(FormatError::is_newer_format));
+                self.newer_format =
+                    self.newer_format.or(Some(lost.why).filter(FormatError::is_newer_format));
                 return;
             }
         };
-        self.first_timestamp.get_or_insert(last.base_timestamp);
-        let (offsets, positions) = (offsets_of(&last), position..position + last.batch_length);
+        self.first_timestamp.get_or_insert(last_header.base_timestamp);
+        let (offsets, positions) =
+            (offsets_of(&last_header), position..position + last_header.batch_length);
         if let Some(run) = self.runs.last_mut()
             && (run.offsets.end, run.positions.end) == (offsets.start, position)
         {
-            (run.offsets.end, run.positions.end, run.last) = (offsets.end, positions.end, last);
+            (run.offsets.end, run.positions.end, run.last_header) =
+                (offsets.end, positions.end, last_header);
         } else if self.runs.len() < RUNS_MAX {
-            self.runs.push(Run { offsets, positions, last });
+            self.runs.push(ValidRun { offsets, positions, last_header });
         }
     }
 
     /// The parts of `offsets` without a sound batch.
-    pub(crate) fn lost(&self, offsets: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    pub(crate) fn lost_offsets(&self, offsets: Range<u64>) -> impl Iterator<Item = Range<u64>> {
         let starts = [0].into_iter().chain(self.runs.iter().map(|run| run.offsets.end));
         let ends = self.runs.iter().map(|run| run.offsets.start).chain([u64::MAX]);
         let clip = move |(start, end): (u64, u64)| start.max(offsets.start)..end.min(offsets.end);
@@ -118,7 +121,7 @@ impl Audit {
 
     /// True if every sound batch of `other` within `offsets` is sound here too.
     pub(crate) fn covers(&self, other: &Audit, offsets: Range<u64>) -> bool {
-        self.lost(offsets).all(|lost| other.lost(lost.clone()).next() == Some(lost))
+        self.lost_offsets(offsets).all(|lost| other.lost_offsets(lost.clone()).next() == Some(lost))
     }
 }
 

@@ -12,8 +12,8 @@ use corelog_io::{File, IoError, align_down, align_up};
 const READ_BYTES: usize = 64 << 10;
 
 /// A batch that verified and continues the log, and the buffer it stands in.
-pub(crate) struct Found<S> {
-    pub(crate) at: u64,
+pub(crate) struct ScannedBatch<S> {
+    pub(crate) position: u64,
     pub(crate) header: BatchHeader,
     pub(crate) findings: Findings,
     pub(crate) bytes: S,
@@ -43,7 +43,7 @@ impl ReadFault {
     }
 
     /// True where it is about the bytes that were asked for: others may be read all the same.
-    pub(crate) fn is_of_place(&self) -> bool {
+    pub(crate) fn is_localised(&self) -> bool {
         match self {
             ReadFault::Io(error) => error.is_unreadable(),
             ReadFault::Damage(_) => true,
@@ -52,7 +52,7 @@ impl ReadFault {
 }
 
 /// The error for a file that is shorter than the log requires.
-pub(crate) fn truncated(at: u64, needed: u64, have: u64) -> FormatError {
+pub(crate) fn truncation_error(at: u64, needed: u64, have: u64) -> FormatError {
     FormatError::new(at, "batch_header", FormatErrorKind::Truncated { needed, have })
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn expect_at(partition_id: u32, offset: u64) -> Expect {
 }
 
 /// A walk over a segment's batches.
-pub(crate) struct Walker<F: File> {
+pub(crate) struct BatchWalker<F: File> {
     file: Rc<F>,
     scan: Scan,
     /// The file's bytes from the position on, as far as they were read.
@@ -74,7 +74,7 @@ pub(crate) struct Walker<F: File> {
     pub(crate) bytes_read: u64,
 }
 
-impl<F: File> Walker<F> {
+impl<F: File> BatchWalker<F> {
     /// Walks `file` from `start` to `end`; `durable_to` and `expect` as in [`Scan::new`]. Reads
     /// `read_bytes` at a time, more where a batch is longer.
     pub(crate) fn new(
@@ -86,7 +86,7 @@ impl<F: File> Walker<F> {
         read_bytes: usize,
     ) -> Self {
         let scan = Scan::new(start, end, durable_to, expect);
-        Walker { file, scan, window: None, end, read_bytes, bytes_read: 0 }
+        BatchWalker { file, scan, window: None, end, read_bytes, bytes_read: 0 }
     }
 
     /// Does not compare checksums, only the layout and the place in the log.
@@ -101,7 +101,7 @@ impl<F: File> Walker<F> {
     }
 
     /// The next batch; `None` at the end of the log in this file. A second read must confirm damage.
-    pub(crate) async fn next(&mut self) -> Result<Option<Found<F::Bytes>>, ReadFault> {
+    pub(crate) async fn next(&mut self) -> Result<Option<ScannedBatch<F::Bytes>>, ReadFault> {
         let mut retry = Some(self.scan.clone());
         loop {
             let position = self.scan.position();
@@ -116,7 +116,7 @@ impl<F: File> Walker<F> {
                     let header = *batch.header();
                     let range = from..from + batch.bytes().len();
                     let bytes = bytes.expect("a batch stands in a window").clone();
-                    return Ok(Some(Found { at, header, findings, bytes, range }));
+                    return Ok(Some(ScannedBatch { position: at, header, findings, bytes, range }));
                 }
                 Step::End { .. } => return Ok(None),
                 Step::Torn { at, why } => Err(damage(at, why, false)),
@@ -152,19 +152,19 @@ impl<F: File> Walker<F> {
         let have = (start + bytes.as_ref().len() as u64).saturating_sub(position);
         self.window = Some((start, bytes));
         if have < len {
-            return Err(ReadFault::corrupt(position, truncated(position, len, have)));
+            return Err(ReadFault::corrupt(position, truncation_error(position, len, have)));
         }
         Ok(())
     }
 }
 
 /// The batch at which a walk has reached its offset.
-pub(crate) struct Reached {
+pub(crate) struct WalkTarget {
     pub(crate) batch: BatchHeader,
     /// The position after it.
-    pub(crate) position: u64,
+    pub(crate) end_position: u64,
     /// The latest timestamp on the way. Another server's timestamps may go back.
-    pub(crate) latest_us: u64,
+    pub(crate) max_timestamp_us: u64,
 }
 
 /// Follows sound batches to the end of `offsets`, in the file that begins with them. It starts at
@@ -175,21 +175,25 @@ pub(crate) async fn walk_to<F: File>(
     partition_id: u32,
     offsets: Range<u64>,
     hint: Option<IndexEntry>,
-) -> Result<Option<Reached>, IoError> {
+) -> Result<Option<WalkTarget>, IoError> {
     let hint =
         hint.filter(|it| it.base_offset < offsets.end).map(|it| (it.base_offset, it.position));
     for (offset, at) in hint.into_iter().chain([(offsets.start, 0)]) {
-        let (expect, mut latest_us) = (expect_at(partition_id, offset), 0);
-        let mut walker = Walker::new(Rc::clone(file), at, len, len, expect, READ_BYTES);
+        let (expect, mut max_timestamp_us) = (expect_at(partition_id, offset), 0);
+        let mut walker = BatchWalker::new(Rc::clone(file), at, len, len, expect, READ_BYTES);
         loop {
             let batch = match walker.next().await {
                 Ok(Some(found)) => found.header,
                 Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
                 Ok(None) | Err(_) => break,
             };
-            latest_us = latest_us.max(batch.base_timestamp);
+            max_timestamp_us = max_timestamp_us.max(batch.base_timestamp);
             if batch.end_offset().is_none_or(|end| end >= offsets.end) {
-                return Ok(Some(Reached { batch, position: walker.position(), latest_us }));
+                return Ok(Some(WalkTarget {
+                    batch,
+                    end_position: walker.position(),
+                    max_timestamp_us,
+                }));
             }
         }
     }

@@ -6,15 +6,15 @@ use corelog_format::{Mark, index_file_name, segment_file_name};
 
 /// What a sealed segment is beside its name. It never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct SealedInfo {
     pub(crate) bytes: u64,
     pub(crate) last_timestamp: u64,
 }
 
-impl Facts {
+impl SealedInfo {
     /// Of a segment that ends at `mark`.
     pub(crate) fn sealed_at(mark: Mark) -> Self {
-        Facts { bytes: mark.position, last_timestamp: mark.last_timestamp }
+        SealedInfo { bytes: mark.position, last_timestamp: mark.last_timestamp }
     }
 }
 
@@ -22,14 +22,14 @@ impl Facts {
 pub(crate) struct Segment {
     pub(crate) first_offset: u64,
     /// Of a sealed one, where they are known.
-    facts: Option<Facts>,
+    sealed_info: Option<SealedInfo>,
     /// The length of a sealed segment's file, once known. A damaged or missing file has no facts.
     file_bytes: Option<u64>,
 }
 
 impl Segment {
     pub(crate) fn new(first_offset: u64) -> Self {
-        Segment { first_offset, facts: None, file_bytes: None }
+        Segment { first_offset, sealed_info: None, file_bytes: None }
     }
 }
 
@@ -76,66 +76,69 @@ impl Segments {
     }
 
     /// A repair has created or replaced this sealed segment, whose batches end at offset `end`.
-    pub(crate) fn replace(&mut self, first_offset: u64, end: u64, facts: Facts) {
+    pub(crate) fn replace(&mut self, first_offset: u64, end: u64, sealed_info: SealedInfo) {
         assert!(first_offset < self.active());
-        let place = self.list.partition_point(|segment| segment.first_offset < first_offset);
-        if self.list[place].first_offset != first_offset {
-            self.list.insert(place, Segment::new(first_offset));
+        let index = self.list.partition_point(|segment| segment.first_offset < first_offset);
+        if self.list[index].first_offset != first_offset {
+            self.list.insert(index, Segment::new(first_offset));
         }
         // Facts would claim that the file also holds the missing offsets after it.
-        self.list[place].facts = (self.list[place + 1].first_offset == end).then_some(facts);
-        self.list[place].file_bytes = Some(facts.bytes);
+        self.list[index].sealed_info =
+            (self.list[index + 1].first_offset == end).then_some(sealed_info);
+        self.list[index].file_bytes = Some(sealed_info.bytes);
     }
 
     /// First offset of the oldest segment that stays when all that lie wholly below `up_to` are
     /// dropped. The active one always stays.
     pub(crate) fn first_kept(&self, up_to: u64) -> u64 {
-        self.holding(up_to).unwrap_or_else(|| self.first()).min(self.active())
+        self.containing(up_to).unwrap_or_else(|| self.first()).min(self.active())
     }
 
     /// Drops the segments below `first`, and names them.
     pub(crate) fn trim(&mut self, first: u64) -> Vec<u64> {
-        let place = self.place(first).expect("the first segment that is kept is there");
-        self.list.drain(..place).map(|segment| segment.first_offset).collect()
+        let index = self.index_of(first).expect("the first segment that is kept is there");
+        self.list.drain(..index).map(|segment| segment.first_offset).collect()
     }
 
-    fn place(&self, first_offset: u64) -> Option<usize> {
+    fn index_of(&self, first_offset: u64) -> Option<usize> {
         self.list.binary_search_by_key(&first_offset, |segment| segment.first_offset).ok()
     }
 
     /// The segment whose range holds `offset`: the last that starts at or below it.
-    pub(crate) fn holding(&self, offset: u64) -> Option<u64> {
-        let behind = self.list.partition_point(|segment| segment.first_offset <= offset);
-        behind.checked_sub(1).map(|place| self.list[place].first_offset)
+    pub(crate) fn containing(&self, offset: u64) -> Option<u64> {
+        let next_index = self.list.partition_point(|segment| segment.first_offset <= offset);
+        next_index.checked_sub(1).map(|index| self.list[index].first_offset)
     }
 
     /// First offset of the segment behind `first_offset`.
     pub(crate) fn after(&self, first_offset: u64) -> Option<u64> {
-        let behind = self.list.partition_point(|segment| segment.first_offset <= first_offset);
-        self.list.get(behind).map(|segment| segment.first_offset)
+        let next_index = self.list.partition_point(|segment| segment.first_offset <= first_offset);
+        self.list.get(next_index).map(|segment| segment.first_offset)
     }
 
     /// The segment in the middle between two first offsets, for a search by time.
-    pub(crate) fn all(&self) -> impl DoubleEndedIterator<Item = u64> + '_ {
+    pub(crate) fn first_offsets(&self) -> impl DoubleEndedIterator<Item = u64> + '_ {
         self.list.iter().map(|segment| segment.first_offset)
     }
 
-    pub(crate) fn facts(&self, first_offset: u64) -> Option<Facts> {
-        self.list[self.place(first_offset)?].facts
+    pub(crate) fn sealed_info(&self, first_offset: u64) -> Option<SealedInfo> {
+        self.list[self.index_of(first_offset)?].sealed_info
     }
 
     /// Keeps what a sealed segment is.
-    pub(crate) fn set_facts(&mut self, first_offset: u64, facts: Facts) {
-        if let Some(place) = self.place(first_offset) {
-            self.list[place].facts = Some(facts);
-            self.list[place].file_bytes = Some(facts.bytes);
+    pub(crate) fn set_sealed_info(&mut self, first_offset: u64, sealed_info: SealedInfo) {
+        if let Some(index) = self.index_of(first_offset) {
+            self.list[index].sealed_info = Some(sealed_info);
+            self.list[index].file_bytes = Some(sealed_info.bytes);
         }
     }
 
     /// Records the length of a sealed segment's file, unless a repair has provided its facts meanwhile.
     pub(crate) fn set_file_bytes(&mut self, first_offset: u64, bytes: u64) {
-        if let Some(place) = self.place(first_offset).filter(|it| self.list[*it].facts.is_none()) {
-            self.list[place].file_bytes = Some(bytes);
+        if let Some(index) =
+            self.index_of(first_offset).filter(|it| self.list[*it].sealed_info.is_none())
+        {
+            self.list[index].file_bytes = Some(bytes);
         }
     }
 
@@ -150,18 +153,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lookups_are_by_offset_range() {
+    fn an_offset_maps_to_the_segment_whose_range_contains_it() {
         let segments = Segments::new([10, 20, 40].map(Segment::new).into());
-        assert_eq!(segments.holding(9), None);
-        assert_eq!(segments.holding(10), Some(10));
-        assert_eq!(segments.holding(39), Some(20));
-        assert_eq!(segments.holding(u64::MAX), Some(40));
+        assert_eq!(segments.containing(9), None);
+        assert_eq!(segments.containing(10), Some(10));
+        assert_eq!(segments.containing(39), Some(20));
+        assert_eq!(segments.containing(u64::MAX), Some(40));
         assert_eq!((segments.after(10), segments.after(40)), (Some(20), None));
         assert_eq!((segments.first(), segments.active()), (10, 40));
     }
 
     #[test]
-    fn only_what_lies_wholly_below_is_dropped() {
+    fn a_trim_drops_only_segments_entirely_below_the_offset() {
         let mut segments = Segments::new([10, 20, 40].map(Segment::new).into());
         let rows = [(0, 10), (10, 10), (19, 10), (20, 20), (39, 20), (40, 40), (u64::MAX, 40)];
         for (up_to, first) in rows {

@@ -14,153 +14,166 @@ use corelog_io::store::{StoreError, StoreErrorKind, found};
 use corelog_io::{Platform, Spawn};
 
 use super::Tier;
-use super::cache::{Batches, Content, Entry, Place};
-use crate::signal::Wait;
+use super::cache::{CacheEntry, FetchedBatch, FetchedBatches, FetchedContent};
+use crate::signal::SignalWait;
 
 /// The range of a sequential reader, and of any other.
 pub(super) const RANGE_BYTES: u64 = 4 << 20;
 const FIRST_RANGE_BYTES: u64 = 1 << 20;
 /// On a slow link, ranges shrink until they arrive in this time, well within a poll's timeout.
-const RANGE_US: u64 = 2_000_000;
+const RANGE_TARGET_US: u64 = 2_000_000;
 const SLOW_RANGE_BYTES: u64 = 128 << 10;
 /// Read-ahead grows with an eighth of what was read in sequence, up to this many of the longest ranges.
 const AHEAD_FULL_RANGES: u64 = 4;
 const AHEAD_RANGES_MAX: usize = 16;
 /// Bytes that are verified before other tasks get a turn.
-const SLICE_BYTES: usize = 1 << 20;
+const VERIFY_SLICE_BYTES: usize = 1 << 20;
 
 /// A segment in the bucket.
 #[derive(Clone, Copy)]
-pub(crate) struct Object {
+pub(crate) struct SegmentObject {
     pub(crate) incarnation: u64,
     pub(crate) partition_id: u32,
     pub(crate) segment: RemoteSegment,
 }
 
 /// Why something is not in the cache.
-pub(crate) enum Miss {
+pub(crate) enum CacheMiss {
     /// It is being fetched.
-    Fetching(Wait),
+    Fetching(SignalWait),
     /// It cannot be fetched yet, as when the cache is full of what other polls are waiting for.
-    Later,
+    RetryLater,
     /// The object does not exist.
     Missing,
     Failed(StoreError),
 }
 
-impl Content {
-    fn miss(&self) -> Miss {
+impl FetchedContent {
+    fn to_miss(&self) -> CacheMiss {
         match self {
-            Content::Failed(error) => Miss::Failed(error.clone()),
-            _ => Miss::Missing,
+            FetchedContent::Failed(error) => CacheMiss::Failed(error.clone()),
+            _ => CacheMiss::Missing,
         }
     }
 }
 
 impl<P: Platform> Tier<P> {
     /// The entry with the range that holds `offset`. Begins to fetch it if necessary.
-    pub(crate) fn range(
+    pub(crate) fn range_entry(
         self: &Rc<Self>,
-        object: Object,
+        object: SegmentObject,
         offset: u64,
         is_ahead: bool,
-    ) -> Result<Rc<Entry>, Miss> {
+    ) -> Result<Rc<CacheEntry>, CacheMiss> {
         let (key, now_us, segment) =
             ((object.incarnation, false, offset), self.now_us(), object.segment);
-        if let Some(entry) = self.cache.holding(key, now_us) {
+        if let Some(entry) = self.cache.find(key, now_us) {
             return Ok(entry);
         }
         let before =
-            offset.checked_sub(1).and_then(|last| self.cache.holding((key.0, false, last), now_us));
-        let run = before.map_or(0, |before| before.run + before.len);
+            offset.checked_sub(1).and_then(|last| self.cache.find((key.0, false, last), now_us));
+        let run = before.map_or(0, |before| before.sequential_bytes + before.len);
         let wanted = if run == 0 { FIRST_RANGE_BYTES } else { RANGE_BYTES };
-        let share = self.cache.share(now_us).min(self.range_bytes.get());
-        let cached = self.cache.after(key).unwrap_or(u64::MAX);
-        let is_uncached =
-            self.cache.after((key.0, false, segment.base)).is_none_or(|at| at >= segment.end);
+        let share = self.cache.reader_share(now_us).min(self.max_range_bytes.get());
+        let cached = self.cache.next_cached_offset(key).unwrap_or(u64::MAX);
+        let is_uncached = self
+            .cache
+            .next_cached_offset((key.0, false, segment.base))
+            .is_none_or(|at| at >= segment.end);
         let (offsets, positions, hints) = match segment.bytes <= share && is_uncached {
             // A short segment needs no index.
             true => (segment.base..segment.end, 0..segment.bytes, None),
             false => self.with_index(object, is_ahead, |index| {
-                cut(index, &segment, offset, wanted.min(share), cached)
+                choose_range(index, &segment, offset, wanted.min(share), cached)
             })?,
         };
-        let about = (offsets.end, positions.end - positions.start, run);
-        let entry = self.cache.reserve((key.0, false, offsets.start), about, is_ahead, now_us);
-        let entry = entry.ok_or(Miss::Later)?;
-        self.fill(&entry, async move |it| {
+        let extent = (offsets.end, positions.end - positions.start, run);
+        let entry = self.cache.reserve((key.0, false, offsets.start), extent, is_ahead, now_us);
+        let entry = entry.ok_or(CacheMiss::RetryLater)?;
+        self.spawn_fetch(&entry, async move |it| {
             it.fetch_batches(object, offsets, positions, hints).await
         });
         Ok(entry)
     }
 
     /// The batches of an entry from [`Tier::range`].
-    pub(crate) fn batches<'a>(&self, entry: &'a Entry) -> Result<&'a Batches, Miss> {
-        match entry.content(self.now_us()).map_err(Miss::Fetching)? {
-            Content::Batches(batches) => Ok(batches),
-            other => Err(other.miss()),
+    pub(crate) fn batches<'a>(
+        &self,
+        entry: &'a CacheEntry,
+    ) -> Result<&'a FetchedBatches, CacheMiss> {
+        match entry.content(self.now_us()).map_err(CacheMiss::Fetching)? {
+            FetchedContent::FetchedBatches(batches) => Ok(batches),
+            other => Err(other.to_miss()),
         }
     }
 
     /// What `look` finds in the index of `object`. Begins to fetch that if necessary.
     pub(crate) fn with_index<T>(
         self: &Rc<Self>,
-        object: Object,
+        object: SegmentObject,
         is_ahead: bool,
-        look: impl FnOnce(&[IndexEntry]) -> T,
-    ) -> Result<T, Miss> {
+        query: impl FnOnce(&[IndexEntry]) -> T,
+    ) -> Result<T, CacheMiss> {
         let (segment, now_us) = (object.segment, self.now_us());
         let key = (object.incarnation, true, segment.base);
-        let entry = match self.cache.holding(key, now_us) {
+        let entry = match self.cache.find(key, now_us) {
             Some(entry) => entry,
             None => {
-                let about = (segment.end, segment.bytes / 2048, 0);
-                let entry = self.cache.reserve(key, about, is_ahead, now_us).ok_or(Miss::Later)?;
-                self.fill(&entry, async move |tier| {
-                    Ok(tier.fetch_index(object).await?.map(Content::Index))
+                let extent = (segment.end, segment.bytes / 2048, 0);
+                let entry = self
+                    .cache
+                    .reserve(key, extent, is_ahead, now_us)
+                    .ok_or(CacheMiss::RetryLater)?;
+                self.spawn_fetch(&entry, async move |tier| {
+                    Ok(tier.fetch_index(object).await?.map(FetchedContent::Index))
                 });
                 entry
             }
         };
-        match entry.content(now_us).map_err(Miss::Fetching)? {
-            Content::Index(index) => Ok(look(index)),
-            other => Err(other.miss()),
+        match entry.content(now_us).map_err(CacheMiss::Fetching)? {
+            FetchedContent::Index(index) => Ok(query(index)),
+            other => Err(other.to_miss()),
         }
     }
 
     /// Begins to fetch what a sequential reader of `entry` will want next, once per entry.
     pub(crate) fn read_ahead(
         self: &Rc<Self>,
-        entry: &Entry,
-        holding: impl Fn(u64) -> Option<Object>,
+        entry: &CacheEntry,
+        holding: impl Fn(u64) -> Option<SegmentObject>,
     ) {
-        if entry.has_led.replace(true) {
+        if entry.has_started_read_ahead.replace(true) {
             return;
         }
         let (mut offset, mut ahead) = (entry.end, 0);
-        let wanted = (entry.run / 8).clamp(1, AHEAD_FULL_RANGES * self.range_bytes.get());
+        let wanted =
+            (entry.sequential_bytes / 8).clamp(1, AHEAD_FULL_RANGES * self.max_range_bytes.get());
         for _ in 0..AHEAD_RANGES_MAX {
             let Some(object) = holding(offset).filter(|_| ahead < wanted) else { return };
-            match self.range(object, offset, true) {
+            match self.range_entry(object, offset, true) {
                 Ok(next) => (offset, ahead) = (next.end, ahead + next.len),
-                Err(miss) => return entry.has_led.set(!matches!(miss, Miss::Fetching(_))),
+                Err(miss) => {
+                    return entry
+                        .has_started_read_ahead
+                        .set(!matches!(miss, CacheMiss::Fetching(_)));
+                }
             }
         }
     }
 
     /// Fills `entry` in a task of its own: the poll that asked may be gone before it ends.
-    fn fill(
+    fn spawn_fetch(
         self: &Rc<Self>,
-        entry: &Rc<Entry>,
-        fetch: impl AsyncFnOnce(&Self) -> Result<Option<Content>, StoreError> + 'static,
+        entry: &Rc<CacheEntry>,
+        fetch: impl AsyncFnOnce(&Self) -> Result<Option<FetchedContent>, StoreError> + 'static,
     ) {
         let (tier, entry) = (Rc::clone(self), Rc::clone(entry));
         self.platform.spawn().spawn(async move {
             let content = match fetch(&tier).await {
-                Ok(content) => content.unwrap_or(Content::Missing),
+                Ok(content) => content.unwrap_or(FetchedContent::Missing),
                 Err(error) => {
-                    tier.count(|stats| stats.fetch_errors += 1);
-                    Content::Failed(error)
+                    tier.update_stats(|stats| stats.fetch_errors += 1);
+                    FetchedContent::Failed(error)
                 }
             };
             entry.fill(content, tier.now_us());
@@ -170,11 +183,11 @@ impl<P: Platform> Tier<P> {
     /// Fetches a range, and once more if it is damaged. `None` if the object is missing.
     async fn fetch_batches(
         &self,
-        object: Object,
+        object: SegmentObject,
         offsets: Range<u64>,
         positions: Range<u64>,
         mut hints: Option<Vec<IndexEntry>>,
-    ) -> Result<Option<Content>, StoreError> {
+    ) -> Result<Option<FetchedContent>, StoreError> {
         if object.segment.bytes == 0 {
             return Ok(None);
         }
@@ -186,25 +199,29 @@ impl<P: Platform> Tier<P> {
             let known = hints.clone().unwrap_or_default();
             let mut walk =
                 Walk::new(object.partition_id, offsets.clone(), positions.clone(), known);
-            let (mut places, mut lost) = (Vec::new(), Vec::new());
+            let (mut locations, mut lost) = (Vec::new(), Vec::new());
             let mut note = |found| match found {
-                Found::Batch(header, position) => places.push(Place {
+                Found::Batch(header, position) => locations.push(FetchedBatch {
                     base_offset: header.base_offset,
                     timestamp: header.base_timestamp,
-                    count: header.message_count,
+                    message_count: header.message_count,
                     at: (position - positions.start) as u32,
                     len: header.batch_length as u32,
                 }),
                 Found::Lost(range) => lost.push(range),
             };
-            for slice in bytes.chunks(SLICE_BYTES) {
+            for slice in bytes.chunks(VERIFY_SLICE_BYTES) {
                 walk.feed(slice, &mut note);
                 self.platform.spawn().yield_now().await;
             }
             walk.finish(&mut note);
             if lost.is_empty() || std::mem::replace(&mut is_repeat, true) {
-                places.shrink_to_fit();
-                return Ok(Some(Content::Batches(Batches { bytes, places, lost })));
+                locations.shrink_to_fit();
+                return Ok(Some(FetchedContent::FetchedBatches(FetchedBatches {
+                    bytes,
+                    locations,
+                    lost,
+                })));
             }
             if hints.is_none() {
                 hints = self.fetch_index(object).await?;
@@ -215,13 +232,13 @@ impl<P: Platform> Tier<P> {
     /// The index, unless its object is missing or damaged in two reads.
     pub(crate) async fn stored_index(
         &self,
-        object: Object,
+        object: SegmentObject,
     ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
         let RemoteSegment { bytes: len, index_checksum, .. } = object.segment;
         let key = object.segment.key(object.incarnation, FileKind::Index);
         for _ in 0..2 {
             // An entry per smallest batch, and a byte more, so that the range is never empty.
-            let bytes = self.get(&key, 0..len / 8 + 1).await?;
+            let bytes = self.get_range(&key, 0..len / 8 + 1).await?;
             if let Some(bytes) = bytes.filter(|bytes| checksum::xxh3(bytes) == index_checksum) {
                 let entries = bytes.as_chunks::<INDEX_ENTRY_LEN>().0.iter();
                 return Ok(Some(entries.map(IndexEntry::decode).collect()));
@@ -231,7 +248,10 @@ impl<P: Platform> Tier<P> {
     }
 
     /// The index. If its object is missing or damaged, it is rebuilt from the log.
-    async fn fetch_index(&self, object: Object) -> Result<Option<Vec<IndexEntry>>, StoreError> {
+    async fn fetch_index(
+        &self,
+        object: SegmentObject,
+    ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
         let (len, stored) = (object.segment.bytes, self.stored_index(object).await?);
         // Earlier releases could end an index at damage, too far from the end for one range.
         let last = stored.as_ref().map(|index| index.last().map_or(0, |entry| entry.position));
@@ -239,8 +259,8 @@ impl<P: Platform> Tier<P> {
             return Ok(stored);
         }
         let mut summary = Summary::new(object.walk(stored.unwrap_or_default()));
-        for at in (0..len).step_by(SLICE_BYTES) {
-            let range = at..len.min(at + SLICE_BYTES as u64);
+        for at in (0..len).step_by(VERIFY_SLICE_BYTES) {
+            let range = at..len.min(at + VERIFY_SLICE_BYTES as u64);
             let Some(bytes) = self.get_log(object, range).await? else { return Ok(None) };
             summary.feed(&bytes);
         }
@@ -252,16 +272,16 @@ impl<P: Platform> Tier<P> {
     /// `Conflict` if the bucket lists another object in its place.
     async fn get_log(
         &self,
-        object: Object,
+        object: SegmentObject,
         range: Range<u64>,
     ) -> Result<Option<Bytes>, StoreError> {
-        let Object { incarnation, segment, .. } = object;
+        let SegmentObject { incarnation, segment, .. } = object;
         if range.is_empty() {
             return Ok(Some(Bytes::new()));
         }
         let key = segment.key(incarnation, FileKind::Log);
         for _ in 0..2 {
-            if let Some(bytes) = self.get(&key, range.clone()).await? {
+            if let Some(bytes) = self.get_range(&key, range.clone()).await? {
                 return Ok(Some(bytes));
             }
         }
@@ -285,16 +305,16 @@ impl<P: Platform> Tier<P> {
         Err(StoreError::new(StoreErrorKind::Conflict, why))
     }
 
-    async fn get(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, StoreError> {
-        self.count(|stats| stats.fetches += 1);
+    async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, StoreError> {
+        self.update_stats(|stats| stats.fetches += 1);
         let began_us = self.now_us();
         let bytes = found(self.store.get_range(key, range).await)?;
         let len = bytes.as_ref().map_or(0, Bytes::len) as u64;
-        self.count(|stats| stats.fetched_bytes += len);
+        self.update_stats(|stats| stats.fetched_bytes += len);
         // A shorter read shows the latency, not the speed.
         if len >= SLOW_RANGE_BYTES {
-            let in_time = len * RANGE_US / self.now_us().saturating_sub(began_us).max(1);
-            self.range_bytes.set(in_time.clamp(SLOW_RANGE_BYTES, RANGE_BYTES));
+            let in_time = len * RANGE_TARGET_US / self.now_us().saturating_sub(began_us).max(1);
+            self.max_range_bytes.set(in_time.clamp(SLOW_RANGE_BYTES, RANGE_BYTES));
         }
         Ok(bytes)
     }
@@ -302,7 +322,7 @@ impl<P: Platform> Tier<P> {
 
 /// Offsets, positions and index entries of a range of about `len` bytes that holds `offset`. It ends
 /// at the offset `cached` at the latest.
-fn cut(
+fn choose_range(
     index: &[IndexEntry],
     segment: &RemoteSegment,
     offset: u64,

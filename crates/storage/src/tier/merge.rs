@@ -2,7 +2,7 @@
 
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
 
-use super::salvage::identity;
+use super::salvage::upload_id;
 
 /// A sealed segment with local files.
 #[derive(Debug, Clone, Copy)]
@@ -13,7 +13,7 @@ pub(crate) struct LocalSegment {
     /// Of its last batch, if that is readable and was stamped here.
     pub(crate) last_timestamp: Option<u64>,
     /// The batch that ends at `end` is damaged or missing.
-    pub(crate) is_cut_short: bool,
+    pub(crate) has_damaged_end: bool,
 }
 
 /// The local files of a log.
@@ -25,22 +25,22 @@ pub(crate) struct LocalLog {
 }
 
 impl LocalLog {
-    pub(crate) fn holding(&self, offset: u64) -> Option<&LocalSegment> {
+    pub(crate) fn containing(&self, offset: u64) -> Option<&LocalSegment> {
         let file = self.sealed.get(self.sealed.partition_point(|file| file.end <= offset));
         file.filter(|file| file.base <= offset)
     }
 
     /// True if a file continues after the last batch of `segment`.
-    pub(crate) fn has_outgrown(&self, segment: &RemoteSegment) -> bool {
-        self.holding(segment.end - 1).is_some_and(|file| {
+    pub(crate) fn extends_beyond(&self, segment: &RemoteSegment) -> bool {
+        self.containing(segment.end - 1).is_some_and(|file| {
             let is_longer = file.base == segment.base && file.bytes > Some(segment.bytes);
-            file.end > segment.end && (!file.is_cut_short || is_longer)
+            file.end > segment.end && (!file.has_damaged_end || is_longer)
         })
     }
 
     /// True if a file has the offsets, the length and the last timestamp of `segment`.
-    pub(crate) fn is_same(&self, segment: &RemoteSegment) -> bool {
-        self.holding(segment.base).is_some_and(|file| {
+    pub(crate) fn has_matching_file(&self, segment: &RemoteSegment) -> bool {
+        self.containing(segment.base).is_some_and(|file| {
             (file.base, file.end, file.bytes) == (segment.base, segment.end, Some(segment.bytes))
                 && (segment.is_damaged
                     || file.last_timestamp.is_none_or(|last| last == segment.last_timestamp))
@@ -53,7 +53,7 @@ impl LocalLog {
 pub(crate) fn union(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<RemoteSegment> {
     let is_replaced = |segment: &RemoteSegment, other: &RemoteManifest| {
         let mut overlapping = other.from(segment.base).iter().take_while(|s| s.base < segment.end);
-        overlapping.any(|other| identity(other) > identity(segment))
+        overlapping.any(|other| upload_id(other) > upload_id(segment))
     };
     let start = stored.start.max(known.start);
     let ours = known.from(start).iter().filter(|segment| !is_replaced(segment, stored));
@@ -80,14 +80,15 @@ pub(crate) fn merge(
     let mut merged = union(stored, known);
     let is_known = |segment: &RemoteSegment| known.holding(segment.base) == Some(segment);
     // Logs that agree on a batch agree on all earlier ones.
-    let agreed = merged.iter().rfind(|s| local.is_same(s)).map_or(0, |last| last.end);
+    let agreed = merged.iter().rfind(|s| local.has_matching_file(s)).map_or(0, |last| last.end);
     for segment in stored.from(agreed).iter().filter(|segment| !is_known(segment)) {
         let is_excluded = |fork: &Fork| fork.excludes(segment.end, segment.last_timestamp);
         let was_replaced = merged
             .binary_search_by_key(&segment.base, |s| s.base)
             .is_ok_and(|at| merged[at] != *segment);
         // Repair and eviction compare the batches that such a file still has.
-        let is_lost_here = local.holding(segment.end - 1).is_some_and(|file| file.is_cut_short);
+        let is_lost_here =
+            local.containing(segment.end - 1).is_some_and(|file| file.has_damaged_end);
         if local.forks.iter().any(is_excluded)
             || (segment.end > first && !is_lost_here && !was_replaced)
         {
@@ -95,7 +96,7 @@ pub(crate) fn merge(
         }
     }
     // Recovery continues a sealed segment if the manifest has lost a slot. It is uploaded again.
-    while merged.pop_if(|last| last.end > local.active || local.has_outgrown(last)).is_some() {}
+    while merged.pop_if(|last| last.end > local.active || local.extends_beyond(last)).is_some() {}
     Ok(merged)
 }
 
@@ -103,27 +104,31 @@ pub(crate) fn merge(
 mod tests {
     use super::*;
 
-    fn segment(base: u64) -> RemoteSegment {
+    fn remote_segment(base: u64) -> RemoteSegment {
         let (end, last_timestamp) = (base + 10, base + 9);
         RemoteSegment { base, end, bytes: 100, last_timestamp, ..RemoteSegment::default() }
     }
 
-    fn file(base: u64) -> LocalSegment {
+    fn local_segment(base: u64) -> LocalSegment {
         LocalSegment {
             base,
             end: base + 10,
             bytes: Some(100),
             last_timestamp: Some(base + 9),
-            is_cut_short: false,
+            has_damaged_end: false,
         }
     }
 
     fn manifest(bases: &[u64]) -> RemoteManifest {
-        let segments = bases.iter().copied().map(segment).collect();
+        let segments = bases.iter().copied().map(remote_segment).collect();
         RemoteManifest { segments, ..RemoteManifest::default() }
     }
 
-    fn merged(stored: &[u64], known: &[u64], sealed: &[LocalSegment]) -> Result<Vec<u64>, u64> {
+    fn merged_bases(
+        stored: &[u64],
+        known: &[u64],
+        sealed: &[LocalSegment],
+    ) -> Result<Vec<u64>, u64> {
         let local =
             LocalLog { sealed: sealed.into(), active: sealed.last().unwrap().end, forks: vec![] };
         let merged = merge(&manifest(stored), &manifest(known), &local)?;
@@ -131,33 +136,39 @@ mod tests {
     }
 
     #[test]
-    fn a_write_whose_reply_was_lost_counts() {
-        assert_eq!(merged(&[0, 10, 20], &[0], &[file(20), file(30)]), Ok(vec![0, 10, 20]));
+    fn segments_published_by_a_write_with_a_lost_reply_are_kept() {
+        assert_eq!(
+            merged_bases(&[0, 10, 20], &[0], &[local_segment(20), local_segment(30)]),
+            Ok(vec![0, 10, 20])
+        );
     }
 
     #[test]
     fn an_outdated_manifest_gets_the_segments_that_only_the_local_copy_lists() {
-        assert_eq!(merged(&[0], &[0, 10, 20], &[file(20), file(30)]), Ok(vec![0, 10, 20]));
-        assert_eq!(merged(&[], &[0, 10, 20], &[file(20)]), Ok(vec![0, 10, 20]));
+        assert_eq!(
+            merged_bases(&[0], &[0, 10, 20], &[local_segment(20), local_segment(30)]),
+            Ok(vec![0, 10, 20])
+        );
+        assert_eq!(merged_bases(&[], &[0, 10, 20], &[local_segment(20)]), Ok(vec![0, 10, 20]));
     }
 
     #[test]
-    fn another_log_is_refused() {
-        let other = LocalSegment { last_timestamp: Some(77), ..file(10) };
-        assert_eq!(merged(&[0, 10], &[0], &[other]), Err(10));
-        assert_eq!(merged(&[0, 10], &[], &[file(0)]), Err(10));
-        let local = LocalLog { sealed: vec![file(0)], active: 10, forks: vec![] };
+    fn a_manifest_of_a_different_log_is_refused() {
+        let other = LocalSegment { last_timestamp: Some(77), ..local_segment(10) };
+        assert_eq!(merged_bases(&[0, 10], &[0], &[other]), Err(10));
+        assert_eq!(merged_bases(&[0, 10], &[], &[local_segment(0)]), Err(10));
+        let local = LocalLog { sealed: vec![local_segment(0)], active: 10, forks: vec![] };
         let trimmed = RemoteManifest { start: 10, ..manifest(&[]) };
         assert_eq!(merge(&trimmed, &manifest(&[]), &local), Err(0));
     }
 
     #[test]
-    fn a_lost_file_keeps_its_remote_copy_and_a_continued_one_replaces_it() {
-        let before_gap = LocalSegment { end: 20, is_cut_short: true, ..file(0) };
-        assert_eq!(merged(&[0, 10], &[], &[before_gap]), Ok(vec![0, 10]));
-        assert_eq!(merged(&[0, 10], &[0, 10], &[before_gap]), Ok(vec![0, 10]));
-        let grown = LocalSegment { end: 25, bytes: Some(150), ..file(10) };
-        assert_eq!(merged(&[0, 10], &[0, 10], &[grown]), Ok(vec![0]));
-        assert_eq!(merged(&[0, 10], &[0, 10], &[file(0)]), Ok(vec![0]));
+    fn a_remote_segment_is_kept_if_lost_locally_and_dropped_if_continued_locally() {
+        let before_gap = LocalSegment { end: 20, has_damaged_end: true, ..local_segment(0) };
+        assert_eq!(merged_bases(&[0, 10], &[], &[before_gap]), Ok(vec![0, 10]));
+        assert_eq!(merged_bases(&[0, 10], &[0, 10], &[before_gap]), Ok(vec![0, 10]));
+        let grown = LocalSegment { end: 25, bytes: Some(150), ..local_segment(10) };
+        assert_eq!(merged_bases(&[0, 10], &[0, 10], &[grown]), Ok(vec![0]));
+        assert_eq!(merged_bases(&[0, 10], &[0, 10], &[local_segment(0)]), Ok(vec![0]));
     }
 }

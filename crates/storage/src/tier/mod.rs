@@ -29,7 +29,7 @@ pub(crate) mod upload;
 
 pub(crate) use crate::tier_error::TierError;
 pub use owner::{Bucket, Ownership};
-pub(crate) use owner::{DELETES_AT_ONCE, Role};
+pub(crate) use owner::{BucketRole, CONCURRENT_DELETES};
 pub use permit::Restrictions;
 pub use salvage::recorded_gaps;
 pub use takeover::{claim_partition, probe_store, take_over};
@@ -43,9 +43,9 @@ use std::time::Duration;
 use corelog_io::store::ObjectStore;
 use corelog_io::{Clock, Platform};
 
-use self::cache::Cache;
-use self::schedule::Schedule;
-use crate::turns::{self, Turns};
+use self::cache::RemoteCache;
+use self::schedule::JobScheduler;
+use crate::semaphore::{self, Semaphore};
 
 /// Segments that a shard uploads at a time. Each takes a descriptor.
 const UPLOADS_MAX: usize = 8;
@@ -77,15 +77,15 @@ pub struct TierConfig {
 impl TierConfig {
     /// The most memory that uploads and verification use.
     pub fn transfer_bytes(&self) -> usize {
-        self.upload_bytes() + self.verified_pieces() * read_back::PIECE_BYTES as usize
+        self.upload_bytes() + self.verification_pieces() * read_back::PIECE_BYTES as usize
     }
 
     fn upload_bytes(&self) -> usize {
         self.parts.max(2) * self.part_bytes
     }
 
-    fn verified_pieces(&self) -> usize {
-        self.parts.max(2) * read_back::WINDOW_MAX / 2
+    fn verification_pieces(&self) -> usize {
+        self.parts.max(2) * read_back::PIECES_IN_FLIGHT_MAX / 2
     }
 }
 
@@ -161,19 +161,19 @@ pub(crate) struct Tier<P: Platform> {
     pub(crate) store: Arc<dyn ObjectStore>,
     pub(crate) ownership: Arc<Ownership>,
     pub(crate) config: TierConfig,
-    pub(crate) cache: Cache,
-    pub(crate) schedule: Schedule,
+    pub(crate) cache: RemoteCache,
+    pub(crate) schedule: JobScheduler,
     /// The longest range to fetch for a poll, by the speed of the last one.
-    range_bytes: Cell<u64>,
+    max_range_bytes: Cell<u64>,
     stats: RefCell<TierStats>,
-    uploads: Rc<Turns>,
-    parts: Rc<Turns>,
-    read_backs: Rc<Turns>,
+    upload_permits: Rc<Semaphore>,
+    part_memory: Rc<Semaphore>,
+    verification_permits: Rc<Semaphore>,
     /// When the store last failed a partition that needed it to open.
-    pub(crate) failed_opening_us: Cell<u64>,
+    pub(crate) last_recovery_timeout_us: Cell<u64>,
     /// When a probe last failed, and how long that took.
-    pub(crate) failed_probe: Cell<(u64, Duration)>,
-    attempts: Cell<u64>,
+    pub(crate) last_failed_probe: Cell<(u64, Duration)>,
+    upload_attempts: Cell<u64>,
 }
 
 impl<P: Platform> Tier<P> {
@@ -185,22 +185,22 @@ impl<P: Platform> Tier<P> {
     ) -> Rc<Self> {
         ownership.shards.fetch_add(1, Ordering::Relaxed);
         let tier = Rc::new(Tier {
-            cache: Cache::new(config.cache_bytes),
-            schedule: Schedule::default(),
-            range_bytes: Cell::new(fetch::RANGE_BYTES),
+            cache: RemoteCache::new(config.cache_bytes),
+            schedule: JobScheduler::default(),
+            max_range_bytes: Cell::new(fetch::RANGE_BYTES),
             stats: RefCell::default(),
-            uploads: Turns::new(UPLOADS_MAX),
-            parts: Turns::new(config.upload_bytes()),
-            read_backs: Turns::new(config.verified_pieces()),
-            failed_opening_us: Cell::new(0),
-            failed_probe: Cell::default(),
-            attempts: Cell::new(0),
+            upload_permits: Semaphore::new(UPLOADS_MAX),
+            part_memory: Semaphore::new(config.upload_bytes()),
+            verification_permits: Semaphore::new(config.verification_pieces()),
+            last_recovery_timeout_us: Cell::new(0),
+            last_failed_probe: Cell::default(),
+            upload_attempts: Cell::new(0),
             platform,
             store,
             ownership,
             config,
         });
-        tier.look_periodically();
+        tier.spawn_periodic_check();
         tier
     }
 
@@ -209,11 +209,11 @@ impl<P: Platform> Tier<P> {
     }
 
     /// Makes every shard seal its larger segments and evict what it has published.
-    pub(crate) fn disk_is_full(&self) {
+    pub(crate) fn report_disk_full(&self) {
         self.ownership.pressure.seal_and_evict(self.now_us());
     }
 
-    pub(crate) fn count(&self, change: impl FnOnce(&mut TierStats)) {
+    pub(crate) fn update_stats(&self, change: impl FnOnce(&mut TierStats)) {
         change(&mut self.stats.borrow_mut());
     }
 
@@ -224,6 +224,6 @@ impl<P: Platform> Tier<P> {
 }
 
 /// True if `period` has passed since `then_us`, or the clock has gone back by as much.
-pub(crate) fn is_over(period: Duration, then_us: u64, now_us: u64) -> bool {
+pub(crate) fn has_elapsed(period: Duration, then_us: u64, now_us: u64) -> bool {
     Duration::from_micros(now_us.abs_diff(then_us)) >= period
 }

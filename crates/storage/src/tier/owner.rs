@@ -17,38 +17,38 @@ use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind, Version, found}
 use corelog_io::task::join_all;
 
 use super::TierError;
-use super::permit::{Evidence, Permit, Reason, Restrictions};
-use super::space::Pressure;
+use super::permit::{DeletionReason, PartitionEvidence, Permit, Restrictions};
+use super::space::DiskPressure;
 
 /// Objects of one partition that are deleted at a time.
-pub(crate) const DELETES_AT_ONCE: usize = 16;
+pub(crate) const CONCURRENT_DELETES: usize = 16;
 /// Manifests that are read at a time.
-const READS_AT_ONCE: usize = 16;
+const CONCURRENT_READS: usize = 16;
 
 /// The bucket's catalog, unless it is lost, and the version of the object in its place.
-type Stored = (Option<RemoteCatalog>, Option<Version>);
+type StoredCatalog = (Option<RemoteCatalog>, Option<Version>);
 
 /// Which partitions may write to the bucket. Shared by all shards.
 #[derive(Debug, Default)]
 pub struct Ownership {
     generation: AtomicU64,
     /// The bucket's catalog lists the live incarnations below this.
-    named_below: AtomicU64,
+    listed_below: AtomicU64,
     is_fenced: AtomicBool,
     is_provisional: AtomicBool,
     is_read_only: AtomicBool,
     /// The bucket was found to be ahead of a partition.
-    is_behind: AtomicBool,
+    lags_bucket: AtomicBool,
     /// The number of shards that use the store.
     pub(super) shards: AtomicUsize,
-    pub(crate) pressure: Pressure,
+    pub(crate) pressure: DiskPressure,
     /// What limits deletions. Set it before any partition opens.
     pub restrictions: Restrictions,
 }
 
 /// What a partition may do in the bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum BucketRole {
     Undecided,
     Owner,
     Fenced,
@@ -56,12 +56,12 @@ pub(crate) enum Role {
 }
 
 impl Ownership {
-    pub(crate) fn role(&self, incarnation: u64) -> Role {
+    pub(crate) fn role(&self, incarnation: u64) -> BucketRole {
         match self.generation(incarnation) {
-            Some(_) => Role::Owner,
-            None if self.is_read_only.load(Ordering::Acquire) => Role::ReadOnly,
-            None if self.is_fenced() => Role::Fenced,
-            None => Role::Undecided,
+            Some(_) => BucketRole::Owner,
+            None if self.is_read_only.load(Ordering::Acquire) => BucketRole::ReadOnly,
+            None if self.is_fenced() => BucketRole::Fenced,
+            None => BucketRole::Undecided,
         }
     }
 
@@ -72,7 +72,7 @@ impl Ownership {
 
     /// The generation with which `incarnation` writes, if it may.
     pub(crate) fn generation(&self, incarnation: u64) -> Option<u64> {
-        let is_named = incarnation < self.named_below.load(Ordering::Acquire);
+        let is_named = incarnation < self.listed_below.load(Ordering::Acquire);
         (is_named && !self.is_fenced()).then(|| self.generation.load(Ordering::Acquire))
     }
 
@@ -106,11 +106,11 @@ impl Ownership {
     /// with the bucket. A backup has a condition of its own.
     pub(crate) fn is_stale(&self) -> bool {
         let is_replaced = self.is_fenced() || self.restrictions.is_superseded();
-        (is_replaced || self.is_behind.load(Ordering::Acquire)) && !self.restrictions.is_backup()
+        (is_replaced || self.lags_bucket.load(Ordering::Acquire)) && !self.restrictions.is_backup()
     }
 
-    pub(crate) fn set_behind(&self) {
-        self.is_behind.store(true, Ordering::Release);
+    pub(crate) fn set_lags_bucket(&self) {
+        self.lags_bucket.store(true, Ordering::Release);
     }
 
     pub(crate) fn fence(&self) -> TierError {
@@ -128,15 +128,15 @@ pub struct Bucket {
     /// 0 until this run has stored a catalog.
     generation: u64,
     /// The lowest generation to claim.
-    floor: u64,
+    min_generation: u64,
     /// The highest generation that is known to be this directory's.
-    held: u64,
+    last_held_generation: u64,
     /// Of the last catalog that this run stored.
     sequence: u64,
     is_probed: bool,
     ended: Vec<u64>,
     /// Ended incarnations without objects, which the next catalog omits.
-    buried: HashSet<u64>,
+    deleted: HashSet<u64>,
 }
 
 impl Bucket {
@@ -147,18 +147,18 @@ impl Bucket {
         owner: Owner,
         now_us: u64,
     ) -> Self {
-        let (floor, ended, buried) = (now_us / 1_000_000, Vec::new(), HashSet::new());
+        let (min_generation, ended, deleted) = (now_us / 1_000_000, Vec::new(), HashSet::new());
         Bucket {
             store,
             ownership,
             owner,
             generation: 0,
-            floor,
-            held: 0,
+            min_generation,
+            last_held_generation: 0,
             sequence: 0,
             is_probed: false,
             ended,
-            buried,
+            deleted,
         }
     }
 
@@ -195,12 +195,12 @@ impl Bucket {
         partitions: &[RemotePartition],
         generation: u64,
         is_forced: bool,
-    ) -> Result<Stored, TierError> {
+    ) -> Result<StoredCatalog, TierError> {
         if self.ownership.is_fenced() {
             return Err(TierError::Fenced);
         }
         let (bytes, version) = found(self.store.get(CATALOG_KEY).await)?.unzip();
-        let held = self.held.max(generation);
+        let held = self.last_held_generation.max(generation);
         let refusal = match bytes.map(|bytes| RemoteCatalog::decode(&bytes)) {
             Some(Ok(catalog)) if self.owns(&catalog) => {
                 let may_be_older = held == 0 || catalog.generation < held;
@@ -208,7 +208,7 @@ impl Bucket {
                 if may_be_older && self.newest_generation(partitions).await? > Some(held) {
                     return Err(self.ownership.fence());
                 }
-                self.held = held;
+                self.last_held_generation = held;
                 return Ok((Some(catalog), version));
             }
             Some(Ok(catalog)) if catalog.generation < held => {
@@ -217,7 +217,7 @@ impl Bucket {
                 if newest <= Some(catalog.generation) || newest > Some(held) {
                     return Err(self.ownership.fence());
                 }
-                self.held = held;
+                self.last_held_generation = held;
                 return Ok((None, version));
             }
             Some(Ok(_)) => return Err(self.ownership.fence()),
@@ -245,7 +245,7 @@ impl Bucket {
         if !is_proven && !is_forced {
             return Err(refusal);
         }
-        self.held = held.max(newest.unwrap_or(0));
+        self.last_held_generation = held.max(newest.unwrap_or(0));
         Ok((None, version))
     }
 
@@ -264,8 +264,10 @@ impl Bucket {
         partitions: &[RemotePartition],
     ) -> Result<Option<u64>, TierError> {
         let mut newest = None;
-        for partitions in partitions.chunks(READS_AT_ONCE) {
-            for read in join_all(partitions.iter().map(|p| self.writer_of(p.incarnation))).await {
+        for partitions in partitions.chunks(CONCURRENT_READS) {
+            for read in
+                join_all(partitions.iter().map(|p| self.manifest_generation(p.incarnation))).await
+            {
                 newest = newest.max(read?.0);
             }
         }
@@ -273,7 +275,7 @@ impl Bucket {
     }
 
     /// The generation of a manifest if it is sound, and its version if it exists.
-    async fn writer_of(
+    async fn manifest_generation(
         &self,
         incarnation: u64,
     ) -> Result<(Option<u64>, Option<Version>), TierError> {
@@ -284,7 +286,7 @@ impl Bucket {
 
     /// True if this directory is known to have stored a later catalog.
     pub fn is_older(&self, catalog: &RemoteCatalog) -> bool {
-        catalog.sequence < self.sequence || catalog.generation < self.held
+        catalog.sequence < self.sequence || catalog.generation < self.last_held_generation
     }
 
     /// The current owner record.
@@ -318,7 +320,7 @@ impl Bucket {
     /// See [`TierError`].
     pub async fn replace(
         &mut self,
-        (before, version): Stored,
+        (before, version): StoredCatalog,
         mut catalog: RemoteCatalog,
         remember: impl Fn(&Owner) -> Result<(), IoError>,
     ) -> Result<RemoteCatalog, TierError> {
@@ -331,9 +333,9 @@ impl Bucket {
         catalog.ended.extend(before.ended);
         catalog.ended.sort_unstable();
         catalog.ended.dedup();
-        catalog.ended.retain(|ended| !self.buried.contains(ended) && !live.contains(ended));
+        catalog.ended.retain(|ended| !self.deleted.contains(ended) && !live.contains(ended));
         catalog.generation = match self.generation {
-            0 => self.floor.max(before.generation.max(self.held) + 1),
+            0 => self.min_generation.max(before.generation.max(self.last_held_generation) + 1),
             generation => generation,
         };
         self.owner.sequence += 1;
@@ -341,30 +343,30 @@ impl Bucket {
         (catalog.owner, catalog.sequence) = (self.owner.id, self.owner.sequence);
         self.store.put_if(CATALOG_KEY, catalog.encode().into(), version.as_ref()).await?;
         (self.generation, self.ended) = (catalog.generation, catalog.ended.clone());
-        (self.held, self.sequence) = (catalog.generation, catalog.sequence);
-        self.buried.clear();
+        (self.last_held_generation, self.sequence) = (catalog.generation, catalog.sequence);
+        self.deleted.clear();
         if !self.owner.is_claimed {
             remember(&Owner { is_claimed: true, ..self.owner })?;
             self.owner.is_claimed = true;
         }
-        let named_below = live.iter().max().map_or(0, |last| last.saturating_add(1));
+        let listed_below = live.iter().max().map_or(0, |last| last.saturating_add(1));
         self.ownership.generation.store(self.generation, Ordering::Release);
-        self.ownership.named_below.fetch_max(named_below, Ordering::AcqRel);
+        self.ownership.listed_below.fetch_max(listed_below, Ordering::AcqRel);
         Ok(catalog)
     }
 
     /// The ended incarnations that may still have objects.
     pub fn ended(&self) -> impl Iterator<Item = u64> {
-        self.ended.iter().copied().filter(|ended| !self.buried.contains(ended))
+        self.ended.iter().copied().filter(|ended| !self.deleted.contains(ended))
     }
 
     /// False while [`Bucket::bury`] may delete nothing.
     pub fn may_bury(&self) -> bool {
-        self.permit().is_some()
+        self.deletion_permit().is_some()
     }
 
-    fn permit(&self) -> Option<Permit> {
-        Permit::issue(Reason::Garbage, &self.ownership, &Evidence::default()).ok()
+    fn deletion_permit(&self) -> Option<Permit> {
+        Permit::issue(DeletionReason::Garbage, &self.ownership, &PartitionEvidence::default()).ok()
     }
 
     /// Deletes the objects of incarnations whose end is recorded, concurrently.
@@ -373,15 +375,16 @@ impl Bucket {
     /// The first failure. The others have been deleted. `Fenced` unless [`Bucket::may_bury`].
     pub async fn bury(&mut self, incarnations: &[u64]) -> Result<(), TierError> {
         self.check().await?;
-        let permit = self.permit().ok_or(TierError::Fenced)?;
+        let permit = self.deletion_permit().ok_or(TierError::Fenced)?;
         let results =
-            join_all(incarnations.iter().map(|ended| self.bury_one(*ended, &permit))).await;
+            join_all(incarnations.iter().map(|ended| self.delete_incarnation(*ended, &permit)))
+                .await;
         let done = incarnations.iter().zip(&results).filter(|(_, result)| result.is_ok());
-        self.buried.extend(done.map(|(ended, _)| *ended));
+        self.deleted.extend(done.map(|(ended, _)| *ended));
         results.into_iter().collect()
     }
 
-    async fn bury_one(&self, incarnation: u64, _: &Permit) -> Result<(), TierError> {
+    async fn delete_incarnation(&self, incarnation: u64, _: &Permit) -> Result<(), TierError> {
         let (store, key) = (&self.store, manifest_key(incarnation));
         let mut objects = store.list(&incarnation.to_string()).await?;
         if objects.is_empty() {
@@ -393,7 +396,7 @@ impl Bucket {
             written => written.is_ok(),
         };
         objects.retain(|(object, _)| *object != key);
-        for objects in objects.chunks(DELETES_AT_ONCE) {
+        for objects in objects.chunks(CONCURRENT_DELETES) {
             let deleted = join_all(objects.iter().map(|(object, _)| store.delete(object))).await;
             deleted.into_iter().collect::<Result<(), _>>()?;
         }
@@ -406,7 +409,8 @@ impl Bucket {
     /// Replaces a manifest with a tombstone, unless a later owner wrote it. The inner result is that of
     /// the write. The tombstone stays, because some stores accept an If-Match on a missing key.
     async fn mark_ended(&self, incarnation: u64) -> Result<Result<Version, StoreError>, TierError> {
-        let ((writer, version), generation) = (self.writer_of(incarnation).await?, self.held);
+        let ((writer, version), generation) =
+            (self.manifest_generation(incarnation).await?, self.last_held_generation);
         if writer > Some(generation) {
             return Err(self.ownership.fence());
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Ownership;
 use crate::canary::{self, Canary};
-use crate::condition::{Condition, Conditions, Operation, Verdict};
+use crate::condition::{Condition, ConditionSet, Operation, Verdict};
 
 /// What limits the deletions of a data directory, with or without an object store. By default nothing does.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl Restrictions {
 
 /// Why something is to be deleted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum DeletionReason {
     /// The cluster or the bucket has recorded the log's new start.
     Recorded,
     /// A caller has requested a trim.
@@ -69,7 +69,7 @@ pub(crate) enum Reason {
     Garbage,
 }
 
-impl Reason {
+impl DeletionReason {
     /// True if the messages above the lowest consumer offset stay.
     pub(crate) fn spares_unread(self) -> bool {
         matches!(
@@ -81,15 +81,15 @@ impl Reason {
 
 /// What a partition knows about itself. The default describes one that was deleted.
 #[derive(Default)]
-pub(crate) struct Evidence {
-    pub(crate) conditions: Conditions,
+pub(crate) struct PartitionEvidence {
+    pub(crate) conditions: ConditionSet,
     /// Its consumer offsets are lost, and have yet to be restored from the bucket.
     pub(crate) awaits_offsets: bool,
     pub(crate) is_disk_full: bool,
 }
 
 /// Why there is no [`Permit`].
-pub(crate) enum Denial {
+pub(crate) enum DeletionDenial {
     /// The partition cannot change its files.
     Unusable(Condition),
     /// The directory or the partition may have been superseded.
@@ -104,17 +104,17 @@ pub(crate) struct Permit(());
 impl Permit {
     /// The only source of permits.
     pub(crate) fn issue(
-        reason: Reason,
+        reason: DeletionReason,
         ownership: &Ownership,
-        evidence: &Evidence,
-    ) -> Result<Permit, Denial> {
+        evidence: &PartitionEvidence,
+    ) -> Result<Permit, DeletionDenial> {
         use Condition::{BehindBucket, Closed, Diverged, OffsetsUnread, RestoredBackup, Starting};
         // A close waits for a deletion that holds the marker, and later ones do not get the marker.
         let conditions = evidence.conditions.with(Closed, false);
         let of_bucket = [Starting, RestoredBackup, Diverged, BehindBucket];
         let local = of_bucket.into_iter().fold(conditions, |all, it| all.with(it, false));
         if let Verdict::Fail(condition) = local.verdict(Operation::Trim) {
-            return Err(Denial::Unusable(condition));
+            return Err(DeletionDenial::Unusable(condition));
         }
         let (restrictions, is_set) =
             (&ownership.restrictions, |flag: &AtomicBool| flag.load(Ordering::Acquire));
@@ -126,11 +126,13 @@ impl Permit {
             reason.spares_unread() && (evidence.awaits_offsets || conditions.holds(OffsetsUnread));
         let is_allowed = match reason {
             _ if canary::is(Canary::UnprovenDeletion) => true,
-            Reason::Recorded => true,
-            Reason::Requested { .. } if !is_current => return Err(Denial::NotCurrent),
+            DeletionReason::Recorded => true,
+            DeletionReason::Requested { .. } if !is_current => {
+                return Err(DeletionDenial::NotCurrent);
+            }
             _ if !is_current || lacks_offsets => false,
-            Reason::Requested { .. } => true,
-            Reason::Retention { .. } => {
+            DeletionReason::Requested { .. } => true,
+            DeletionReason::Retention { .. } => {
                 let may_retain = match conditions.verdict(Operation::Retain) {
                     Verdict::Proceed => true,
                     // A silent store must not keep the disk full.
@@ -140,9 +142,9 @@ impl Permit {
                 is_service && may_retain && !is_set(&restrictions.is_policy_unverified)
             }
             // A hand-over needs space to seal the active segments.
-            Reason::Eviction => is_service || evidence.is_disk_full,
-            Reason::Garbage => is_service && !ownership.is_provisional(),
+            DeletionReason::Eviction => is_service || evidence.is_disk_full,
+            DeletionReason::Garbage => is_service && !ownership.is_provisional(),
         };
-        is_allowed.then_some(Permit(())).ok_or(Denial::Postponed)
+        is_allowed.then_some(Permit(())).ok_or(DeletionDenial::Postponed)
     }
 }

@@ -11,15 +11,15 @@ use corelog_format::{FileKind, IndexEntry};
 use corelog_io::store::found;
 use corelog_io::{IoError, Platform, Spawn};
 
-use super::fetch::Object;
-use super::{Tier, TierError, is_over, upload};
+use super::fetch::SegmentObject;
+use super::{Tier, TierError, has_elapsed, upload};
 use crate::segment::audit::Audit;
 
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
 /// Pieces of one object that are in flight.
-pub(super) const WINDOW_MAX: usize = 8;
+pub(super) const PIECES_IN_FLIGHT_MAX: usize = 8;
 /// The window grows while pieces take less than this, so a slow link stays usable for polls.
-const FAST: Duration = Duration::from_millis(500);
+const FAST_PIECE_TIME: Duration = Duration::from_millis(500);
 
 impl<P: Platform> Tier<P> {
     /// Fails unless the store has the partition's manifest or the catalog. An unmounted directory or a
@@ -36,14 +36,18 @@ impl<P: Platform> Tier<P> {
     }
 
     /// Repeats a read of a log that was reported as missing. The result is empty if it really is.
-    async fn reread_missing(&self, object: Object, range: Range<u64>) -> Result<Bytes, TierError> {
+    async fn reread_missing(
+        &self,
+        object: SegmentObject,
+        range: Range<u64>,
+    ) -> Result<Bytes, TierError> {
         self.require_bucket(object.incarnation).await?;
         let key = object.segment.key(object.incarnation, FileKind::Log);
         Ok(found(self.store.get_range(&key, range).await)?.unwrap_or_default())
     }
 
     /// True if the log, which must not be empty, exists and has its full length.
-    pub(crate) async fn has_last_byte(&self, object: Object) -> Result<bool, TierError> {
+    pub(crate) async fn has_full_length(&self, object: SegmentObject) -> Result<bool, TierError> {
         let key = object.segment.key(object.incarnation, FileKind::Log);
         let range = object.segment.bytes - 1..object.segment.bytes;
         let last = match found(self.store.get_range(&key, range.clone()).await)? {
@@ -54,7 +58,7 @@ impl<P: Platform> Tier<P> {
     }
 
     /// True if the index exists and is sound.
-    pub(crate) async fn has_index(&self, object: Object) -> Result<bool, TierError> {
+    pub(crate) async fn has_index(&self, object: SegmentObject) -> Result<bool, TierError> {
         if self.stored_index(object).await?.is_some() {
             return Ok(true);
         }
@@ -66,7 +70,7 @@ impl<P: Platform> Tier<P> {
     /// length of each piece, and ends the read by failing.
     pub(crate) async fn is_intact(
         &self,
-        object: Object,
+        object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<bool, TierError> {
         for _ in 0..2 {
@@ -82,12 +86,12 @@ impl<P: Platform> Tier<P> {
     /// The sound batches of the log; none if it is missing.
     pub(crate) async fn audit(
         &self,
-        object: Object,
+        object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<Audit, TierError> {
         let hints = self.stored_index(object).await?.unwrap_or_default();
         let (mut audit, mut walk) = (Audit::default(), object.walk(hints));
-        let mut note = |found| audit.note(&found);
+        let mut note = |found| audit.record(&found);
         self.read_back(object, pace, |bytes| walk.feed(bytes, &mut note)).await?;
         walk.finish(&mut note);
         Ok(audit)
@@ -96,7 +100,7 @@ impl<P: Platform> Tier<P> {
     /// Rebuilds the index from the log if its object is missing or damaged. True if it was.
     pub(crate) async fn repair_index(
         &self,
-        object: Object,
+        object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<bool, TierError> {
         if self.stored_index(object).await?.is_some() {
@@ -104,7 +108,7 @@ impl<P: Platform> Tier<P> {
         }
         let mut summary = Summary::new(object.walk(Vec::new()));
         self.read_back(object, pace, |bytes| summary.feed(bytes)).await?;
-        let (rebuilt, index) = upload::describe(object.segment, &mut summary);
+        let (rebuilt, index) = upload::finish_summary(object.segment, &mut summary);
         let is_original = rebuilt.index_checksum == object.segment.index_checksum;
         if is_original {
             let key = object.segment.key(object.incarnation, FileKind::Index);
@@ -115,13 +119,16 @@ impl<P: Platform> Tier<P> {
 
     async fn read_back(
         &self,
-        object: Object,
+        object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,
         mut feed: impl FnMut(&[u8]),
     ) -> Result<(), TierError> {
         let (key, len) =
             (object.segment.key(object.incarnation, FileKind::Log), object.segment.bytes);
-        let _turn = self.read_backs.take(WINDOW_MAX.min(len.div_ceil(PIECE_BYTES) as usize)).await;
+        let _turn = self
+            .verification_permits
+            .acquire(PIECES_IN_FLIGHT_MAX.min(len.div_ceil(PIECE_BYTES) as usize))
+            .await;
         let range = |at: u64| at..len.min(at + PIECE_BYTES);
         let request = |at| (at, self.now_us(), self.store.get_range(&key, range(at)));
         let mut requests = (0..len).step_by(PIECE_BYTES as usize).map(request);
@@ -136,9 +143,9 @@ impl<P: Platform> Tier<P> {
             if piece.is_empty() {
                 return Ok(());
             }
-            let is_slow = is_over(FAST, since_us, self.now_us());
-            window = if is_slow { 1 } else { WINDOW_MAX.min(window + 1) };
-            self.count(|stats| stats.verified_bytes += piece.len() as u64);
+            let is_slow = has_elapsed(FAST_PIECE_TIME, since_us, self.now_us());
+            window = if is_slow { 1 } else { PIECES_IN_FLIGHT_MAX.min(window + 1) };
+            self.update_stats(|stats| stats.verified_bytes += piece.len() as u64);
             feed(&piece);
             pace(piece.len() as u64).await?;
             self.platform.spawn().yield_now().await;
@@ -146,7 +153,7 @@ impl<P: Platform> Tier<P> {
     }
 }
 
-impl Object {
+impl SegmentObject {
     /// A walk over the whole log.
     pub(super) fn walk(&self, hints: Vec<IndexEntry>) -> Walk {
         let segment = &self.segment;

@@ -20,7 +20,7 @@ const PIECE_BYTES: u64 = 1 << 20;
 const OFFSET_MAX: u64 = u64::MAX / 2;
 
 /// A partition's manifest as it was read.
-pub(crate) struct Fetched {
+pub(crate) struct FetchedManifest {
     /// Empty if it is lost.
     pub(crate) manifest: RemoteManifest,
     /// `None` if there is no object.
@@ -29,21 +29,24 @@ pub(crate) struct Fetched {
     pub(crate) is_lost: bool,
 }
 
-pub(crate) async fn fetch(store: &dyn ObjectStore, incarnation: u64) -> Result<Fetched, TierError> {
+pub(crate) async fn fetch_manifest(
+    store: &dyn ObjectStore,
+    incarnation: u64,
+) -> Result<FetchedManifest, TierError> {
     let (key, mut version) = (manifest_key(incarnation), None);
     // A bad transfer must not pass for a damaged object.
     for _ in 0..2 {
         let bytes;
         (bytes, version) = found(store.get(&key).await)?.unzip();
         match bytes.map(|bytes| RemoteManifest::decode(&bytes, incarnation)) {
-            Some(Ok(manifest)) => return Ok(Fetched { manifest, version, is_lost: false }),
+            Some(Ok(manifest)) => return Ok(FetchedManifest { manifest, version, is_lost: false }),
             Some(Err(why @ ObjectError::Newer(_))) => return Err(TierError::Object { key, why }),
             Some(Err(_)) => {}
             None => break,
         }
     }
     let manifest = RemoteManifest { incarnation, ..RemoteManifest::default() };
-    Ok(Fetched { manifest, version, is_lost: true })
+    Ok(FetchedManifest { manifest, version, is_lost: true })
 }
 
 /// The offsets of a partition whose loss a repair has accepted.
@@ -54,17 +57,17 @@ pub async fn recorded_gaps(
     store: &dyn ObjectStore,
     incarnation: u64,
 ) -> Result<Vec<Range<u64>>, TierError> {
-    Ok(Listing::take(store, incarnation).await?.gaps().map(|(_, gap)| gap).collect())
+    Ok(ObjectListing::load(store, incarnation).await?.gaps().map(|(_, gap)| gap).collect())
 }
 
 /// The objects of one partition, and their lengths.
-pub(crate) struct Listing {
+pub(crate) struct ObjectListing {
     incarnation: u64,
     objects: BTreeMap<String, u64>,
     /// The segments of other histories.
-    kept: Vec<RemoteSegment>,
+    preserved_segments: Vec<RemoteSegment>,
     /// A kept manifest is damaged, so anything up to its generation may belong to it.
-    kept_up_to: Option<u64>,
+    preserved_up_to_generation: Option<u64>,
     /// The offset and generation of each restore.
     restores: Vec<(u64, u64)>,
     /// The log was evicted below this offset. Objects of any generation count there, because a rebuilt
@@ -72,25 +75,33 @@ pub(crate) struct Listing {
     pub(crate) evicted_end: u64,
 }
 
-impl Listing {
-    pub(crate) async fn take(store: &dyn ObjectStore, incarnation: u64) -> Result<Self, TierError> {
+impl ObjectListing {
+    pub(crate) async fn load(store: &dyn ObjectStore, incarnation: u64) -> Result<Self, TierError> {
         let objects = BTreeMap::from_iter(store.list(&incarnation.to_string()).await?);
-        let (mut kept, mut kept_up_to) = (Vec::new(), None);
+        let (mut preserved_segments, mut preserved_up_to_generation) = (Vec::new(), None);
         for key in objects.keys().filter(|key| is_kept_manifest_key(key)) {
             match RemoteManifest::decode(&store.get(key).await?.0, incarnation) {
-                Ok(manifest) => kept.extend(manifest.segments),
+                Ok(manifest) => preserved_segments.extend(manifest.segments),
                 Err(_) => {
-                    kept_up_to = kept_up_to.max(key.rsplit('-').next().and_then(|n| n.parse().ok()))
+                    preserved_up_to_generation = preserved_up_to_generation
+                        .max(key.rsplit('-').next().and_then(|n| n.parse().ok()))
                 }
             }
         }
-        kept.sort_unstable_by_key(identity);
+        preserved_segments.sort_unstable_by_key(upload_id);
         let restores = objects.keys().filter_map(|key| parse_restore_key(key)).collect();
-        Ok(Listing { incarnation, objects, kept, kept_up_to, restores, evicted_end: 0 })
+        Ok(ObjectListing {
+            incarnation,
+            objects,
+            preserved_segments,
+            preserved_up_to_generation,
+            restores,
+            evicted_end: 0,
+        })
     }
 
     /// True for an upload of a former owner that a restore has given up.
-    pub(crate) fn is_given_up(&self, upload: &RemoteSegment) -> bool {
+    pub(crate) fn is_abandoned(&self, upload: &RemoteSegment) -> bool {
         self.restores
             .iter()
             .any(|(offset, generation)| upload.base >= *offset && upload.generation < *generation)
@@ -101,7 +112,7 @@ impl Listing {
         self.objects.get(&segment.key(self.incarnation, FileKind::Log)) == Some(&segment.bytes)
     }
 
-    pub(crate) fn has(&self, key: &str) -> bool {
+    pub(crate) fn has_key(&self, key: &str) -> bool {
         self.objects.contains_key(key)
     }
 
@@ -119,8 +130,11 @@ impl Listing {
     pub(crate) fn segments(&self) -> impl Iterator<Item = (&str, RemoteSegment, FileKind)> {
         self.objects.iter().filter_map(|(key, &bytes)| {
             let (segment, kind) = RemoteSegment::of_key(key)?;
-            let is_kept = Some(segment.generation) <= self.kept_up_to
-                || self.kept.binary_search_by_key(&identity(&segment), identity).is_ok();
+            let is_kept = Some(segment.generation) <= self.preserved_up_to_generation
+                || self
+                    .preserved_segments
+                    .binary_search_by_key(&upload_id(&segment), upload_id)
+                    .is_ok();
             (!is_kept).then_some((&**key, RemoteSegment { bytes, ..segment }, kind))
         })
     }
@@ -131,16 +145,16 @@ impl Listing {
             *kind == FileKind::Log
                 && (end..OFFSET_MAX).contains(&log.base)
                 && (log.generation >= generation || log.base < self.evicted_end)
-                && !self.is_given_up(log)
+                && !self.is_abandoned(log)
         });
         let mut logs: Vec<RemoteSegment> = logs.map(|(_, log, _)| log).collect();
-        logs.sort_unstable_by_key(|log| (log.base, !self.has_index(log), Reverse(identity(log))));
+        logs.sort_unstable_by_key(|log| (log.base, !self.has_index(log), Reverse(upload_id(log))));
         logs
     }
 
     /// Adds to `manifest` the logs that continue it, and downloads each to describe it. Below the offset
     /// `published` gaps and damage are accepted; above it they are the remains of failed uploads.
-    pub(crate) async fn extend(
+    pub(crate) async fn extend_manifest(
         &self,
         store: &dyn ObjectStore,
         manifest: &mut RemoteManifest,
@@ -173,7 +187,7 @@ impl Listing {
 
     /// Replaces the missing or damaged logs of `manifest` by other uploads of the same bytes, which an
     /// outdated manifest does not list. Those are later ones, unless a rebuild has kept an earlier one.
-    pub(crate) async fn substitute(
+    pub(crate) async fn replace_damaged_logs(
         &self,
         store: &dyn ObjectStore,
         manifest: &mut RemoteManifest,
@@ -185,7 +199,7 @@ impl Listing {
             let listed = manifest.segments[at];
             let other =
                 RemoteSegment { generation: log.generation, attempt: log.attempt, ..listed };
-            if (identity(&other) > identity(&listed) || !self.has_log(&listed))
+            if (upload_id(&other) > upload_id(&listed) || !self.has_log(&listed))
                 && !self.is_intact(store, listed).await?
                 && self.is_intact(store, other).await?
             {
@@ -233,7 +247,7 @@ impl Listing {
         for at in (0..log.bytes).step_by(PIECE_BYTES as usize) {
             summary.feed(&store.get_range(&key, at..log.bytes.min(at + PIECE_BYTES)).await?);
         }
-        let (mut log, _) = upload::describe(log, &mut summary);
+        let (mut log, _) = upload::finish_summary(log, &mut summary);
         // The walk expects endless batches, so a sound log has one loss, which begins at its end.
         let is_damaged =
             log.bytes == 0 || summary.lost.as_ref().is_some_and(|lost| lost.position < log.bytes);
@@ -246,14 +260,16 @@ impl Listing {
     }
 }
 
-impl Fetched {
+impl FetchedManifest {
     /// Completes the manifest from the objects alone, for a reader without local files.
     pub(crate) async fn complete(&mut self, store: &dyn ObjectStore) -> Result<(), TierError> {
         let manifest = &mut self.manifest;
         if !manifest.is_ended {
-            let listing = Listing::take(store, manifest.incarnation).await?;
-            listing.substitute(store, manifest).await?;
-            listing.extend(store, manifest, if self.is_lost { u64::MAX } else { 0 }).await?;
+            let listing = ObjectListing::load(store, manifest.incarnation).await?;
+            listing.replace_damaged_logs(store, manifest).await?;
+            listing
+                .extend_manifest(store, manifest, if self.is_lost { u64::MAX } else { 0 })
+                .await?;
         }
         if self.is_lost {
             manifest.start = manifest.segments.first().map_or(0, |first| first.base);
@@ -263,6 +279,6 @@ impl Fetched {
 }
 
 /// What the keys of a segment are made of. A later upload of it compares higher.
-pub(crate) fn identity(segment: &RemoteSegment) -> (u64, u64, u64) {
+pub(crate) fn upload_id(segment: &RemoteSegment) -> (u64, u64, u64) {
     (segment.generation, segment.attempt, segment.base)
 }

@@ -13,13 +13,13 @@ use corelog_io::{Clock, Platform, Spawn};
 use super::{Tier, TierStats};
 
 /// Tasks per kind of job.
-const WORKERS: usize = 16;
+const WORKERS_PER_JOB: usize = 16;
 /// Partitions that are looked at before other tasks get a turn.
-const SLICE: usize = 256;
+const PARTITIONS_PER_YIELD: usize = 256;
 
 /// A kind of work. Each has its own tasks, so a hanging store does not hold up the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Job {
+pub(crate) enum TierJob {
     /// Upload, publish, delete objects.
     Remote,
     /// Seal early, evict.
@@ -30,41 +30,42 @@ pub(crate) enum Job {
     UrgentProbe,
 }
 
-impl Job {
-    pub(crate) const ALL: [Job; 4] = [Job::Remote, Job::Local, Job::Probe, Job::UrgentProbe];
+impl TierJob {
+    pub(crate) const ALL: [TierJob; 4] =
+        [TierJob::Remote, TierJob::Local, TierJob::Probe, TierJob::UrgentProbe];
 }
 
 /// An open partition.
-pub(crate) trait Member {
+pub(crate) trait TieredPartition {
     /// Queues the jobs that are due, and adds to the gauges in `stats`. False once it is closed.
-    fn look(self: Rc<Self>, stats: &mut TierStats) -> bool;
+    fn check_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool;
 
     /// Does one bounded round of `job`.
-    fn work(self: Rc<Self>, job: Job) -> Pin<Box<dyn Future<Output = ()>>>;
+    fn run_job(self: Rc<Self>, job: TierJob) -> Pin<Box<dyn Future<Output = ()>>>;
 }
 
 #[derive(Default)]
-pub(crate) struct Schedule {
-    members: RefCell<Vec<Weak<dyn Member>>>,
-    queues: [Queue; Job::ALL.len()],
+pub(crate) struct JobScheduler {
+    partitions: RefCell<Vec<Weak<dyn TieredPartition>>>,
+    queues: [JobQueue; TierJob::ALL.len()],
 }
 
 #[derive(Default)]
-struct Queue {
-    waiting: RefCell<VecDeque<Weak<dyn Member>>>,
+struct JobQueue {
+    waiting: RefCell<VecDeque<Weak<dyn TieredPartition>>>,
     workers: Cell<usize>,
 }
 
-impl Schedule {
-    pub(crate) fn join(&self, member: Weak<dyn Member>) {
-        self.members.borrow_mut().push(member);
+impl JobScheduler {
+    pub(crate) fn register(&self, partition: Weak<dyn TieredPartition>) {
+        self.partitions.borrow_mut().push(partition);
     }
 }
 
 /// Counts a task until it ends, also by a panic.
-struct Worker<P: Platform>(Rc<Tier<P>>, Job);
+struct WorkerGuard<P: Platform>(Rc<Tier<P>>, TierJob);
 
-impl<P: Platform> Drop for Worker<P> {
+impl<P: Platform> Drop for WorkerGuard<P> {
     fn drop(&mut self) {
         self.0.schedule.queues[self.1 as usize].workers.update(|count| count - 1);
     }
@@ -72,22 +73,22 @@ impl<P: Platform> Drop for Worker<P> {
 
 impl<P: Platform> Tier<P> {
     /// Queues a job. The member keeps itself from being queued twice.
-    pub(crate) fn queue(self: &Rc<Self>, job: Job, member: Weak<dyn Member>) {
+    pub(crate) fn queue(self: &Rc<Self>, job: TierJob, partition: Weak<dyn TieredPartition>) {
         let queue = &self.schedule.queues[job as usize];
-        queue.waiting.borrow_mut().push_back(member);
+        queue.waiting.borrow_mut().push_back(partition);
         // All shards share the store's connections. Urgent probes and the claim must find a free one.
         let sharing =
-            if job == Job::Probe { self.ownership.shards.load(Ordering::Relaxed) } else { 1 };
-        if queue.workers.get() >= (WORKERS / sharing).max(1) {
+            if job == TierJob::Probe { self.ownership.shards.load(Ordering::Relaxed) } else { 1 };
+        if queue.workers.get() >= (WORKERS_PER_JOB / sharing).max(1) {
             return;
         }
         queue.workers.update(|count| count + 1);
-        let (tier, worker) = (Rc::clone(self), Worker(Rc::clone(self), job));
+        let (tier, worker) = (Rc::clone(self), WorkerGuard(Rc::clone(self), job));
         let work = async move {
             let next = || tier.schedule.queues[job as usize].waiting.borrow_mut().pop_front();
-            while let Some(member) = next() {
-                if let Some(member) = member.upgrade() {
-                    member.work(job).await;
+            while let Some(partition) = next() {
+                if let Some(partition) = partition.upgrade() {
+                    partition.run_job(job).await;
                 }
                 tier.platform.spawn().yield_now().await;
             }
@@ -96,31 +97,33 @@ impl<P: Platform> Tier<P> {
     }
 
     /// Looks at every partition four times a second, or once if there are many. Ends with the shard.
-    pub(super) fn look_periodically(self: &Rc<Self>) {
+    pub(super) fn spawn_periodic_check(self: &Rc<Self>) {
         let (tier, clock) = (Rc::downgrade(self), self.platform.clock().clone());
         self.platform.spawn().spawn(async move {
-            let mut members = 0;
+            let mut partitions = 0;
             loop {
-                clock.sleep(Duration::from_millis(if members > 1024 { 1000 } else { 250 })).await;
+                clock
+                    .sleep(Duration::from_millis(if partitions > 1024 { 1000 } else { 250 }))
+                    .await;
                 let Some(tier) = tier.upgrade() else { return };
-                members = tier.look().await;
+                partitions = tier.check_partitions().await;
             }
         });
     }
 
-    async fn look(&self) -> usize {
-        let (members, mut sum, mut at) = (&self.schedule.members, TierStats::default(), 0);
-        for looked in 1_usize.. {
-            let Some(member) = members.borrow().get(at).map(Weak::upgrade) else { break };
-            match member.is_some_and(|member| member.look(&mut sum)) {
+    async fn check_partitions(&self) -> usize {
+        let (partitions, mut sum, mut at) = (&self.schedule.partitions, TierStats::default(), 0);
+        for checked in 1_usize.. {
+            let Some(partition) = partitions.borrow().get(at).map(Weak::upgrade) else { break };
+            match partition.is_some_and(|partition| partition.check_due_jobs(&mut sum)) {
                 true => at += 1,
-                false => drop(members.borrow_mut().swap_remove(at)),
+                false => drop(partitions.borrow_mut().swap_remove(at)),
             }
-            if looked.is_multiple_of(SLICE) {
+            if checked.is_multiple_of(PARTITIONS_PER_YIELD) {
                 self.platform.spawn().yield_now().await;
             }
         }
-        self.count(|stats| {
+        self.update_stats(|stats| {
             (stats.lag_segments, stats.lag_bytes) = (sum.lag_segments, sum.lag_bytes);
             (stats.lag_us, stats.remote_bytes) = (sum.lag_us, sum.remote_bytes);
             stats.failing_partitions = sum.failing_partitions;

@@ -7,18 +7,18 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::is_over;
+use super::has_elapsed;
 
 /// Space is low below both this and a sixth of the disk, before a cluster refuses sends at an eighth. Below
 /// this or a tenth, active segments must not exceed it.
-const LOW_BYTES: u64 = 1 << 30;
-const EVICT_FOR: Duration = Duration::from_secs(10);
+const LOW_SPACE_BYTES: u64 = 1 << 30;
+const EVICT_DURATION: Duration = Duration::from_secs(10);
 /// Every partition is checked within this time.
-const SEAL_FOR: Duration = Duration::from_secs(2);
+const SEAL_DURATION: Duration = Duration::from_secs(2);
 
 /// The demand for disk space, shared by all shards.
 #[derive(Debug, Default)]
-pub(crate) struct Pressure {
+pub(crate) struct DiskPressure {
     /// The active segments that are not empty, and their bytes.
     active_segments: AtomicU64,
     active_bytes: AtomicU64,
@@ -27,7 +27,7 @@ pub(crate) struct Pressure {
     seal_above_bytes: AtomicU64,
 }
 
-impl Pressure {
+impl DiskPressure {
     /// Counts a change in the length of a partition's active segment.
     pub(crate) fn count_active(&self, before: u64, now: u64) {
         if before != now {
@@ -37,9 +37,9 @@ impl Pressure {
     }
 
     pub(crate) fn report(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
-        if free_bytes < LOW_BYTES.max(disk_bytes / 10).min(self.active_bytes.load(Relaxed)) {
+        if free_bytes < LOW_SPACE_BYTES.max(disk_bytes / 10).min(self.active_bytes.load(Relaxed)) {
             self.seal_and_evict(now_us);
-        } else if free_bytes < LOW_BYTES.min(disk_bytes / 6) {
+        } else if free_bytes < LOW_SPACE_BYTES.min(disk_bytes / 6) {
             self.evict(now_us);
         }
     }
@@ -56,13 +56,13 @@ impl Pressure {
     }
 
     /// True if every published segment is to be evicted.
-    pub(crate) fn evicts(&self, now_us: u64) -> bool {
-        !is_over(EVICT_FOR, self.evict_at_us.load(Relaxed), now_us)
+    pub(crate) fn should_evict(&self, now_us: u64) -> bool {
+        !has_elapsed(EVICT_DURATION, self.evict_at_us.load(Relaxed), now_us)
     }
 
     /// True if an active segment of `bytes` is to be sealed.
-    pub(crate) fn seals(&self, bytes: u64, now_us: u64) -> bool {
+    pub(crate) fn should_seal(&self, bytes: u64, now_us: u64) -> bool {
         bytes > self.seal_above_bytes.load(Relaxed)
-            && !is_over(SEAL_FOR, self.seal_at_us.load(Relaxed), now_us)
+            && !has_elapsed(SEAL_DURATION, self.seal_at_us.load(Relaxed), now_us)
     }
 }

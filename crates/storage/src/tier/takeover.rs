@@ -7,10 +7,10 @@ use corelog_io::store::{ObjectStore, StoreErrorKind};
 use super::TierError;
 pub use super::owner::probe_store;
 use super::owner::read_catalog;
-use super::salvage::{Fetched, fetch};
+use super::salvage::{FetchedManifest, fetch_manifest};
 
 /// Attempts at a conditional write that a running owner keeps winning.
-const ATTEMPTS: usize = 20;
+const ATTEMPTS_MAX: usize = 20;
 
 /// Makes `owner` the owner of the bucket, if `accept` takes its catalog. Returns the stored catalog and
 /// what `accept` made of it.
@@ -35,7 +35,7 @@ pub async fn take_over<T, E: From<TierError>>(
         (catalog.owner, catalog.sequence) = (owner, catalog.sequence + 1);
         match store.put_if(CATALOG_KEY, catalog.encode().into(), Some(&version)).await {
             Ok(_) => return Ok((catalog, accepted)),
-            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
+            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS_MAX => {}
             Err(error) => return Err(TierError::from(error).into()),
         }
     }
@@ -55,9 +55,9 @@ pub async fn claim_partition(
     let mut attempt = 0;
     loop {
         attempt += 1;
-        let mut fetched = fetch(store, incarnation).await?;
+        let mut fetched = fetch_manifest(store, incarnation).await?;
         fetched.complete(store).await?;
-        let Fetched { mut manifest, version, .. } = fetched;
+        let FetchedManifest { mut manifest, version, .. } = fetched;
         if manifest.generation > generation {
             return Err(TierError::Fenced);
         }
@@ -72,7 +72,7 @@ pub async fn claim_partition(
                     .await?;
                 return Ok(manifest);
             }
-            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
+            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS_MAX => {}
             Err(error) => return Err(error.into()),
         }
     }

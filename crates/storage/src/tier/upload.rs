@@ -10,8 +10,8 @@ use corelog_format::{FileKind, IndexEntry, checksum};
 use corelog_io::store::{Request, StoreError};
 use corelog_io::{File, IoError, IoOp, Platform, Spawn, align_up};
 
-use super::fetch::Object;
-use super::turns::Turn;
+use super::fetch::SegmentObject;
+use super::semaphore::SemaphorePermit;
 use super::{Tier, TierError};
 use crate::canary::{self, Canary};
 use crate::segment::index;
@@ -21,11 +21,11 @@ use crate::signal::Promise;
 const READ_BYTES: usize = 1 << 20;
 
 /// A sealed segment, open for reading.
-pub(crate) struct Local<'a, F> {
+pub(crate) struct UploadSource<'a, F> {
     pub(crate) file: F,
     pub(crate) path: &'a Path,
     /// Its offsets, its length and the owner's generation.
-    pub(crate) object: Object,
+    pub(crate) object: SegmentObject,
     /// The local index, which leads past damage.
     pub(crate) hints: Vec<IndexEntry>,
     /// False once the upload is no longer wanted.
@@ -34,17 +34,17 @@ pub(crate) struct Local<'a, F> {
 
 impl<P: Platform> Tier<P> {
     /// Permission to open a segment and upload it.
-    pub(crate) async fn upload_turn(&self) -> impl Sized + use<P> {
-        self.uploads.take(1).await
+    pub(crate) async fn acquire_upload_permit(&self) -> impl Sized + use<P> {
+        self.upload_permits.acquire(1).await
     }
 
     /// Uploads under keys that no other attempt uses. Nothing refers to them yet.
     pub(crate) async fn upload<F: File>(
         &self,
-        local: &Local<'_, F>,
+        local: &UploadSource<'_, F>,
     ) -> Result<RemoteSegment, TierError> {
-        self.attempts.update(|count| count + 1);
-        let segment = RemoteSegment { attempt: self.attempts.get(), ..local.object.segment };
+        self.upload_attempts.update(|count| count + 1);
+        let segment = RemoteSegment { attempt: self.upload_attempts.get(), ..local.object.segment };
         let (key, part_bytes) =
             (segment.key(local.object.incarnation, FileKind::Log), self.config.part_bytes);
         let mut upload = match segment.bytes > part_bytes as u64 {
@@ -55,16 +55,16 @@ impl<P: Platform> Tier<P> {
         let failure = Rc::new(OnceCell::new());
         while sent.is_empty() || (summary.bytes < segment.bytes && failure.get().is_none()) {
             let len = (segment.bytes - summary.bytes).min(part_bytes as u64) as usize;
-            let turn = self.parts.take(len).await;
+            let permit = self.part_memory.acquire(len).await;
             let mut part = Vec::with_capacity(len);
             local.read(&mut summary, len as u64, |bytes| part.extend_from_slice(bytes)).await?;
             let request = match &mut upload {
                 Some(upload) => upload.part(part.into()),
                 None => self.store.put(&key, part.into()),
             };
-            sent.push(self.send(request, turn, Rc::clone(&failure)));
+            sent.push(self.spawn_request(request, permit, Rc::clone(&failure)));
         }
-        let (mut described, index) = describe(segment, &mut summary);
+        let (mut described, index) = finish_summary(segment, &mut summary);
         // The bucket could not serve such a batch, so its file must stay.
         if let Some(lost) = summary.lost.as_ref().filter(|lost| lost.why.is_newer_format()) {
             return Err(crate::error::newer_format(local.path.to_owned(), lost.why).into());
@@ -76,7 +76,7 @@ impl<P: Platform> Tier<P> {
         index.await?;
         failure.get().cloned().map_or(Ok(()), Err)?;
         if described.is_damaged && !canary::is(Canary::TrustedRead) {
-            local.confirm(described.checksum).await?;
+            local.confirm_checksum(described.checksum).await?;
         }
         if let Some(upload) = upload {
             upload.finish().await?;
@@ -89,24 +89,25 @@ impl<P: Platform> Tier<P> {
     }
 
     /// Permission to hold about `bytes` for [`Tier::upload_bytes`].
-    pub(crate) async fn buffer_turn(&self, bytes: usize) -> impl Sized + use<P> {
-        self.parts.take(bytes.min(self.config.part_bytes)).await
+    pub(crate) async fn acquire_buffer_permit(&self, bytes: usize) -> impl Sized + use<P> {
+        self.part_memory.acquire(bytes.min(self.config.part_bytes)).await
     }
 
     /// As [`Tier::upload`], for a log in memory.
     pub(crate) async fn upload_bytes(
         &self,
-        mut object: Object,
+        mut object: SegmentObject,
         log: Bytes,
     ) -> Result<RemoteSegment, TierError> {
-        self.attempts.update(|count| count + 1);
-        (object.segment.attempt, object.segment.bytes) = (self.attempts.get(), log.len() as u64);
+        self.upload_attempts.update(|count| count + 1);
+        (object.segment.attempt, object.segment.bytes) =
+            (self.upload_attempts.get(), log.len() as u64);
         let mut summary = Summary::new(object.walk(Vec::new()));
         for bytes in log.chunks(READ_BYTES) {
             summary.feed(bytes);
             self.platform.spawn().yield_now().await;
         }
-        let (mut segment, index) = describe(object.segment, &mut summary);
+        let (mut segment, index) = finish_summary(object.segment, &mut summary);
         segment.last_timestamp = segment.last_timestamp.max(object.segment.last_timestamp);
         self.store.put(&segment.key(object.incarnation, FileKind::Log), log).await?;
         self.store.put(&segment.key(object.incarnation, FileKind::Index), index).await?;
@@ -114,10 +115,10 @@ impl<P: Platform> Tier<P> {
     }
 
     /// Holds `turn` until `request` ends, whatever becomes of the upload.
-    fn send(
+    fn spawn_request(
         &self,
         request: Request<()>,
-        turn: Turn,
+        permit: SemaphorePermit,
         failure: Rc<OnceCell<StoreError>>,
     ) -> impl Future<Output = Option<()>> + use<P> {
         let (promise, ended) = Promise::new();
@@ -125,15 +126,15 @@ impl<P: Platform> Tier<P> {
             if let Err(error) = request.await {
                 let _ = failure.set(error);
             }
-            drop(turn);
-            promise.give(());
+            drop(permit);
+            promise.resolve(());
         });
         ended
     }
 }
 
 /// Ends `summary`. Returns `segment` with the facts from it, and the index object.
-pub(super) fn describe(
+pub(super) fn finish_summary(
     mut segment: RemoteSegment,
     summary: &mut Summary,
 ) -> (RemoteSegment, Bytes) {
@@ -146,7 +147,7 @@ pub(super) fn describe(
     (segment, index.into())
 }
 
-impl<F: File> Local<'_, F> {
+impl<F: File> UploadSource<'_, F> {
     fn summary(&self) -> Summary {
         Summary::new(self.object.walk(self.hints.clone()))
     }
@@ -166,7 +167,8 @@ impl<F: File> Local<'_, F> {
             let len = (end - summary.bytes).min(READ_BYTES as u64);
             let bytes = self.file.read_at(summary.bytes, align_up(len) as usize).await?;
             let bytes = bytes.as_ref().get(..len as usize);
-            let bytes = bytes.ok_or_else(|| self.unstable("the file has become shorter"))?;
+            let bytes =
+                bytes.ok_or_else(|| self.unstable_read_error("the file has become shorter"))?;
             summary.feed(bytes);
             take(bytes);
         }
@@ -174,14 +176,16 @@ impl<F: File> Local<'_, F> {
     }
 
     /// Reads the file again. A bad read of a good file must not replace that file.
-    async fn confirm(&self, checksum: u64) -> Result<(), TierError> {
+    async fn confirm_checksum(&self, checksum: u64) -> Result<(), TierError> {
         let mut again = self.summary();
         self.read(&mut again, self.object.segment.bytes, |_| {}).await?;
         let is_same = again.finish() == checksum;
-        is_same.then_some(()).ok_or_else(|| self.unstable("two reads returned different bytes"))
+        is_same
+            .then_some(())
+            .ok_or_else(|| self.unstable_read_error("two reads returned different bytes"))
     }
 
-    fn unstable(&self, why: &str) -> TierError {
+    fn unstable_read_error(&self, why: &str) -> TierError {
         IoError::other(IoOp::Read, self.path, why).into()
     }
 }

@@ -18,7 +18,7 @@ use fuser::{
 };
 
 /// Name of the file.
-pub(super) const FILE: &str = "device";
+pub(super) const FILE_NAME: &str = "device";
 const FILE_INO: INodeNo = INodeNo(2);
 const TTL: Duration = Duration::from_secs(3600);
 
@@ -54,10 +54,10 @@ impl Completion {
     }
 }
 
-pub(super) struct OneFile<M>(pub(super) M);
+pub(super) struct SingleFileFs<M>(pub(super) M);
 
-impl<M: Medium> OneFile<M> {
-    fn is_valid(&self, at: u64, len: usize) -> bool {
+impl<M: Medium> SingleFileFs<M> {
+    fn is_valid_range(&self, at: u64, len: usize) -> bool {
         at.is_multiple_of(M::SECTOR as u64)
             && len.is_multiple_of(M::SECTOR)
             && at.saturating_add(len as u64) <= self.0.bytes()
@@ -90,7 +90,7 @@ impl<M: Medium> OneFile<M> {
     }
 }
 
-impl<M: Medium> Filesystem for OneFile<M> {
+impl<M: Medium> Filesystem for SingleFileFs<M> {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         config.add_capabilities(InitFlags::FUSE_ASYNC_DIO).map_err(|missing| {
             io::Error::new(io::ErrorKind::Unsupported, format!("this kernel's FUSE: {missing:?}"))
@@ -103,7 +103,7 @@ impl<M: Medium> Filesystem for OneFile<M> {
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match self.attr(FILE_INO) {
-            Some(attr) if parent == INodeNo::ROOT && name == FILE => {
+            Some(attr) if parent == INodeNo::ROOT && name == FILE_NAME => {
                 reply.entry(&TTL, &attr, Generation(0));
             }
             _ => reply.error(Errno::ENOENT),
@@ -134,7 +134,7 @@ impl<M: Medium> Filesystem for OneFile<M> {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        if !self.is_valid(offset, size as usize) {
+        if !self.is_valid_range(offset, size as usize) {
             return reply.error(Errno::EIO);
         }
         let mut bytes = vec![0; size as usize];
@@ -154,7 +154,7 @@ impl<M: Medium> Filesystem for OneFile<M> {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        if !self.is_valid(offset, data.len()) {
+        if !self.is_valid_range(offset, data.len()) {
             return reply.error(Errno::EIO);
         }
         self.0.write(offset, data, Completion { reply, len: data.len() as u32 });

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
 pub use self::file::{Completion, Medium};
-use self::file::{FILE, OneFile};
+use self::file::{FILE_NAME, SingleFileFs};
 use crate::machine::{Trouble, run};
 use crate::wait;
 
@@ -23,9 +23,9 @@ use crate::wait;
 pub struct BlockDevice {
     node: PathBuf,
     /// The loop device goes by itself when its last user does.
-    leaves: bool,
-    mounted: Option<PathBuf>,
-    fuse: PathBuf,
+    detach_requested: bool,
+    mount_point: Option<PathBuf>,
+    fuse_dir: PathBuf,
     session: Option<BackgroundSession>,
 }
 
@@ -35,20 +35,21 @@ impl BlockDevice {
     /// # Errors
     /// FUSE or loop devices are not available.
     pub fn attach<M: Medium>(medium: M, fuse: &Path) -> Result<BlockDevice, Trouble> {
-        let session = fuser::spawn_mount(OneFile(medium), fuse, &Config::default())
+        let session = fuser::spawn_mount(SingleFileFs(medium), fuse, &Config::default())
             .map_err(|error| Trouble::new("mount a FUSE file system on", fuse, &error))?;
         let mut device = BlockDevice {
             node: PathBuf::new(),
-            leaves: true,
-            mounted: None,
-            fuse: fuse.to_owned(),
+            detach_requested: true,
+            mount_point: None,
+            fuse_dir: fuse.to_owned(),
             session: Some(session),
         };
         let mut losetup = Command::new("losetup");
         losetup.args(["--find", "--show", "--direct-io=on", "--sector-size"]);
-        device.node = run(losetup.arg(M::SECTOR.to_string()).arg(fuse.join(FILE)))?.trim().into();
-        device.leaves = false;
-        device.check()?;
+        device.node =
+            run(losetup.arg(M::SECTOR.to_string()).arg(fuse.join(FILE_NAME)))?.trim().into();
+        device.detach_requested = false;
+        device.check_settings()?;
         Ok(device)
     }
 
@@ -58,15 +59,15 @@ impl BlockDevice {
     }
 
     /// A loop device that went through the page cache, or swallowed flushes, would prove nothing.
-    fn check(&self) -> Result<(), Trouble> {
+    fn check_settings(&self) -> Result<(), Trouble> {
         let name = self.node.file_name().unwrap_or_default();
         let sys = Path::new("/sys/block").join(name);
         for (file, wanted) in [("loop/dio", "1"), ("queue/write_cache", "write back")] {
             let path = sys.join(file);
-            let said = fs::read_to_string(&path);
-            let said = said.map_err(|error| Trouble::new("read", &path, &error))?;
-            if said.trim() != wanted {
-                let what = format!("reports {:?}; the harness needs {wanted:?}", said.trim());
+            let setting = fs::read_to_string(&path);
+            let setting = setting.map_err(|error| Trouble::new("read", &path, &error))?;
+            if setting.trim() != wanted {
+                let what = format!("reports {:?}; the harness needs {wanted:?}", setting.trim());
                 return Err(Trouble { doing: format!("look at {}", path.display()), what });
             }
         }
@@ -79,14 +80,14 @@ impl BlockDevice {
     /// The kernel rejects the file system, and logs why.
     pub fn mount(&mut self, arguments: &[&str], point: &Path) -> Result<(), Trouble> {
         run(Command::new("mount").args(arguments).arg(&self.node).arg(point))?;
-        self.mounted = Some(point.to_owned());
-        self.leave()
+        self.mount_point = Some(point.to_owned());
+        self.request_detach()
     }
 
     /// Lets the loop device go as soon as nobody uses it, and not before.
-    fn leave(&mut self) -> Result<(), Trouble> {
-        if !self.leaves {
-            self.leaves = true;
+    fn request_detach(&mut self) -> Result<(), Trouble> {
+        if !self.detach_requested {
+            self.detach_requested = true;
             run(Command::new("losetup").arg("--detach").arg(&self.node))?;
         }
         Ok(())
@@ -97,17 +98,19 @@ impl BlockDevice {
     /// # Errors
     /// A mount stays in use.
     pub fn detach(&mut self) -> Result<(), Trouble> {
-        if let Some(point) = &self.mounted {
-            until_free(point)?;
-            self.mounted = None;
+        if let Some(point) = &self.mount_point {
+            unmount_when_idle(point)?;
+            self.mount_point = None;
         }
-        self.leave()?;
+        self.request_detach()?;
         let Some(session) = self.session.take() else { return Ok(()) };
-        until_free(&self.fuse)?;
+        unmount_when_idle(&self.fuse_dir)?;
         match session.join() {
             // It is unmounted, and how the last wait for a request ends depends on the moment.
             Err(error) if error.raw_os_error() == Some(Errno::CONNABORTED.raw_os_error()) => Ok(()),
-            ended => ended.map_err(|error| Trouble::new("end the session of", &self.fuse, &error)),
+            ended => {
+                ended.map_err(|error| Trouble::new("end the session of", &self.fuse_dir, &error))
+            }
         }
     }
 }
@@ -116,7 +119,7 @@ impl Drop for BlockDevice {
     fn drop(&mut self) {
         if let Err(trouble) = self.detach() {
             eprintln!("{trouble}");
-            for point in self.mounted.iter().chain([&self.fuse]) {
+            for point in self.mount_point.iter().chain([&self.fuse_dir]) {
                 let _ = unmount(point, UnmountFlags::DETACH);
             }
         }
@@ -124,7 +127,7 @@ impl Drop for BlockDevice {
 }
 
 /// Unmounts `point` as soon as nothing uses it.
-fn until_free(point: &Path) -> Result<(), Trouble> {
+fn unmount_when_idle(point: &Path) -> Result<(), Trouble> {
     let attempt = || unmount(point, UnmountFlags::empty());
     let (Ok(last) | Err(last)) = wait::within(wait::LIMIT, attempt, |it| *it != Err(Errno::BUSY));
     last.map_err(|error| Trouble::new("unmount", point, &error))

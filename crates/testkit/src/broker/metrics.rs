@@ -13,7 +13,7 @@ impl Metrics {
     /// Unless names, labels and escapes are valid, each family is in one piece after one HELP and one
     /// TYPE line, and no series occurs twice.
     pub fn parse(text: &str) -> Metrics {
-        Metrics(samples(text))
+        Metrics(parse_samples(text))
     }
 
     /// The sum of the series that `selector` matches, if there are any. It is a name, or has the form
@@ -37,7 +37,7 @@ impl Metrics {
     }
 }
 
-fn samples(text: &str) -> BTreeMap<String, f64> {
+fn parse_samples(text: &str) -> BTreeMap<String, f64> {
     assert!(text.ends_with('\n'), "the last line has an end");
     let (mut samples, mut seen) = (BTreeMap::new(), HashSet::new());
     let (mut family, mut kind) = (String::new(), String::new());
@@ -45,7 +45,7 @@ fn samples(text: &str) -> BTreeMap<String, f64> {
     while let Some(line) = lines.next() {
         if let Some(help) = line.strip_prefix("# HELP ") {
             let (name, help) = help.split_once(' ').unwrap();
-            assert!(is_name(name) && !help.is_empty(), "{line}");
+            assert!(is_valid_name(name) && !help.is_empty(), "{line}");
             assert!(seen.insert(name.to_owned()), "{name} comes twice");
             let next = lines.next().unwrap();
             let of = next.strip_prefix("# TYPE ").unwrap().split_once(' ').unwrap();
@@ -74,7 +74,7 @@ fn samples(text: &str) -> BTreeMap<String, f64> {
     samples
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let first = |char: char| char.is_ascii_alphabetic() || char == '_';
     name.starts_with(first) && name.chars().all(|char| first(char) || char.is_ascii_digit())
 }
@@ -84,9 +84,9 @@ fn check_labels(labels: &str) {
     let mut rest = labels.strip_prefix('{').unwrap().strip_suffix('}').unwrap();
     let mut names = HashSet::new();
     loop {
-        let (name, behind) = rest.split_once("=\"").unwrap();
-        assert!(is_name(name) && names.insert(name), "{labels}");
-        let mut chars = behind.char_indices();
+        let (name, after_quote) = rest.split_once("=\"").unwrap();
+        assert!(is_valid_name(name) && names.insert(name), "{labels}");
+        let mut chars = after_quote.char_indices();
         let end = loop {
             match chars.next().unwrap() {
                 (_, '\\') => assert!("\\\"n".contains(chars.next().unwrap().1), "{labels}"),
@@ -94,9 +94,9 @@ fn check_labels(labels: &str) {
                 _ => {}
             }
         };
-        match behind[end + 1..].strip_prefix(',') {
+        match after_quote[end + 1..].strip_prefix(',') {
             Some(more) => rest = more,
-            None => return assert_eq!(&behind[end + 1..], "", "{labels}"),
+            None => return assert_eq!(&after_quote[end + 1..], "", "{labels}"),
         }
     }
 }

@@ -23,7 +23,7 @@ pub use rustix::process::Signal;
 #[must_use]
 pub struct Launcher {
     /// The wrapper, if any, then the program and its arguments.
-    words: Vec<OsString>,
+    argv: Vec<OsString>,
     /// In order; `None` removes the variable.
     env: Vec<(OsString, Option<OsString>)>,
     dir: Option<PathBuf>,
@@ -37,7 +37,7 @@ impl Launcher {
         let names = std::env::vars_os().map(|(name, _)| name);
         let settings = names.filter(|name| name.as_encoded_bytes().starts_with(b"CORELOG_"));
         let env = settings.map(|name| (name, None)).collect();
-        Launcher { words: vec![program.as_ref().into()], env, dir: None, user: None, log: None }
+        Launcher { argv: vec![program.as_ref().into()], env, dir: None, user: None, log: None }
     }
 
     /// Adds an argument.
@@ -47,7 +47,7 @@ impl Launcher {
 
     /// Adds arguments.
     pub fn args(mut self, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Launcher {
-        self.words.extend(args.into_iter().map(|arg| arg.as_ref().into()));
+        self.argv.extend(args.into_iter().map(|arg| arg.as_ref().into()));
         self
     }
 
@@ -90,7 +90,7 @@ impl Launcher {
 
     /// Puts `wrapper` before the command. It must `exec` the rest, so that signals reach the program.
     pub fn under(mut self, wrapper: &[&str]) -> Launcher {
-        self.words.splice(..0, wrapper.iter().map(OsString::from));
+        self.argv.splice(..0, wrapper.iter().map(OsString::from));
         self
     }
 
@@ -109,8 +109,8 @@ impl Launcher {
             None => Capture::in_memory(),
         };
         let stdout = Capture::in_memory();
-        let mut command = Command::new(&self.words[0]);
-        command.args(&self.words[1..]);
+        let mut command = Command::new(&self.argv[0]);
+        command.args(&self.argv[1..]);
         command.stdin(Stdio::null()).stdout(stdout.writer()).stderr(log.writer());
         for (name, value) in &self.env {
             match value {
@@ -159,6 +159,6 @@ impl Launcher {
 
 impl std::fmt::Display for Launcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.words.join(OsStr::new(" ")).display().fmt(f)
+        self.argv.join(OsStr::new(" ")).display().fmt(f)
     }
 }

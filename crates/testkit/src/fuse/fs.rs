@@ -21,17 +21,17 @@ use fuser::{
 
 use rustix::mount::UnmountFlags;
 
-use super::nodes::Nodes;
-use super::rules::{Op, Rule, Rules, Subject, Told, Wait};
+use super::nodes::InodeTable;
+use super::rules::{Action, Delay, Op, Rule, Rules, Target};
 
 /// How long the kernel may remember names and attributes: what changes, changes through it.
 const TTL: Duration = Duration::from_secs(1);
 const BLOCK: usize = 4096;
 /// Past the page cache; and closing asks nothing, so that a process whose threads are ended one by
 /// one does not wait for an answer of its own server.
-const OPENED: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_NOFLUSH);
+const DIRECT_OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_NOFLUSH);
 /// Threads that answer the kernel. What waits does so on a thread of its own.
-const SERVERS: usize = 2;
+const SERVER_THREADS: usize = 2;
 
 /// A mounted disk that misbehaves on demand. Dropped, it ends the trouble and unmounts.
 ///
@@ -39,7 +39,7 @@ const SERVERS: usize = 2;
 /// process.
 pub struct Disk {
     rules: Arc<Rules>,
-    point: PathBuf,
+    mount_point: PathBuf,
     _session: BackgroundSession,
 }
 
@@ -68,28 +68,28 @@ impl Disk {
 
     fn mount_with(backing: &Path, point: &Path, direct_io: bool) -> io::Result<Disk> {
         let rules = Arc::new(Rules::default());
-        let (nodes, own) = (Mutex::new(Nodes::new(backing)), Arc::clone(&rules));
+        let (nodes, own) = (Mutex::new(InodeTable::new(backing)), Arc::clone(&rules));
         let inner = Inner { nodes, rules: own, direct_io };
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("corelog-hostile".to_owned())];
-        config.n_threads = Some(SERVERS);
-        let session = fuser::spawn_mount(Passing(Arc::new(inner)), point, &config);
+        config.n_threads = Some(SERVER_THREADS);
+        let session = fuser::spawn_mount(PassthroughFs(Arc::new(inner)), point, &config);
         let session = session.map_err(|error| {
             let text =
                 format!("mounting the fault-injecting disk needs root and /dev/fuse: {error}");
             io::Error::new(error.kind(), text)
         })?;
-        Ok(Disk { rules, point: point.to_owned(), _session: session })
+        Ok(Disk { rules, mount_point: point.to_owned(), _session: session })
     }
 
     /// From now on these rules are in force, after those that are already.
     pub fn begin(&self, rules: &[Rule]) {
-        self.rules.begin(rules);
+        self.rules.activate(rules);
     }
 
     /// No rule is in force any more. What was held goes on.
     pub fn end(&self) {
-        self.rules.end();
+        self.rules.deactivate_all();
     }
 
     /// How often each rule was applied so far, the rules of earlier troubles included.
@@ -102,11 +102,11 @@ impl Disk {
     /// hangs says so, in the words of `what`, and leaves no mount behind.
     pub fn watch(&self, limit: Duration, what: impl Into<String>) -> Watch {
         let (alive, gone) = mpsc::channel();
-        let (rules, point, what) = (Arc::clone(&self.rules), self.point.clone(), what.into());
+        let (rules, point, what) = (Arc::clone(&self.rules), self.mount_point.clone(), what.into());
         thread::spawn(move || {
             if gone.recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Timeout) {
-                eprintln!("{what}: timed out after {limit:?}; held: {}", rules.held());
-                rules.end();
+                eprintln!("{what}: timed out after {limit:?}; held: {}", rules.stalled_count());
+                rules.deactivate_all();
                 let _ = Command::new("umount").arg("-l").arg(&point).status();
                 std::process::exit(101);
             }
@@ -117,7 +117,7 @@ impl Disk {
     /// Operations that are held now.
     #[must_use]
     pub fn held(&self) -> usize {
-        self.rules.held()
+        self.rules.stalled_count()
     }
 }
 
@@ -129,16 +129,16 @@ pub struct Watch {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.rules.end();
+        self.rules.deactivate_all();
         // Lazily: the kernel closes files a moment after their last user has let go of them.
-        let _ = rustix::mount::unmount(&self.point, UnmountFlags::DETACH);
+        let _ = rustix::mount::unmount(&self.mount_point, UnmountFlags::DETACH);
     }
 }
 
-struct Passing(Arc<Inner>);
+struct PassthroughFs(Arc<Inner>);
 
 struct Inner {
-    nodes: Mutex<Nodes>,
+    nodes: Mutex<InodeTable>,
     rules: Arc<Rules>,
     direct_io: bool,
 }
@@ -147,44 +147,44 @@ impl Inner {
     /// The reply flags for a file that is opened with `flags`.
     fn open_flags(&self, flags: i32) -> Result<FopenFlags, Errno> {
         match self.direct_io {
-            true => Ok(OPENED),
+            true => Ok(DIRECT_OPEN_FLAGS),
             false if flags & libc::O_DIRECT != 0 => Err(Errno::EINVAL),
             false => Ok(FopenFlags::FOPEN_NOFLUSH),
         }
     }
 
-    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+    fn nodes(&self) -> MutexGuard<'_, InodeTable> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), Errno> {
         let mut nodes = self.nodes();
-        fs::rename(nodes.real(from), nodes.real(to))?;
-        nodes.renamed(from, to);
+        fs::rename(nodes.backing_path(from), nodes.backing_path(to))?;
+        nodes.on_renamed(from, to);
         Ok(())
     }
 
     fn unlink(&self, path: &Path, dir: bool) -> Result<(), Errno> {
         let mut nodes = self.nodes();
-        let real = nodes.real(path);
+        let real = nodes.backing_path(path);
         if dir {
             fs::remove_dir(real)?
         } else {
             fs::remove_file(real)?
         }
-        nodes.removed(path);
+        nodes.on_removed(path);
         Ok(())
     }
 
     fn make_dir(&self, path: &Path) -> Result<fuser::FileAttr, Errno> {
         let mut nodes = self.nodes();
-        fs::create_dir(nodes.real(path))?;
+        fs::create_dir(nodes.backing_path(path))?;
         nodes.find(path.to_owned(), None)
     }
 
-    fn read(&self, ino: INodeNo, at: u64, len: usize, told: Told) -> Result<Vec<u8>, Errno> {
+    fn read(&self, ino: INodeNo, at: u64, len: usize, action: Action) -> Result<Vec<u8>, Errno> {
         let file = self.nodes().file(ino)?;
-        let mut bytes = vec![0; part(len, told)];
+        let mut bytes = vec![0; transfer_len(len, action)];
         let mut done = 0;
         while done < bytes.len() {
             match file.read_at(&mut bytes[done..], at + done as u64)? {
@@ -196,61 +196,61 @@ impl Inner {
         Ok(bytes)
     }
 
-    fn write(&self, ino: INodeNo, at: u64, bytes: &[u8], told: Told) -> Result<u32, Errno> {
+    fn write(&self, ino: INodeNo, at: u64, bytes: &[u8], action: Action) -> Result<u32, Errno> {
         let file = self.nodes().file(ino)?;
-        let bytes = &bytes[..part(bytes.len(), told)];
+        let bytes = &bytes[..transfer_len(bytes.len(), action)];
         file.write_all_at(bytes, at)?;
         Ok(bytes.len() as u32)
     }
 }
 
 /// How much of `len` bytes is transferred.
-fn part(len: usize, told: Told) -> usize {
+fn transfer_len(len: usize, action: Action) -> usize {
     let half = len / 2 / BLOCK * BLOCK;
-    match told {
-        Told::Short if half > 0 => half,
-        Told::Ragged if half > 0 => half + 512,
+    match action {
+        Action::Short if half > 0 => half,
+        Action::ShortUnaligned if half > 0 => half + 512,
         _ => len,
     }
 }
 
-impl Passing {
+impl PassthroughFs {
     /// Asks the rules about `op`, and runs `act` with what they say: at once on this thread, or
     /// after a wait on another one, so that nothing else is held up.
     fn serve(
         &self,
         op: Op,
-        subject: Subject,
-        act: impl FnOnce(&Inner, Result<Told, Errno>) + Send + 'static,
+        target: Target,
+        act: impl FnOnce(&Inner, Result<Action, Errno>) + Send + 'static,
     ) {
-        let (wait, told) = self.0.rules.meet(op, &subject);
-        let told = match told {
-            Told::Errno(errno) => Err(Errno::from_i32(errno)),
-            told => Ok(told),
+        let (wait, action) = self.0.rules.evaluate(op, &target);
+        let action = match action {
+            Action::Errno(errno) => Err(Errno::from_i32(errno)),
+            action => Ok(action),
         };
-        if wait == Wait::No {
-            return act(&self.0, told);
+        if wait == Delay::Immediate {
+            return act(&self.0, action);
         }
         let inner = Arc::clone(&self.0);
         thread::spawn(move || {
             inner.rules.wait(wait);
-            act(&inner, told);
+            act(&inner, action);
         });
     }
 
-    fn subject(&self, ino: INodeNo) -> Subject {
-        self.0.nodes().subject(ino)
+    fn target(&self, ino: INodeNo) -> Target {
+        self.0.nodes().target(ino)
     }
 
     /// [`Passing::serve`] for what only succeeds or not.
-    fn plain(
+    fn serve_without_data(
         &self,
         op: Op,
-        subject: Subject,
+        target: Target,
         reply: ReplyEmpty,
         act: impl FnOnce(&Inner) -> Result<(), Errno> + Send + 'static,
     ) {
-        self.serve(op, subject, move |inner, told| match told.and_then(|_| act(inner)) {
+        self.serve(op, target, move |inner, action| match action.and_then(|_| act(inner)) {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(error),
         });
@@ -268,7 +268,7 @@ macro_rules! path {
     }};
 }
 
-impl Filesystem for Passing {
+impl Filesystem for PassthroughFs {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // One that is held must not keep others in the kernel's queue.
         let _ = config.set_max_background(1024);
@@ -278,8 +278,8 @@ impl Filesystem for Passing {
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let path = path!(self, parent, name, reply);
-        self.serve(Op::Lookup, Subject::file(&path), move |inner, told| {
-            match told.and_then(|_| inner.nodes().find(path, None)) {
+        self.serve(Op::Lookup, Target::file(&path), move |inner, action| {
+            match action.and_then(|_| inner.nodes().find(path, None)) {
                 Ok(attr) => reply.entry(&TTL, &attr, Generation(0)),
                 Err(error) => reply.error(error),
             }
@@ -315,25 +315,25 @@ impl Filesystem for Passing {
         _flags: Option<fuser::BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        let answer = |attr: Result<fuser::FileAttr, Errno>, reply: ReplyAttr| match attr {
+        let send_attr = |attr: Result<fuser::FileAttr, Errno>, reply: ReplyAttr| match attr {
             Ok(attr) => reply.attr(&TTL, &attr),
             Err(error) => reply.error(error),
         };
-        let Some(size) = size else { return answer(self.0.nodes().attr(ino), reply) };
-        self.serve(Op::Truncate, self.subject(ino), move |inner, told| {
-            let cut = |_| {
+        let Some(size) = size else { return send_attr(self.0.nodes().attr(ino), reply) };
+        self.serve(Op::Truncate, self.target(ino), move |inner, action| {
+            let truncate = |_| {
                 let file = inner.nodes().file(ino)?;
                 file.set_len(size)?;
                 inner.nodes().attr(ino)
             };
-            answer(told.and_then(cut), reply);
+            send_attr(action.and_then(truncate), reply);
         });
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
         let path = path!(self, parent, name, reply);
-        self.serve(Op::MakeDir, Subject::dir(&path), move |inner, told| {
-            match told.and_then(|_| inner.make_dir(&path)) {
+        self.serve(Op::MakeDir, Target::dir(&path), move |inner, action| {
+            match action.and_then(|_| inner.make_dir(&path)) {
                 Ok(attr) => reply.entry(&TTL, &attr, Generation(0)),
                 Err(error) => reply.error(error),
             }
@@ -342,14 +342,14 @@ impl Filesystem for Passing {
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let path = path!(self, parent, name, reply);
-        let subject = Subject::file(&path);
-        self.plain(Op::Unlink, subject, reply, move |inner| inner.unlink(&path, false));
+        let target = Target::file(&path);
+        self.serve_without_data(Op::Unlink, target, reply, move |inner| inner.unlink(&path, false));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let path = path!(self, parent, name, reply);
-        let subject = Subject::dir(&path);
-        self.plain(Op::Unlink, subject, reply, move |inner| inner.unlink(&path, true));
+        let target = Target::dir(&path);
+        self.serve_without_data(Op::Unlink, target, reply, move |inner| inner.unlink(&path, true));
     }
 
     fn rename(
@@ -364,8 +364,8 @@ impl Filesystem for Passing {
     ) {
         let from = path!(self, parent, name, reply);
         let to = path!(self, newparent, newname, reply);
-        let subject = Subject::file(&to);
-        self.plain(Op::Rename, subject, reply, move |inner| inner.rename(&from, &to));
+        let target = Target::file(&to);
+        self.serve_without_data(Op::Rename, target, reply, move |inner| inner.rename(&from, &to));
     }
 
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -373,8 +373,8 @@ impl Filesystem for Passing {
             Ok(opened) => opened,
             Err(error) => return reply.error(error),
         };
-        self.serve(Op::Open, self.subject(ino), move |inner, told| {
-            match told.and_then(|_| inner.nodes().file(ino)) {
+        self.serve(Op::Open, self.target(ino), move |inner, action| {
+            match action.and_then(|_| inner.nodes().file(ino)) {
                 Ok(_) => reply.opened(FileHandle(0), opened),
                 Err(error) => reply.error(error),
             }
@@ -382,7 +382,7 @@ impl Filesystem for Passing {
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.serve(Op::Open, self.subject(ino), move |_, told| match told {
+        self.serve(Op::Open, self.target(ino), move |_, action| match action {
             Ok(_) => reply.opened(FileHandle(0), FopenFlags::empty()),
             Err(error) => reply.error(error),
         });
@@ -403,11 +403,11 @@ impl Filesystem for Passing {
             Ok(opened) => opened,
             Err(error) => return reply.error(error),
         };
-        self.serve(Op::Create, Subject::file(&path), move |inner, told| {
+        self.serve(Op::Create, Target::file(&path), move |inner, action| {
             let mut how = OpenOptions::new();
             how.read(true).write(true).create(true).mode(mode);
             how.create_new(flags & libc::O_EXCL != 0);
-            match told.and_then(|_| inner.nodes().find(path, Some(&how))) {
+            match action.and_then(|_| inner.nodes().find(path, Some(&how))) {
                 Ok(attr) => reply.created(&TTL, &attr, Generation(0), FileHandle(0), opened),
                 Err(error) => reply.error(error),
             }
@@ -425,8 +425,8 @@ impl Filesystem for Passing {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        self.serve(Op::Read, self.subject(ino), move |inner, told| {
-            match told.and_then(|told| inner.read(ino, offset, size as usize, told)) {
+        self.serve(Op::Read, self.target(ino), move |inner, action| {
+            match action.and_then(|action| inner.read(ino, offset, size as usize, action)) {
                 Ok(bytes) => reply.data(&bytes),
                 Err(error) => reply.error(error),
             }
@@ -446,8 +446,8 @@ impl Filesystem for Passing {
         reply: ReplyWrite,
     ) {
         let data = data.to_vec();
-        self.serve(Op::Write, self.subject(ino), move |inner, told| {
-            match told.and_then(|told| inner.write(ino, offset, &data, told)) {
+        self.serve(Op::Write, self.target(ino), move |inner, action| {
+            match action.and_then(|action| inner.write(ino, offset, &data, action)) {
                 Ok(written) => reply.written(written),
                 Err(error) => reply.error(error),
             }
@@ -464,7 +464,7 @@ impl Filesystem for Passing {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        self.plain(Op::Allocate, self.subject(ino), reply, move |inner| {
+        self.serve_without_data(Op::Allocate, self.target(ino), reply, move |inner| {
             let file = inner.nodes().file(ino)?;
             let mode = rustix::fs::FallocateFlags::from_bits_retain(mode.cast_unsigned());
             rustix::fs::fallocate(&file, mode, offset, length).map_err(io::Error::from)?;
@@ -479,11 +479,11 @@ impl Filesystem for Passing {
     // No rig here cuts the power, so a sync that is answered need not reach the device below.
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, data: bool, reply: ReplyEmpty) {
         let op = if data { Op::Fdatasync } else { Op::Fsync };
-        self.plain(op, self.subject(ino), reply, |_| Ok(()));
+        self.serve_without_data(op, self.target(ino), reply, |_| Ok(()));
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.plain(Op::SyncDir, self.subject(ino), reply, |_| Ok(()));
+        self.serve_without_data(Op::SyncDir, self.target(ino), reply, |_| Ok(()));
     }
 
     fn readdir(
@@ -494,8 +494,8 @@ impl Filesystem for Passing {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        self.serve(Op::List, self.subject(ino), move |inner, told| {
-            match told.and_then(|_| entries(inner, ino)) {
+        self.serve(Op::List, self.target(ino), move |inner, action| {
+            match action.and_then(|_| entries(inner, ino)) {
                 Ok(entries) => {
                     let rest = entries.iter().enumerate().skip(offset as usize);
                     for (number, (name, kind)) in rest {
@@ -512,10 +512,10 @@ impl Filesystem for Passing {
     }
 
     fn statfs(&self, _: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        self.serve(Op::StatFs, self.subject(ino), move |inner, told| {
-            let root = inner.nodes().real(Path::new(""));
-            let ask = |_| rustix::fs::statvfs(&root).map_err(|e| Errno::from(io::Error::from(e)));
-            match told.and_then(ask) {
+        self.serve(Op::StatFs, self.target(ino), move |inner, action| {
+            let root = inner.nodes().backing_path(Path::new(""));
+            let query = |_| rustix::fs::statvfs(&root).map_err(|e| Errno::from(io::Error::from(e)));
+            match action.and_then(query) {
                 Ok(stat) => reply.statfs(
                     stat.f_blocks,
                     stat.f_bfree,
@@ -540,7 +540,7 @@ impl Filesystem for Passing {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.serve(Op::Seek, self.subject(ino), move |inner, told| {
+        self.serve(Op::Seek, self.target(ino), move |inner, action| {
             let seek = |_| {
                 let file = inner.nodes().file(ino)?;
                 let to = match whence {
@@ -550,7 +550,7 @@ impl Filesystem for Passing {
                 };
                 Ok(rustix::fs::seek(&*file, to).map_err(io::Error::from)?)
             };
-            match told.and_then(seek) {
+            match action.and_then(seek) {
                 Ok(at) => reply.offset(at.cast_signed()),
                 Err(error) => reply.error(error),
             }

@@ -10,44 +10,44 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, INodeNo};
 
-use super::rules::Subject;
+use super::rules::Target;
 
 /// All inodes that the kernel has heard of.
-pub(super) struct Nodes {
+pub(super) struct InodeTable {
     root: PathBuf,
-    next: u64,
-    by_number: HashMap<u64, Node>,
+    next_number: u64,
+    by_number: HashMap<u64, Inode>,
     by_path: HashMap<PathBuf, u64>,
 }
 
-struct Node {
+struct Inode {
     /// Below the root; the last one, where the file has no name any more.
     path: PathBuf,
     /// `None`: a directory.
     file: Option<Arc<File>>,
 }
 
-impl Nodes {
-    pub(super) fn new(root: &Path) -> Nodes {
-        let top = Node { path: PathBuf::new(), file: None };
-        Nodes {
+impl InodeTable {
+    pub(super) fn new(root: &Path) -> InodeTable {
+        let top = Inode { path: PathBuf::new(), file: None };
+        InodeTable {
             root: root.to_owned(),
-            next: INodeNo::ROOT.0 + 1,
+            next_number: INodeNo::ROOT.0 + 1,
             by_number: HashMap::from([(INodeNo::ROOT.0, top)]),
             by_path: HashMap::from([(PathBuf::new(), INodeNo::ROOT.0)]),
         }
     }
 
-    fn node(&self, number: INodeNo) -> Result<&Node, Errno> {
+    fn node(&self, number: INodeNo) -> Result<&Inode, Errno> {
         self.by_number.get(&number.0).ok_or(Errno::ESTALE)
     }
 
     /// What an operation on this inode is done to.
-    pub(super) fn subject(&self, number: INodeNo) -> Subject {
+    pub(super) fn target(&self, number: INodeNo) -> Target {
         match self.by_number.get(&number.0) {
-            Some(Node { path, file: Some(_) }) => Subject::file(path),
-            Some(Node { path, file: None }) => Subject::dir(path),
-            None => Subject::dir(Path::new("")),
+            Some(Inode { path, file: Some(_) }) => Target::file(path),
+            Some(Inode { path, file: None }) => Target::dir(path),
+            None => Target::dir(Path::new("")),
         }
     }
 
@@ -56,12 +56,12 @@ impl Nodes {
         Ok(self.node(parent)?.path.join(name))
     }
 
-    pub(super) fn real(&self, path: &Path) -> PathBuf {
+    pub(super) fn backing_path(&self, path: &Path) -> PathBuf {
         self.root.join(path)
     }
 
     pub(super) fn dir(&self, number: INodeNo) -> Result<PathBuf, Errno> {
-        Ok(self.real(&self.node(number)?.path))
+        Ok(self.backing_path(&self.node(number)?.path))
     }
 
     pub(super) fn file(&self, number: INodeNo) -> Result<Arc<File>, Errno> {
@@ -72,7 +72,7 @@ impl Nodes {
         let node = self.node(number)?;
         let metadata = match &node.file {
             Some(file) => file.metadata()?,
-            None => self.real(&node.path).symlink_metadata()?,
+            None => self.backing_path(&node.path).symlink_metadata()?,
         };
         Ok(attr(number, &metadata))
     }
@@ -83,7 +83,7 @@ impl Nodes {
         path: PathBuf,
         create: Option<&OpenOptions>,
     ) -> Result<FileAttr, Errno> {
-        let real = self.real(&path);
+        let real = self.backing_path(&path);
         let created = create.map(|how| how.open(&real)).transpose()?;
         let metadata = real.symlink_metadata()?;
         let number = match self.by_path.get(&path) {
@@ -94,9 +94,9 @@ impl Nodes {
                     None => Some(OpenOptions::new().read(true).write(true).open(&real)?),
                     created => created,
                 };
-                let number = self.next;
-                self.next += 1;
-                let node = Node { path: path.clone(), file: file.map(Arc::new) };
+                let number = self.next_number;
+                self.next_number += 1;
+                let node = Inode { path: path.clone(), file: file.map(Arc::new) };
                 self.by_number.insert(number, node);
                 self.by_path.insert(path, number);
                 number
@@ -106,12 +106,12 @@ impl Nodes {
     }
 
     /// The name at `path` is gone.
-    pub(super) fn removed(&mut self, path: &Path) {
+    pub(super) fn on_removed(&mut self, path: &Path) {
         self.by_path.remove(path);
     }
 
     /// What was at `from`, and all that was below, is at `to`.
-    pub(super) fn renamed(&mut self, from: &Path, to: &Path) {
+    pub(super) fn on_renamed(&mut self, from: &Path, to: &Path) {
         self.by_path.remove(to);
         let below: Vec<_> =
             self.by_path.keys().filter(|path| path.starts_with(from)).cloned().collect();

@@ -136,22 +136,22 @@ impl Rule {
         Rule { when, ..self }
     }
 
-    fn is_about(&self, op: Op, subject: &Subject) -> bool {
+    fn matches(&self, op: Op, target: &Target) -> bool {
         self.op == op
-            && self.kind.is_none_or(|kind| kind == subject.kind)
-            && self.partition.is_none_or(|partition| Some(partition) == subject.partition)
+            && self.kind.is_none_or(|kind| kind == target.kind)
+            && self.partition.is_none_or(|partition| Some(partition) == target.partition)
     }
 }
 
 /// What an operation is done to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Subject {
+pub(super) struct Target {
     pub(super) kind: Kind,
     pub(super) partition: Option<u32>,
 }
 
-impl Subject {
-    pub(super) fn file(path: &Path) -> Subject {
+impl Target {
+    pub(super) fn file(path: &Path) -> Target {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let quarantined = path.components().any(|part| part.as_os_str() == "quarantine");
         let kind = match name {
@@ -165,11 +165,11 @@ impl Subject {
             _ if name.contains(".index") => Kind::Index,
             _ => Kind::Other,
         };
-        Subject { kind, partition: partition_of(path) }
+        Target { kind, partition: partition_of(path) }
     }
 
-    pub(super) fn dir(path: &Path) -> Subject {
-        Subject { kind: Kind::Dir, partition: partition_of(path) }
+    pub(super) fn dir(path: &Path) -> Target {
+        Target { kind: Kind::Dir, partition: partition_of(path) }
     }
 }
 
@@ -181,21 +181,21 @@ fn partition_of(path: &Path) -> Option<u32> {
 
 /// What the file system is to do with an operation, after a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Told {
-    Pass,
+pub(super) enum Action {
+    Forward,
     Short,
-    Ragged,
+    ShortUnaligned,
     Errno(i32),
 }
 
 /// How long an operation waits before that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wait {
-    No,
+pub(super) enum Delay {
+    Immediate,
     /// So long, but not beyond the trouble of this number.
     For(Duration, u64),
     /// Until that trouble ends.
-    Until(u64),
+    UntilEpochEnds(u64),
 }
 
 /// The rules that are in force.
@@ -208,16 +208,16 @@ pub(super) struct Rules {
 #[derive(Default)]
 struct State {
     /// Counts the troubles: one that has ended has another number.
-    trouble: u64,
-    rules: Vec<Counted>,
+    epoch: u64,
+    rules: Vec<CountedRule>,
     /// Operations that wait for the end of the trouble.
-    held: usize,
-    past: Vec<Counted>,
+    stalled: usize,
+    past_rules: Vec<CountedRule>,
 }
 
-struct Counted {
+struct CountedRule {
     rule: Rule,
-    met: u64,
+    matched: u64,
     hits: u64,
 }
 
@@ -226,39 +226,39 @@ impl Rules {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn begin(&self, rules: &[Rule]) {
-        let counted = |rule: &Rule| Counted { rule: *rule, met: 0, hits: 0 };
+    pub(super) fn activate(&self, rules: &[Rule]) {
+        let counted = |rule: &Rule| CountedRule { rule: *rule, matched: 0, hits: 0 };
         self.state().rules.extend(rules.iter().map(counted));
     }
 
-    pub(super) fn end(&self) {
+    pub(super) fn deactivate_all(&self) {
         let mut state = self.state();
-        state.trouble += 1;
+        state.epoch += 1;
         let ended = std::mem::take(&mut state.rules);
-        state.past.extend(ended);
+        state.past_rules.extend(ended);
         self.changed.notify_all();
     }
 
     /// How often each rule was applied, those that ended first.
     pub(super) fn hits(&self) -> Vec<(Rule, u64)> {
         let state = self.state();
-        state.past.iter().chain(&state.rules).map(|one| (one.rule, one.hits)).collect()
+        state.past_rules.iter().chain(&state.rules).map(|one| (one.rule, one.hits)).collect()
     }
 
-    pub(super) fn held(&self) -> usize {
-        self.state().held
+    pub(super) fn stalled_count(&self) -> usize {
+        self.state().stalled
     }
 
     /// The first rule about the operation that applies now decides.
-    pub(super) fn meet(&self, op: Op, subject: &Subject) -> (Wait, Told) {
+    pub(super) fn evaluate(&self, op: Op, target: &Target) -> (Delay, Action) {
         let mut state = self.state();
-        let trouble = state.trouble;
+        let epoch = state.epoch;
         for counted in &mut state.rules {
-            if !counted.rule.is_about(op, subject) {
+            if !counted.rule.matches(op, target) {
                 continue;
             }
-            let number = counted.met;
-            counted.met += 1;
+            let number = counted.matched;
+            counted.matched += 1;
             let applies = match counted.rule.when {
                 When::Always => true,
                 When::Nth(nth) => number == nth,
@@ -267,29 +267,29 @@ impl Rules {
             if applies {
                 counted.hits += 1;
                 return match counted.rule.answer {
-                    Answer::Errno(errno) => (Wait::No, Told::Errno(errno)),
-                    Answer::Short => (Wait::No, Told::Short),
-                    Answer::Ragged => (Wait::No, Told::Ragged),
-                    Answer::Slow(time) => (Wait::For(time, trouble), Told::Pass),
+                    Answer::Errno(errno) => (Delay::Immediate, Action::Errno(errno)),
+                    Answer::Short => (Delay::Immediate, Action::Short),
+                    Answer::Ragged => (Delay::Immediate, Action::ShortUnaligned),
+                    Answer::Slow(time) => (Delay::For(time, epoch), Action::Forward),
                     Answer::Held { then } => {
-                        state.held += 1;
-                        (Wait::Until(trouble), then.map_or(Told::Pass, Told::Errno))
+                        state.stalled += 1;
+                        (Delay::UntilEpochEnds(epoch), then.map_or(Action::Forward, Action::Errno))
                     }
                 };
             }
         }
-        (Wait::No, Told::Pass)
+        (Delay::Immediate, Action::Forward)
     }
 
     /// Waits as `wait` says; what is slow goes on at once when the trouble ends.
-    pub(super) fn wait(&self, wait: Wait) {
+    pub(super) fn wait(&self, wait: Delay) {
         let mut state = self.state();
-        let (trouble, until) = match wait {
-            Wait::No => return,
-            Wait::For(time, trouble) => (trouble, Some(Instant::now() + time)),
-            Wait::Until(trouble) => (trouble, None),
+        let (epoch, until) = match wait {
+            Delay::Immediate => return,
+            Delay::For(time, epoch) => (epoch, Some(Instant::now() + time)),
+            Delay::UntilEpochEnds(epoch) => (epoch, None),
         };
-        while state.trouble == trouble {
+        while state.epoch == epoch {
             let left = match until {
                 Some(until) => until.saturating_duration_since(Instant::now()),
                 None => Duration::from_secs(3600),
@@ -301,7 +301,7 @@ impl Rules {
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         if until.is_none() {
-            state.held -= 1;
+            state.stalled -= 1;
         }
     }
 }
@@ -332,10 +332,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_known_by_name_and_place() {
+    fn files_are_classified_by_name_and_directory() {
         let of = |path: &str| {
-            let subject = Subject::file(Path::new(path));
-            (subject.kind, subject.partition)
+            let target = Target::file(Path::new(path));
+            (target.kind, target.partition)
         };
         let partition = "streams/0/topics/1/partitions/7";
         assert_eq!(of(&format!("{partition}/00000000000000000000.log")), (Kind::Log, Some(7)));
@@ -350,36 +350,36 @@ mod tests {
     }
 
     #[test]
-    fn rules_count_what_they_are_about_and_end_together() {
+    fn rules_count_matching_operations_and_are_deactivated_together() {
         let rules = Rules::default();
-        let log = Subject { kind: Kind::Log, partition: Some(3) };
+        let log = Target { kind: Kind::Log, partition: Some(3) };
         let answer = Answer::Errno(libc::EIO);
-        rules.begin(&[
+        rules.activate(&[
             Rule::new(Op::Write, Kind::Log, answer).of(3).when(When::Nth(1)),
             Rule::any(Op::Write, Answer::Short).when(When::From(1)),
         ]);
-        let meet = || rules.meet(Op::Write, &log).1;
-        let want = [Told::Pass, Told::Errno(libc::EIO), Told::Short, Told::Short];
+        let meet = || rules.evaluate(Op::Write, &log).1;
+        let want = [Action::Forward, Action::Errno(libc::EIO), Action::Short, Action::Short];
         assert_eq!([meet(), meet(), meet(), meet()], want);
-        assert_eq!(rules.meet(Op::Read, &log).1, Told::Pass);
+        assert_eq!(rules.evaluate(Op::Read, &log).1, Action::Forward);
         let counts = |rules: &Rules| rules.hits().iter().map(|(_, hits)| *hits).collect::<Vec<_>>();
         assert_eq!(counts(&rules), [1, 2]);
-        rules.end();
-        assert_eq!((meet(), counts(&rules)), (Told::Pass, vec![1, 2]));
+        rules.deactivate_all();
+        assert_eq!((meet(), counts(&rules)), (Action::Forward, vec![1, 2]));
     }
 
     #[test]
-    fn what_is_held_goes_on_when_the_trouble_ends() {
+    fn a_stalled_operation_resumes_when_the_rules_are_deactivated() {
         let rules = Rules::default();
-        let subject = Subject { kind: Kind::Dir, partition: None };
-        rules.begin(&[Rule::any(Op::SyncDir, Answer::Held { then: Some(libc::EIO) })]);
-        let (wait, told) = rules.meet(Op::SyncDir, &subject);
-        assert_eq!((told, rules.held()), (Told::Errno(libc::EIO), 1));
+        let target = Target { kind: Kind::Dir, partition: None };
+        rules.activate(&[Rule::any(Op::SyncDir, Answer::Held { then: Some(libc::EIO) })]);
+        let (wait, action) = rules.evaluate(Op::SyncDir, &target);
+        assert_eq!((action, rules.stalled_count()), (Action::Errno(libc::EIO), 1));
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| rules.wait(wait));
             assert!(!waiting.is_finished());
-            rules.end();
+            rules.deactivate_all();
         });
-        assert_eq!(rules.held(), 0);
+        assert_eq!(rules.stalled_count(), 0);
     }
 }

@@ -12,16 +12,16 @@ use support::{P, Place, append, check, create, status, until_current, until_evic
 
 #[test]
 fn tiering_can_be_enabled_on_a_full_disk_and_frees_it_without_an_append() {
-    let place = Place::new();
+    let fixture = Place::new();
     let (disk, _mounted) =
-        small_disk::on_sectors(&place.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
-    let (engine, client) = with_client(place.builder("disk/data"));
+        small_disk::on_sectors(&fixture.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
+    let (engine, client) = with_client(fixture.builder("disk/data"));
     create(&client, 1, 1 << 20);
     append(&client, P, 0..13, 1);
     engine.close_blocking().unwrap();
     small_disk::fill(&disk.join("filler"));
-    let tier = place.tier().local_bytes(1 << 30);
-    let (_engine, client) = with_client(place.builder("disk/data").tier(tier));
+    let tier = fixture.tier().local_bytes(1 << 30);
+    let (_engine, client) = with_client(fixture.builder("disk/data").tier(tier));
     until_evicted(&client, 3);
     check(&client, P, 0..13, 1);
     client.catalog().create_stream("more").wait().unwrap();
@@ -32,33 +32,33 @@ fn tiering_can_be_enabled_on_a_full_disk_and_frees_it_without_an_append() {
 #[test]
 fn deleting_a_topic_frees_a_full_tier_directory() {
     for restarts in [false, true] {
-        let mut place = Place::new();
-        let (disk, _mounted) = small_disk::tmpfs(&place.path(""), 8);
-        place.store = Store::open(disk.join("cold").to_str().unwrap()).unwrap();
-        let (mut engine, mut client) = place.open("data");
+        let mut fixture = Place::new();
+        let (disk, _mounted) = small_disk::tmpfs(&fixture.path(""), 8);
+        fixture.store = Store::open(disk.join("cold").to_str().unwrap()).unwrap();
+        let (mut engine, mut client) = fixture.open("data");
         create(&client, 1, 1 << 20);
         append(&client, P, 0..9, 1);
         until_evicted(&client, 2);
-        let incarnation = place.incarnations()[0];
+        let incarnation = fixture.incarnations()[0];
         small_disk::fill(&disk.join("filler"));
         if restarts {
             engine.close_blocking().unwrap();
-            (engine, client) = place.open("data");
+            (engine, client) = fixture.open("data");
         }
         client.catalog().delete_topic("shop", "orders").wait().unwrap();
-        place.until_objects(incarnation, 1);
+        fixture.until_objects(incarnation, 1);
         until_current(&client);
-        assert!(place.incarnations().is_empty() && status(&client).errors > 0);
+        assert!(fixture.incarnations().is_empty() && status(&client).errors > 0);
         engine.close_blocking().unwrap();
     }
 }
 
 #[test]
-fn an_active_segment_leaves_a_small_disk_before_an_append_is_refused() {
-    let place = Place::new();
-    let _mounted = small_disk::on_sectors(&place.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
-    let tier = place.tier().local_bytes(1 << 30);
-    let (_engine, client) = with_client(place.builder("disk/data").tier(tier));
+fn an_active_segment_is_evicted_before_a_small_disk_fills_up() {
+    let fixture = Place::new();
+    let _mounted = small_disk::on_sectors(&fixture.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
+    let tier = fixture.tier().local_bytes(1 << 30);
+    let (_engine, client) = with_client(fixture.builder("disk/data").tier(tier));
     create(&client, 1, 1 << 30);
     append(&client, P, 0..88, 1);
     until_evicted(&client, 1);

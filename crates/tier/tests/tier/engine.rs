@@ -1,9 +1,9 @@
 //! Upload, eviction, reads and deletion through the engine's API.
 
 mod bucket_catalog;
-mod limited;
 mod local_catalog;
 mod losses;
+mod rate_limits;
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -15,27 +15,29 @@ use corelog_testkit::wait::until;
 use corelog_tier::Store;
 
 use crate::support::{
-    KEYS, P, Place, append, check, create, total, until_current, until_evicted, until_status,
-    with_client,
+    CREDENTIALS, Fixture, P, append, assert_messages, create_orders, open_with_client, tier_total,
+    until_evicted, until_published, until_status,
 };
 
 #[test]
 fn a_log_ten_times_its_local_limit_reads_back_by_offset_and_time_across_a_restart() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let open = || {
-        with_client(
-            place.builder("data").tier(place.tier().local_bytes(10 << 20).cache_bytes(16 << 20)),
+        open_with_client(
+            fixture
+                .builder("data")
+                .tier(fixture.tier().local_bytes(10 << 20).cache_bytes(16 << 20)),
         )
     };
     let (engine, client) = open();
     // Segments of two parts.
-    create(&client, 1, 9 << 20);
+    create_orders(&client, 1, 9 << 20);
     append(&client, P, 0..400, 1);
     until_evicted(&client, 10);
-    let times = check(&client, P, 0..400, 1);
-    assert!(total(&client, |tier| tier.cache_bytes) <= 17 << 20);
+    let times = assert_messages(&client, P, 0..400, 1);
+    assert!(tier_total(&client, |tier| tier.cache_bytes) <= 17 << 20);
     engine.close_blocking().unwrap();
-    assert_eq!(place.local_segments("data"), 2);
+    assert_eq!(fixture.local_segments("data"), 2);
     let (engine, client) = open();
     assert!(engine.opened().not_clean.is_empty());
     for offset in [399, 0, 35, 36, 200] {
@@ -46,41 +48,41 @@ fn a_log_ten_times_its_local_limit_reads_back_by_offset_and_time_across_a_restar
     std::thread::scope(|scope| {
         for reader in 0..16 {
             let client = &client;
-            scope.spawn(move || check(client, P, reader * 25..reader * 25 + 25, 1));
+            scope.spawn(move || assert_messages(client, P, reader * 25..reader * 25 + 25, 1));
         }
     });
 }
 
 #[test]
 fn retention_purge_and_deletion_reach_the_bucket() {
-    let place = Place::new();
-    let (_engine, client) = place.open("data");
-    create(&client, 2, 1 << 20);
+    let fixture = Fixture::new();
+    let (_engine, client) = fixture.open("data");
+    create_orders(&client, 2, 1 << 20);
     let other = PartitionId { partition: 1, ..P };
     append(&client, P, 0..13, 1);
     append(&client, other, 0..5, 1);
     until_evicted(&client, 4);
-    let first = place.incarnations();
+    let first = fixture.incarnations();
     assert_eq!(client.trim_to(P, 9).wait().unwrap().start, 8);
-    place.until_objects(first[0], 3);
-    check(&client, P, 8..13, 1);
+    fixture.until_objects(first[0], 3);
+    assert_messages(&client, P, 8..13, 1);
     client.catalog().purge_topic("shop", "orders").wait().unwrap();
     for ended in first {
-        until("purged", || place.objects(ended), |keys| *keys == [format!("{ended}/manifest")]);
+        until("purged", || fixture.objects(ended), |keys| *keys == [format!("{ended}/manifest")]);
     }
     append(&client, P, 0..5, 2);
     until_evicted(&client, 5);
-    check(&client, P, 0..5, 2);
-    let second = place.incarnations()[0];
+    assert_messages(&client, P, 0..5, 2);
+    let second = fixture.incarnations()[0];
     client.catalog().delete_stream("shop").wait().unwrap();
-    place.until_objects(second, 1);
-    assert!(place.incarnations().is_empty());
+    fixture.until_objects(second, 1);
+    assert!(fixture.incarnations().is_empty());
 }
 
 #[test]
 fn a_size_limit_counts_both_tiers() {
-    let place = Place::new();
-    let (_engine, client) = place.open("data");
+    let fixture = Fixture::new();
+    let (_engine, client) = fixture.open("data");
     client.catalog().create_stream("shop").wait().unwrap();
     let config = TopicConfig {
         segment_bytes: 1 << 20,
@@ -93,19 +95,19 @@ fn a_size_limit_counts_both_tiers() {
         until_evicted(&client, segment);
     }
     let start = || client.watermarks_blocking(P).unwrap().start();
-    let retained = || (start(), place.objects(place.incarnations()[0]));
+    let retained = || (start(), fixture.objects(fixture.incarnations()[0]));
     until("retention", retained, |(start, keys)| *start >= 16 && keys.len() <= 7);
-    check(&client, P, start()..32, 1);
+    assert_messages(&client, P, start()..32, 1);
 }
 
 #[test]
 fn journaled_batches_of_slow_partitions_are_sealed_by_age_and_uploaded() {
-    let place = Place::new();
-    let tier = place.tier().seal_after(Some(Duration::from_millis(100)));
-    let (_engine, client) = with_client(
-        place.builder("data").journal(true).journal_above(0).journal_bytes(1 << 20).tier(tier),
+    let fixture = Fixture::new();
+    let tier = fixture.tier().seal_after(Some(Duration::from_millis(100)));
+    let (_engine, client) = open_with_client(
+        fixture.builder("data").journal(true).journal_above(0).journal_bytes(1 << 20).tier(tier),
     );
-    create(&client, 40, 1 << 20);
+    create_orders(&client, 40, 1 << 20);
     let ids = || (0..40).map(|partition| PartitionId { partition, ..P });
     for id in ids() {
         let batch = BatchBuilder::build([Message::new(&id.partition.to_le_bytes())]).unwrap();
@@ -119,58 +121,58 @@ fn journaled_batches_of_slow_partitions_are_sealed_by_age_and_uploaded() {
 }
 
 #[test]
-fn with_a_silent_server_the_engine_opens_serves_and_closes() {
-    let place = Place::new();
-    let (engine, client) = place.open("data");
-    create(&client, 1, 1 << 20);
+fn the_engine_opens_serves_and_closes_with_an_unresponsive_server() {
+    let fixture = Fixture::new();
+    let (engine, client) = fixture.open("data");
+    create_orders(&client, 1, 1 << 20);
     append(&client, P, 0..5, 1);
     until_evicted(&client, 1);
     engine.close_blocking().unwrap();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("s3://test?endpoint=http://{}", silent.local_addr().unwrap());
-    let tier =
-        Tier::new(Store::open_with(&url, KEYS).unwrap()).read_timeout(Duration::from_secs(3600));
-    let (engine, client) = with_client(place.builder("data").tier(tier));
+    let tier = Tier::new(Store::open_with(&url, CREDENTIALS).unwrap())
+        .read_timeout(Duration::from_secs(3600));
+    let (engine, client) = open_with_client(fixture.builder("data").tier(tier));
     let waiting = client.poll(P, Poll::first());
-    until("waiting", || total(&client, |tier| tier.waiting_polls), |polls| *polls == 1);
+    until("waiting", || tier_total(&client, |tier| tier.waiting_polls), |polls| *polls == 1);
     append(&client, P, 5..20, 1);
-    check(&client, P, 4..20, 1);
-    until("lagging", || total(&client, |tier| tier.lag_segments), |lag| *lag == 3);
+    assert_messages(&client, P, 4..20, 1);
+    until("lagging", || tier_total(&client, |tier| tier.lag_segments), |lag| *lag == 3);
     engine.close_blocking().unwrap();
     assert!(matches!(waiting.wait(), Err(PollError::Storage(storage::PollError::Closed))));
 }
 
 #[test]
-fn a_backup_reads_the_bucket_and_leaves_it_to_its_owner() {
-    let place = Place::new();
-    let (_engine, client) = place.open("data");
-    create(&client, 1, 1 << 20);
+fn a_backup_reads_the_bucket_but_does_not_modify_it() {
+    let fixture = Fixture::new();
+    let (_engine, client) = fixture.open("data");
+    create_orders(&client, 1, 1 << 20);
     append(&client, P, 0..10, 1);
     until_evicted(&client, 2);
-    client.backup(place.path("copy")).wait().unwrap();
-    let elsewhere = Place::new();
-    let (misdirected, copied) = with_client(place.builder("copy").tier(elsewhere.tier()));
+    client.backup(fixture.path("copy")).wait().unwrap();
+    let elsewhere = Fixture::new();
+    let (misdirected, copied) = open_with_client(fixture.builder("copy").tier(elsewhere.tier()));
     until_status(&copied, "refused", |it| it.errors > 0);
     misdirected.close_blocking().unwrap();
-    let (_copy, copied) = place.open("copy");
+    let (_copy, copied) = fixture.open("copy");
     until_status(&copied, "fenced", |it| it.is_fenced);
-    check(&copied, P, 0..10, 1);
+    assert_messages(&copied, P, 0..10, 1);
     copied.catalog().delete_stream("shop").wait().unwrap();
     client.catalog().create_stream("more").wait().unwrap();
-    until_current(&client);
-    check(&client, P, 0..10, 1);
+    until_published(&client);
+    assert_messages(&client, P, 0..10, 1);
 }
 
 #[test]
 fn invalid_settings_are_refused_before_anything_is_created() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     for builder in [
-        place.builder("data").tier(place.tier().cache_bytes(1)),
-        place.builder("data").tier(place.tier().file("../users")),
-        place.builder("data").tier(place.tier().file("catalog.redb")),
-        place.builder("data").tier(place.tier()).replica(true),
+        fixture.builder("data").tier(fixture.tier().cache_bytes(1)),
+        fixture.builder("data").tier(fixture.tier().file("../users")),
+        fixture.builder("data").tier(fixture.tier().file("catalog.redb")),
+        fixture.builder("data").tier(fixture.tier()).replica(true),
     ] {
         assert!(matches!(builder.open(), Err(OpenError::Limit(_))));
     }
-    assert!(!place.path("data").exists());
+    assert!(!fixture.path("data").exists());
 }

@@ -14,19 +14,19 @@ use corelog_io::task::join_all;
 use corelog_tier::{ObjectStore, OpenError, Store, StoreErrorKind};
 use futures_lite::future::block_on;
 
-use crate::support::{Place, endpoint};
+use crate::support::{Fixture, endpoint};
 
 /// A store that has had its first conditional write.
-fn claimed() -> Place {
-    let place = Place::new();
-    block_on(place.store.put_if("first", "x".into(), None)).unwrap();
-    place
+fn claimed_store() -> Fixture {
+    let fixture = Fixture::new();
+    block_on(fixture.store.put_if("first", "x".into(), None)).unwrap();
+    fixture
 }
 
 #[test]
 fn objects_are_written_read_in_ranges_listed_and_deleted() {
-    let place = claimed();
-    let store = &place.store;
+    let fixture = claimed_store();
+    let store = &fixture.store;
     block_on(async {
         assert_eq!(store.get("1/a").await.unwrap_err().kind, StoreErrorKind::NotFound);
         assert_eq!(store.get_range("1/a", 0..1).await.unwrap_err().kind, StoreErrorKind::NotFound);
@@ -45,9 +45,9 @@ fn objects_are_written_read_in_ranges_listed_and_deleted() {
 }
 
 #[test]
-fn of_racing_conditional_writes_exactly_one_wins() {
-    let place = claimed();
-    let store = &place.store;
+fn exactly_one_of_several_racing_conditional_writes_wins() {
+    let fixture = claimed_store();
+    let store = &fixture.store;
     let mut version = None;
     for round in 0..3 {
         let write =
@@ -66,8 +66,8 @@ fn of_racing_conditional_writes_exactly_one_wins() {
 
 #[test]
 fn an_upload_is_visible_only_when_it_is_finished() {
-    let place = claimed();
-    let store = &place.store;
+    let fixture = claimed_store();
+    let store = &fixture.store;
     let parts = [vec![1; 5 << 20], vec![2; 5 << 20], vec![3; 7]];
     block_on(async {
         for (key, is_finished) in [("1/aborted.log", false), ("1/whole.log", true)] {
@@ -84,20 +84,20 @@ fn an_upload_is_visible_only_when_it_is_finished() {
 }
 
 #[test]
-fn an_empty_mount_point_takes_no_object() {
-    let place = Place::new();
-    std::fs::create_dir(place.path("mount")).unwrap();
-    let store = Store::open(place.path("mount").to_str().unwrap()).unwrap();
+fn writes_to_an_empty_mount_point_are_refused() {
+    let fixture = Fixture::new();
+    std::fs::create_dir(fixture.path("mount")).unwrap();
+    let store = Store::open(fixture.path("mount").to_str().unwrap()).unwrap();
     assert!(
         block_on(store.put("1/a.log", "x".into())).unwrap_err().message.contains("not mounted")
     );
     assert!(block_on(store.put_if("1/manifest", "x".into(), None)).is_err());
     assert!(block_on(store.upload("1/b.log")).is_err());
-    assert_eq!(std::fs::read_dir(place.path("mount")).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(fixture.path("mount")).unwrap().count(), 0);
 }
 
 #[test]
-fn without_keys_no_client_is_made() {
+fn opening_an_s3_store_without_keys_fails() {
     for variables in [&[][..], &[("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", " ")]] {
         let opened =
             Store::open_with("s3://logs?endpoint=http://127.0.0.1:1", variables.iter().copied());
@@ -106,7 +106,7 @@ fn without_keys_no_client_is_made() {
 }
 
 #[test]
-fn a_refusal_names_its_code_and_no_secret() {
+fn an_s3_error_shows_its_status_and_no_secret() {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let own = format!("http://{}", server.local_addr().unwrap());
     // As S3 does, it repeats the signed headers in its reply.

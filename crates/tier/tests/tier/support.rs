@@ -15,7 +15,7 @@ use futures_lite::future::block_on;
 use tempfile::TempDir;
 
 pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
-pub(crate) const KEYS: [(&str, &str); 2] =
+pub(crate) const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
 
 /// The endpoint of the test server, if there is one.
@@ -23,19 +23,19 @@ pub(crate) fn endpoint() -> Option<String> {
     std::env::var("CORELOG_TEST_S3").ok()
 }
 
-pub(crate) struct Place {
+pub(crate) struct Fixture {
     dir: TempDir,
     pub(crate) store: Store,
 }
 
-impl Place {
-    pub(crate) fn new() -> Place {
+impl Fixture {
+    pub(crate) fn new() -> Fixture {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let url = match endpoint() {
             Some(endpoint) => format!("s3://test/{:x}/a?endpoint={endpoint}", fastrand::u64(..)),
             None => format!("{}/cold store", dir.path().display()),
         };
-        Place { store: Store::open_with(&url, KEYS).unwrap(), dir }
+        Fixture { store: Store::open_with(&url, CREDENTIALS).unwrap(), dir }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -58,19 +58,19 @@ impl Place {
     }
 
     pub(crate) fn open(&self, name: &str) -> (Engine, Client) {
-        with_client(self.builder(name).tier(self.tier()))
+        open_with_client(self.builder(name).tier(self.tier()))
     }
 
     /// A closed directory `data` whose partition `P` has 9 messages, 8 of them evicted.
-    pub(crate) fn filled() -> Place {
-        let place = Place::new();
-        let (engine, client) = place.open("data");
-        create(&client, 1, 1 << 20);
+    pub(crate) fn with_evicted_segments() -> Fixture {
+        let fixture = Fixture::new();
+        let (engine, client) = fixture.open("data");
+        create_orders(&client, 1, 1 << 20);
         append(&client, P, 0..9, 1);
         until_evicted(&client, 2);
-        until_current(&client);
+        until_published(&client);
         engine.close_blocking().unwrap();
-        place
+        fixture
     }
 
     /// The bytes of the bucket's catalog.
@@ -112,14 +112,14 @@ impl Place {
     }
 }
 
-pub(crate) fn with_client(builder: EngineBuilder) -> (Engine, Client) {
+pub(crate) fn open_with_client(builder: EngineBuilder) -> (Engine, Client) {
     let engine = builder.open().unwrap();
     let client = engine.client();
     (engine, client)
 }
 
 /// Creates `shop/orders`.
-pub(crate) fn create(client: &Client, partitions: u32, segment_bytes: u64) {
+pub(crate) fn create_orders(client: &Client, partitions: u32, segment_bytes: u64) {
     client.catalog().create_stream("shop").wait().unwrap();
     let config = TopicConfig { partitions, segment_bytes, ..TopicConfig::default() };
     client.catalog().create_topic("shop", "orders", config).wait().unwrap();
@@ -138,7 +138,7 @@ pub(crate) fn append(client: &Client, id: PartitionId, offsets: Range<u64>, writ
 }
 
 /// Returns the timestamps.
-pub(crate) fn check(
+pub(crate) fn assert_messages(
     client: &Client,
     id: PartitionId,
     offsets: Range<u64>,
@@ -164,13 +164,13 @@ pub(crate) fn check(
 }
 
 /// The sum of a counter over the shards.
-pub(crate) fn total(client: &Client, counter: impl Fn(TierStats) -> u64) -> u64 {
+pub(crate) fn tier_total(client: &Client, counter: impl Fn(TierStats) -> u64) -> u64 {
     client.totals_blocking().unwrap().shards.iter().map(|shard| counter(shard.tier.unwrap())).sum()
 }
 
 #[track_caller]
 pub(crate) fn until_evicted(client: &Client, segments: u64) {
-    let evicted = || total(client, |tier| tier.evicted_segments);
+    let evicted = || tier_total(client, |tier| tier.evicted_segments);
     until(&format!("{segments} evicted segments"), evicted, |evicted| *evicted >= segments);
 }
 
@@ -180,14 +180,14 @@ pub(crate) fn until_status(
     what: &str,
     accept: impl Fn(&TierStatus) -> bool,
 ) -> TierStatus {
-    until(what, || status(client), accept)
+    until(what, || tier_status(client), accept)
 }
 
 #[track_caller]
-pub(crate) fn until_current(client: &Client) {
+pub(crate) fn until_published(client: &Client) {
     until_status(client, "current", |status| status.is_current);
 }
 
-pub(crate) fn status(client: &Client) -> TierStatus {
+pub(crate) fn tier_status(client: &Client) -> TierStatus {
     client.totals_blocking().unwrap().tier.unwrap()
 }

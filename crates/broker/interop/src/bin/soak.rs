@@ -39,22 +39,22 @@ const IDLE_BUFFERS_MAX: f64 = ((2 * 32 + PARTITIONS) << 20) as f64 + EMPTY_BUFFE
 const EMPTY_BUFFERS_MAX: f64 = 1e6;
 
 /// A consumer that is further behind makes its producer wait: the disk is not without end.
-const BEHIND_MAX: u64 = 200_000;
+const LAG_MAX: u64 = 200_000;
 
 /// Segments, and what a topic may keep: retention goes on all the time.
 const SEGMENT_BYTES: u64 = 8 << 20;
 const TOPIC_BYTES: u64 = 256 << 20;
 
 /// A request that takes longer hangs.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How far a partition's clients are, in messages.
 #[derive(Default)]
 struct Progress {
     sent: AtomicU64,
-    seen: AtomicU64,
+    consumed: AtomicU64,
     /// Its producer sends nothing more.
-    is_sent: AtomicBool,
+    is_producer_done: AtomicBool,
 }
 
 #[tokio::main]
@@ -66,9 +66,9 @@ async fn main() {
     println!("the soak's log and data are in {}, and stay if it fails", directory.display());
     let mut broker = Node::new(&program("CORELOG_BROKER"), &directory, "soak");
     broker.spawn(&Vec::from_iter(OPTIONS.split(' ')));
-    broker.listening().unwrap();
+    broker.await_listening().unwrap();
     let endpoint = Endpoint { address: broker.client.address(), ca: None };
-    let client = endpoint.root().await;
+    let client = endpoint.root_client().await;
     client.create_stream("soak").await.unwrap();
     let options = TopicCreateOptions {
         partitions_count: Some(PARTITIONS),
@@ -81,21 +81,21 @@ async fn main() {
     let all: Vec<Arc<Progress>> = (0..PARTITIONS).map(|_| Arc::default()).collect();
     let mut tasks = Vec::new();
     for (partition, progress) in (0..).zip(&all) {
-        let (sends, polls) = (endpoint.root().await, endpoint.root().await);
+        let (sends, polls) = (endpoint.root_client().await, endpoint.root_client().await);
         tasks.push(tokio::spawn(produce(sends, partition, Arc::clone(progress), until, batch)));
         tasks.push(tokio::spawn(consume(polls, partition, Arc::clone(progress))));
     }
-    let samples = watch(broker.pid().unwrap(), &all, until, length).await;
+    let samples = sample_broker(broker.pid().unwrap(), &all, until, length).await;
     for task in tasks {
-        tokio::time::timeout(2 * ANSWER_MAX, task).await.expect("a client hangs").unwrap();
+        tokio::time::timeout(2 * REQUEST_TIMEOUT, task).await.expect("a client hangs").unwrap();
     }
     for (partition, progress) in all.iter().enumerate() {
         let (sent, seen) =
-            (progress.sent.load(Ordering::Relaxed), progress.seen.load(Ordering::Relaxed));
+            (progress.sent.load(Ordering::Relaxed), progress.consumed.load(Ordering::Relaxed));
         assert!(sent > 0 && sent == seen, "partition {partition}: {sent} sent, {seen} polled");
     }
-    assert_flat(&samples, length);
-    await_release(&broker, &endpoint.root().await).await;
+    assert_no_growth(&samples, length);
+    await_resources_released(&broker, &endpoint.root_client().await).await;
     drop(broker);
     fs::remove_dir_all(directory).unwrap();
 }
@@ -113,7 +113,7 @@ async fn produce(
     let mut rng = Rng::new(partition.into());
     let mut next = 0;
     while Instant::now() < until {
-        if next - progress.seen.load(Ordering::Relaxed) > BEHIND_MAX {
+        if next - progress.consumed.load(Ordering::Relaxed) > LAG_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
             continue;
         }
@@ -125,14 +125,14 @@ async fn produce(
         let mut batch: Vec<IggyMessage> = (next..next + count).map(message).collect();
         let (soak, topic) = (id("soak"), id("topic"));
         let sent = client.send_messages(&soak, &topic, &to, &mut batch);
-        tokio::time::timeout(ANSWER_MAX, sent).await.expect("a send hangs").unwrap();
+        tokio::time::timeout(REQUEST_TIMEOUT, sent).await.expect("a send hangs").unwrap();
         next += count;
         progress.sent.store(next, Ordering::Relaxed);
         if fixed.is_none() {
             tokio::time::sleep(Duration::from_micros(rng.below(8000))).await;
         }
     }
-    progress.is_sent.store(true, Ordering::Release);
+    progress.is_producer_done.store(true, Ordering::Release);
 }
 
 /// Polls what its producer has sent, to the last of it.
@@ -140,18 +140,20 @@ async fn consume(client: IggyClient, partition: u32, progress: Arc<Progress>) {
     let me = Consumer::new(id("me"));
     let mut next = 0;
     // A send that was under way at the end counts, too.
-    while !progress.is_sent.load(Ordering::Acquire) || next < progress.sent.load(Ordering::Relaxed)
+    while !progress.is_producer_done.load(Ordering::Acquire)
+        || next < progress.sent.load(Ordering::Relaxed)
     {
         let from = PollingStrategy::next();
         let (soak, topic) = (id("soak"), id("topic"));
         let polled = client.poll_messages(&soak, &topic, Some(partition), &me, &from, 1000, true);
-        let polled = tokio::time::timeout(ANSWER_MAX, polled).await.expect("a poll hangs").unwrap();
+        let polled =
+            tokio::time::timeout(REQUEST_TIMEOUT, polled).await.expect("a poll hangs").unwrap();
         for message in &polled.messages {
             assert_eq!(message.header.offset, next, "partition {partition}");
             assert_eq!(message.payload, payload(partition, next), "{next} of {partition}");
             next += 1;
         }
-        progress.seen.store(next, Ordering::Relaxed);
+        progress.consumed.store(next, Ordering::Relaxed);
         if polled.messages.is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -173,7 +175,7 @@ struct Sample {
 }
 
 /// Checks for the leaks that samples do not show: inside a pool, and of a file's only descriptor.
-async fn await_release(broker: &Node, client: &IggyClient) {
+async fn await_resources_released(broker: &Node, client: &IggyClient) {
     let buffers = async || buffer_bytes(broker);
     let at_most = |max: f64| move |bytes: &Option<f64>| bytes.is_some_and(|it| it <= max);
     until_async("only the caches hold buffers", buffers, at_most(IDLE_BUFFERS_MAX)).await;
@@ -208,7 +210,12 @@ fn descriptors(pid: u32) -> usize {
 }
 
 /// Samples the broker about a hundred times.
-async fn watch(pid: u32, all: &[Arc<Progress>], until: Instant, length: Duration) -> Vec<Sample> {
+async fn sample_broker(
+    pid: u32,
+    all: &[Arc<Progress>],
+    until: Instant,
+    length: Duration,
+) -> Vec<Sample> {
     let begin = until - length;
     let mut samples = Vec::new();
     println!("minutes, memory MB, files, broker CPU s, messages");
@@ -216,7 +223,7 @@ async fn watch(pid: u32, all: &[Arc<Progress>], until: Instant, length: Duration
         tokio::time::sleep(length / 100).await;
         let files = descriptors(pid);
         let sample = Sample { at: begin.elapsed(), memory: memory(pid).resident, files };
-        let seen: u64 = all.iter().map(|progress| progress.seen.load(Ordering::Relaxed)).sum();
+        let seen: u64 = all.iter().map(|progress| progress.consumed.load(Ordering::Relaxed)).sum();
         if samples.len() % 10 == 9 {
             println!(
                 "{:.1}, {:.1}, {}, {:.0}, {seen}",
@@ -232,7 +239,7 @@ async fn watch(pid: u32, all: &[Arc<Progress>], until: Instant, length: Duration
 }
 
 /// Compares the peaks of the two halves of the time after the warm-up.
-fn assert_flat(samples: &[Sample], length: Duration) {
+fn assert_no_growth(samples: &[Sample], length: Duration) {
     let warm: Vec<&Sample> =
         samples.iter().filter(|sample| sample.at > length.mul_f64(WARM_UP)).collect();
     let (first, last) = warm.split_at(warm.len() / 2);

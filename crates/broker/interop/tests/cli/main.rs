@@ -24,22 +24,22 @@ fn run(broker: &Broker, args: &str) -> Result<String, String> {
 }
 
 /// As [`run`], logged in as root.
-fn iggy(broker: &Broker, args: &str) -> Result<String, String> {
+fn run_as_root(broker: &Broker, args: &str) -> Result<String, String> {
     run(broker, &format!("-u {USER} -p {PASSWORD} {args}"))
 }
 
 /// A command that fails and prints `expected`; `args` include the credentials.
-fn fails(broker: &Broker, args: &str, expected: &str) {
+fn assert_fails(broker: &Broker, args: &str, expected: &str) {
     let text = run(broker, args).expect_err(args);
     assert!(text.contains(expected), "{args}: no {expected:?} in {text}");
 }
 
 /// A command of root that works and prints `expected`, in this order.
-fn works(broker: &Broker, args: &str, expected: &[&str]) {
-    works_as(broker, &format!("-u {USER} -p {PASSWORD}"), args, expected);
+fn assert_ok(broker: &Broker, args: &str, expected: &[&str]) {
+    assert_ok_as(broker, &format!("-u {USER} -p {PASSWORD}"), args, expected);
 }
 
-fn works_as(broker: &Broker, credentials: &str, args: &str, expected: &[&str]) {
+fn assert_ok_as(broker: &Broker, credentials: &str, args: &str, expected: &[&str]) {
     let text = run(broker, &format!("{credentials} {args}"));
     let text = text.unwrap_or_else(|text| panic!("{args}: {text}"));
     let mut rest = &text[..];
@@ -50,12 +50,12 @@ fn works_as(broker: &Broker, credentials: &str, args: &str, expected: &[&str]) {
 }
 
 #[test]
-fn the_commands_of_the_readme() {
+fn the_readme_commands_work() {
     let broker = Broker::start();
-    works(&broker, "stream create shop", &["created"]);
-    works(&broker, "topic create shop orders 1 none", &["created"]);
-    works(&broker, "message send --partition-id 0 shop orders hello world", &["Sent messages"]);
-    works(
+    assert_ok(&broker, "stream create shop", &["created"]);
+    assert_ok(&broker, "topic create shop orders 1 none", &["created"]);
+    assert_ok(&broker, "message send --partition-id 0 shop orders hello world", &["Sent messages"]);
+    assert_ok(
         &broker,
         "message poll shop orders 0 --offset 0 --message-count 10",
         &["Polled 2 messages", "hello", "world"],
@@ -63,87 +63,91 @@ fn the_commands_of_the_readme() {
 }
 
 #[test]
-fn streams_topics_partitions_and_options() {
+fn stream_topic_partition_and_option_commands_work() {
     let broker = Broker::start();
-    works(&broker, "ping -c 2", &["sequence id: 2"]);
-    works(&broker, "stream create shop", &[]);
-    works(&broker, "topic create shop orders 2 gzip 1day", &["created"]);
-    works(&broker, "topic create shop bills 1 none --set segment_size=1MiB", &["created"]);
-    works(&broker, "topic list shop", &["orders", "gzip", "bills", "none"]);
-    works(&broker, "topic update shop orders sales none", &["updated"]);
-    works(&broker, "topic get shop sales", &["sales", "none"]);
-    works(&broker, "partition create shop sales 3", &["Created 3 partitions"]);
-    works(&broker, "partition delete shop sales 1", &["Deleted 1 partition"]);
-    works(&broker, "topic get shop sales", &["Partitions count", "4"]);
-    works(&broker, "stream get shop", &["shop"]);
-    works(&broker, "stream update shop store", &["updated"]);
-    works(&broker, "stream list", &["store"]);
-    works(&broker, "options topic", &["compression_algorithm", "preallocate_segments"]);
-    works(&broker, "topic purge store sales", &["purged"]);
-    works(&broker, "topic delete store bills", &["deleted"]);
-    works(&broker, "stream purge store", &["purged"]);
-    works(&broker, "stream delete store", &["deleted"]);
-    assert!(iggy(&broker, "stream delete store").is_err());
+    assert_ok(&broker, "ping -c 2", &["sequence id: 2"]);
+    assert_ok(&broker, "stream create shop", &[]);
+    assert_ok(&broker, "topic create shop orders 2 gzip 1day", &["created"]);
+    assert_ok(&broker, "topic create shop bills 1 none --set segment_size=1MiB", &["created"]);
+    assert_ok(&broker, "topic list shop", &["orders", "gzip", "bills", "none"]);
+    assert_ok(&broker, "topic update shop orders sales none", &["updated"]);
+    assert_ok(&broker, "topic get shop sales", &["sales", "none"]);
+    assert_ok(&broker, "partition create shop sales 3", &["Created 3 partitions"]);
+    assert_ok(&broker, "partition delete shop sales 1", &["Deleted 1 partition"]);
+    assert_ok(&broker, "topic get shop sales", &["Partitions count", "4"]);
+    assert_ok(&broker, "stream get shop", &["shop"]);
+    assert_ok(&broker, "stream update shop store", &["updated"]);
+    assert_ok(&broker, "stream list", &["store"]);
+    assert_ok(&broker, "options topic", &["compression_algorithm", "preallocate_segments"]);
+    assert_ok(&broker, "topic purge store sales", &["purged"]);
+    assert_ok(&broker, "topic delete store bills", &["deleted"]);
+    assert_ok(&broker, "stream purge store", &["purged"]);
+    assert_ok(&broker, "stream delete store", &["deleted"]);
+    assert!(run_as_root(&broker, "stream delete store").is_err());
 }
 
 #[test]
-fn messages_offsets_groups_and_the_broker_itself() {
+fn message_offset_group_and_status_commands_work() {
     let broker = Broker::start();
-    works(&broker, "stream create shop", &[]);
-    works(&broker, "topic create shop orders 3 none", &[]);
-    works(&broker, "message send --message-key key1 shop orders keyed", &["Sent"]);
-    works(&broker, "message poll shop orders 1 --first --message-count 1", &["keyed"]);
-    works(&broker, "message send shop orders balanced", &["Sent"]);
-    works(&broker, "message flush shop orders 1 --fsync", &["Flushed"]);
-    works(&broker, "consumer-offset set 1 shop orders 1 0", &["set to 0"]);
-    works(&broker, "consumer-offset get 1 shop orders 1", &["Stored offset", "0"]);
-    works(&broker, "consumer-group create shop orders g", &["created"]);
-    works(&broker, "consumer-group list shop orders", &["g"]);
-    works(&broker, "consumer-group get shop orders g", &["g"]);
-    works(&broker, "consumer-group delete shop orders g", &["deleted"]);
-    works(&broker, "stats", &["Iggy Server PID"]);
-    works(&broker, "me", &["TCP"]);
-    works(&broker, "client list", &["TCP"]);
-    works(&broker, "cluster metadata", &["leader", "healthy"]);
+    assert_ok(&broker, "stream create shop", &[]);
+    assert_ok(&broker, "topic create shop orders 3 none", &[]);
+    assert_ok(&broker, "message send --message-key key1 shop orders keyed", &["Sent"]);
+    assert_ok(&broker, "message poll shop orders 1 --first --message-count 1", &["keyed"]);
+    assert_ok(&broker, "message send shop orders balanced", &["Sent"]);
+    assert_ok(&broker, "message flush shop orders 1 --fsync", &["Flushed"]);
+    assert_ok(&broker, "consumer-offset set 1 shop orders 1 0", &["set to 0"]);
+    assert_ok(&broker, "consumer-offset get 1 shop orders 1", &["Stored offset", "0"]);
+    assert_ok(&broker, "consumer-group create shop orders g", &["created"]);
+    assert_ok(&broker, "consumer-group list shop orders", &["g"]);
+    assert_ok(&broker, "consumer-group get shop orders g", &["g"]);
+    assert_ok(&broker, "consumer-group delete shop orders g", &["deleted"]);
+    assert_ok(&broker, "stats", &["Iggy Server PID"]);
+    assert_ok(&broker, "me", &["TCP"]);
+    assert_ok(&broker, "client list", &["TCP"]);
+    assert_ok(&broker, "cluster metadata", &["leader", "healthy"]);
 }
 
 #[test]
-fn users_and_their_permissions() {
+fn user_commands_work_and_permissions_are_enforced() {
     const SEND: &str = "message send --partition-id 0 shop orders hello";
     const POLL: &str = "message poll shop orders 0 --first --message-count 1";
     let mut broker = Broker::start();
-    works(&broker, "stream create shop", &[]);
-    works(&broker, "topic create shop orders 1 none", &[]);
-    works(&broker, "user create ada first -s 0#0:s_msg", &["ada", "created"]);
-    works(&broker, "user list", &["iggy", "ada"]);
-    works(&broker, "user get ada", &["ada", "active", "Send Messages", "true"]);
-    works_as(&broker, "-u ada -p first", SEND, &["Sent"]);
-    fails(&broker, &format!("-u ada -p first {POLL}"), "Unauthorized");
+    assert_ok(&broker, "stream create shop", &[]);
+    assert_ok(&broker, "topic create shop orders 1 none", &[]);
+    assert_ok(&broker, "user create ada first -s 0#0:s_msg", &["ada", "created"]);
+    assert_ok(&broker, "user list", &["iggy", "ada"]);
+    assert_ok(&broker, "user get ada", &["ada", "active", "Send Messages", "true"]);
+    assert_ok_as(&broker, "-u ada -p first", SEND, &["Sent"]);
+    assert_fails(&broker, &format!("-u ada -p first {POLL}"), "Unauthorized");
 
-    works(&broker, "user permissions ada -g p_msg", &["updated"]);
-    works(&broker, "user name ada grace", &["updated"]);
-    works_as(&broker, "-u grace -p first", "user password grace first second", &["changed"]);
+    assert_ok(&broker, "user permissions ada -g p_msg", &["updated"]);
+    assert_ok(&broker, "user name ada grace", &["updated"]);
+    assert_ok_as(&broker, "-u grace -p first", "user password grace first second", &["changed"]);
     broker.kill_and_restart();
-    works_as(&broker, "-u grace -p second", POLL, &["hello"]);
-    fails(&broker, &format!("-u grace -p second {SEND}"), "Unauthorized");
-    fails(&broker, &format!("-u grace -p first {POLL}"), "Invalid credentials");
+    assert_ok_as(&broker, "-u grace -p second", POLL, &["hello"]);
+    assert_fails(&broker, &format!("-u grace -p second {SEND}"), "Unauthorized");
+    assert_fails(&broker, &format!("-u grace -p first {POLL}"), "Invalid credentials");
 
-    works(&broker, "user status grace inactive", &["updated"]);
-    works(&broker, "user list", &["inactive", "grace"]);
-    fails(&broker, &format!("-u grace -p second {POLL}"), "Invalid credentials");
-    works(&broker, "user delete grace", &["deleted"]);
-    assert!(!iggy(&broker, "user list").unwrap().contains("grace"));
+    assert_ok(&broker, "user status grace inactive", &["updated"]);
+    assert_ok(&broker, "user list", &["inactive", "grace"]);
+    assert_fails(&broker, &format!("-u grace -p second {POLL}"), "Invalid credentials");
+    assert_ok(&broker, "user delete grace", &["deleted"]);
+    assert!(!run_as_root(&broker, "user list").unwrap().contains("grace"));
 }
 
 #[test]
-fn tokens() {
+fn a_token_created_by_the_cli_works_until_it_is_deleted() {
     let broker = Broker::start();
-    let created = iggy(&broker, "pat create deploy 1day").unwrap();
+    let created = run_as_root(&broker, "pat create deploy 1day").unwrap();
     let token = created.split_whitespace().find(|word| word.len() == 68).expect(&created);
-    works_as(&broker, &format!("-t {token}"), "pat list", &["deploy"]);
+    assert_ok_as(&broker, &format!("-t {token}"), "pat list", &["deploy"]);
     // The client deletes the token at the broker, then fails because it finds no keyring.
-    fails(&broker, &format!("-u {USER} -p {PASSWORD} pat delete deploy"), "No default store");
-    fails(&broker, &format!("-t {token} pat list"), "Invalid personal access token");
+    assert_fails(
+        &broker,
+        &format!("-u {USER} -p {PASSWORD} pat delete deploy"),
+        "No default store",
+    );
+    assert_fails(&broker, &format!("-t {token} pat list"), "Invalid personal access token");
 }
 
 /// `login` keeps its token in a desktop keyring, and has no other store. Its requests come first.
@@ -152,18 +156,23 @@ fn login_without_a_keyring_fails_only_after_its_requests() {
     let broker = Broker::start();
     // The second one replaces the token of the first.
     for _ in 0..2 {
-        fails(&broker, &format!("-u {USER} -p {PASSWORD} login"), "CommandError(Platform failure");
-        works(&broker, "pat list", &["iggy-cli-session"]);
+        assert_fails(
+            &broker,
+            &format!("-u {USER} -p {PASSWORD} login"),
+            "CommandError(Platform failure",
+        );
+        assert_ok(&broker, "pat list", &["iggy-cli-session"]);
     }
 }
 
 /// The client trusts only its built-in public roots, so no test can take it past the handshake.
 #[test]
-fn tls_gets_as_far_as_the_unknown_issuer() {
+fn the_tls_handshake_fails_on_the_unknown_issuer() {
     let broker = Broker::start_over(Transport::Tls);
     let log = tempfile::NamedTempFile::new().unwrap();
     let options = "--tcp-tls-enabled --tcp-reconnection-max-retries 0";
-    iggy(&broker, &format!("{options} --debug {} stream list", log.path().display())).unwrap_err();
+    run_as_root(&broker, &format!("{options} --debug {} stream list", log.path().display()))
+        .unwrap_err();
     let log = std::fs::read_to_string(log).unwrap();
     assert!(log.contains("UnknownIssuer"), "{log}");
 }

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 #[derive(Debug, Clone, Copy)]
-enum Work {
+enum RequestKind {
     Send,
     /// The first send comes after the lease has ended.
     LateSend,
@@ -28,34 +28,39 @@ enum Work {
     StoreOffset,
 }
 
-impl Work {
-    const ALL: [Work; 5] =
-        [Work::Send, Work::LateSend, Work::Poll, Work::AutoCommit, Work::StoreOffset];
+impl RequestKind {
+    const ALL: [RequestKind; 5] = [
+        RequestKind::Send,
+        RequestKind::LateSend,
+        RequestKind::Poll,
+        RequestKind::AutoCommit,
+        RequestKind::StoreOffset,
+    ];
 
-    async fn once(self, client: &IggyClient) -> Result<(), IggyError> {
+    async fn send_once(self, client: &IggyClient) -> Result<(), IggyError> {
         let (s, t, me) = (id("s"), id("t"), Consumer::new(id(&format!("{self:?}"))));
         let (to, next) = (Partitioning::partition_id(0), PollingStrategy::next());
         let poll = |commits| client.poll_messages(&s, &t, Some(0), &me, &next, 1, commits);
         match self {
-            Work::Send | Work::LateSend => {
+            RequestKind::Send | RequestKind::LateSend => {
                 client.send_messages(&s, &t, &to, &mut messages(&["a"])).await.map(drop)
             }
-            Work::Poll => poll(false).await.map(drop),
-            Work::AutoCommit => poll(true).await.map(drop),
-            Work::StoreOffset => client.store_consumer_offset(&me, &s, &t, Some(0), 0).await,
+            RequestKind::Poll => poll(false).await.map(drop),
+            RequestKind::AutoCommit => poll(true).await.map(drop),
+            RequestKind::StoreOffset => client.store_consumer_offset(&me, &s, &t, Some(0), 0).await,
         }
     }
 
     /// The longest time without success from now on, in seconds.
-    async fn pause(self, client: &IggyClient) -> f64 {
+    async fn longest_outage(self, client: &IggyClient) -> f64 {
         let began = Instant::now();
-        if let Work::LateSend = self {
+        if let RequestKind::LateSend = self {
             sleep(Duration::from_secs(2)).await;
         }
         let (mut succeeded, mut longest) = (began, Duration::ZERO);
         // The old leader answers reads until its lease ends.
         while succeeded < began + Duration::from_secs(3) {
-            if self.once(client).await.is_ok() {
+            if self.send_once(client).await.is_ok() {
                 (longest, succeeded) = (longest.max(succeeded.elapsed()), Instant::now());
             }
             sleep(Duration::from_millis(20)).await;
@@ -65,10 +70,10 @@ impl Work {
 }
 
 /// The number and id of the node whose peer traffic is held up.
-type Isolated = Arc<Mutex<Option<(usize, u64)>>>;
+type IsolatedNode = Arc<Mutex<Option<(usize, u64)>>>;
 
 /// Relays to the peer port of `node`, and returns the address to dial.
-fn relay(node: usize, port: String, isolated: Isolated) -> String {
+fn relay(node: usize, port: String, isolated: IsolatedNode) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let serve = move |mut dialler: TcpStream| -> io::Result<()> {
@@ -112,25 +117,25 @@ pub enum Route {
 }
 
 /// A cluster with one client for each kind of work.
-pub struct Scene {
+pub struct FailoverFixture {
     pub cluster: Cluster,
     pub leader: usize,
     /// The address that the clients were given.
-    pub first: Endpoint,
+    pub seed: Endpoint,
     clients: Vec<IggyClient>,
-    pub isolated: Isolated,
+    pub isolated: IsolatedNode,
     proxy: Option<Child>,
     port: Port,
     directory: TempDir,
 }
 
-impl Scene {
-    pub async fn new(route: Route) -> Scene {
+impl FailoverFixture {
+    pub async fn new(route: Route) -> FailoverFixture {
         let is_proxied = route != Route::Direct;
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
         let mut cluster =
             Cluster::new(&program("CORELOG_BROKER"), directory.path(), Transport::Tcp);
-        let (isolated, port) = (Isolated::default(), Port::reserve());
+        let (isolated, port) = (IsolatedNode::default(), Port::reserve());
         for (number, node) in cluster.nodes.iter_mut().enumerate() {
             node.advertised = relay(number, node.peer.address(), isolated.clone());
             node.args.extend(["--cluster-advertise".to_owned(), node.advertised.clone()]);
@@ -139,39 +144,47 @@ impl Scene {
             }
         }
         cluster.form(&["--shards", "1"]).unwrap();
-        let leader = cluster.ready().unwrap();
-        let (first, clients) = (cluster.endpoint(leader), Vec::new());
-        let mut scene =
-            Scene { cluster, leader, first, clients, isolated, proxy: None, port, directory };
+        let leader = cluster.await_ready().unwrap();
+        let (seed, clients) = (cluster.endpoint(leader), Vec::new());
+        let mut fixture = FailoverFixture {
+            cluster,
+            leader,
+            seed,
+            clients,
+            isolated,
+            proxy: None,
+            port,
+            directory,
+        };
         if is_proxied {
-            scene.start_proxy();
+            fixture.start_proxy();
         }
-        let client = scene.first.root().await;
+        let client = fixture.seed.root_client().await;
         let options = TopicCreateOptions { partitions_count: Some(1), ..Default::default() };
         client.create_stream("s").await.unwrap();
         client.create_topic(&id("s"), "t", &options).await.unwrap();
-        for work in Work::ALL {
-            let mut builder = scene.first.builder();
+        for work in RequestKind::ALL {
+            let mut builder = fixture.seed.builder();
             if route == Route::ProxyWithoutPacing {
                 builder = builder.with_reestablish_after(IggyDuration::from(0));
             }
             let client = builder.build().unwrap();
             client.connect().await.unwrap();
             client.login_user(USER, PASSWORD).await.unwrap();
-            work.once(&client).await.unwrap();
-            scene.clients.push(client);
+            work.send_once(&client).await.unwrap();
+            fixture.clients.push(client);
         }
         // After 5 s, the SDK reconnects to the same node first. Its heartbeat is due then too, and
         // causes a second reconnection: the worst case.
         sleep(Duration::from_secs(5)).await;
-        scene
+        fixture
     }
 
     /// Runs HAProxy with the shipped configuration.
     fn start_proxy(&mut self) {
-        self.first.address = self.port.address();
+        self.seed.address = self.port.address();
         let mut config = include_str!("../../../../../docs/haproxy.cfg")
-            .replace("bind :8090", &format!("bind {}", self.first.address));
+            .replace("bind :8090", &format!("bind {}", self.seed.address));
         for (number, node) in (1..).zip(&self.cluster.nodes) {
             let line = std::fs::read_to_string(format!("/proc/{}/cmdline", node.pid().unwrap()));
             let line = line.unwrap();
@@ -200,14 +213,19 @@ impl Scene {
         self.cluster.nodes[self.leader].signal(Signal::STOP);
     }
 
-    pub async fn resumes_within(&self, seconds: u64, what: &str) {
-        assert!(self.pauses(seconds + 30, what).await.iter().all(|pause| *pause < seconds as f64));
+    pub async fn assert_resumes_within(&self, seconds: u64, what: &str) {
+        assert!(
+            self.measure_outages(seconds + 30, what)
+                .await
+                .iter()
+                .all(|pause| *pause < seconds as f64)
+        );
     }
 
     /// Prints and returns each client's pause, which is infinite beyond `seconds`.
-    pub async fn pauses(&self, seconds: u64, what: &str) -> Vec<f64> {
-        let pauses = Work::ALL.iter().zip(&self.clients).map(async |(work, client)| {
-            let pause = timeout(Duration::from_secs(seconds), work.pause(client)).await;
+    pub async fn measure_outages(&self, seconds: u64, what: &str) -> Vec<f64> {
+        let pauses = RequestKind::ALL.iter().zip(&self.clients).map(async |(work, client)| {
+            let pause = timeout(Duration::from_secs(seconds), work.longest_outage(client)).await;
             (work, pause.unwrap_or(f64::INFINITY))
         });
         let pauses = join_all(pauses).await;
@@ -216,11 +234,11 @@ impl Scene {
     }
 
     /// True if a new client, which knows only the first address, can send in time.
-    pub async fn admits_within(&self, seconds: u64, what: &str) -> bool {
+    pub async fn serves_new_client_within(&self, seconds: u64, what: &str) -> bool {
         let began = Instant::now();
         let send = async {
-            let client = self.first.root().await;
-            while Work::Send.once(&client).await.is_err() {
+            let client = self.seed.root_client().await;
+            while RequestKind::Send.send_once(&client).await.is_err() {
                 sleep(Duration::from_millis(20)).await;
             }
         };
@@ -230,7 +248,7 @@ impl Scene {
     }
 }
 
-impl Drop for Scene {
+impl Drop for FailoverFixture {
     fn drop(&mut self) {
         if let Some(proxy) = &mut self.proxy {
             let _ = (proxy.kill(), proxy.wait());

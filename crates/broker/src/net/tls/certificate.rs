@@ -27,10 +27,10 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The certificate or its key cannot be used. The message contains nothing of the key.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub struct TlsError(Cause);
+pub struct TlsError(TlsErrorKind);
 
 #[derive(Debug, thiserror::Error)]
-enum Cause {
+enum TlsErrorKind {
     #[error("tls_cert and tls_key must be set together; one PEM file may serve as both")]
     Incomplete,
     #[error("{option}: cannot use {}: {why}", path.display())]
@@ -41,10 +41,10 @@ enum Cause {
 pub(crate) struct Certificate {
     chain: PathBuf,
     key: PathBuf,
-    current: ArcSwap<Loaded>,
+    current: ArcSwap<LoadedCertificate>,
 }
 
-struct Loaded {
+struct LoadedCertificate {
     config: Arc<ServerConfig>,
     /// A CA certificate, which `openssl req -x509` makes by default. Iggy's clients reject it as a server's,
     /// but others accept it.
@@ -59,7 +59,7 @@ impl Certificate {
         let (chain, key) = match (chain, key) {
             (None, None) => return Ok(None),
             (Some(chain), Some(key)) => (chain.to_owned(), key.to_owned()),
-            _ => return Err(TlsError(Cause::Incomplete)),
+            _ => return Err(TlsError(TlsErrorKind::Incomplete)),
         };
         let current = ArcSwap::from_pointee(load(&chain, &key)?);
         Ok(Some(Certificate { chain, key, current }))
@@ -73,7 +73,7 @@ impl Certificate {
             self.check_expiry(loaded.validity)?;
         }
         self.current.store(Arc::new(loaded));
-        self.announce(events);
+        self.log_loaded(events);
         Ok(())
     }
 
@@ -90,7 +90,7 @@ impl Certificate {
     }
 
     /// Why the broker is not ready.
-    pub(crate) fn problem(&self) -> Option<String> {
+    pub(crate) fn unready_reason(&self) -> Option<String> {
         self.check_expiry(self.validity()).err().map(|error| error.to_string())
     }
 
@@ -99,17 +99,17 @@ impl Certificate {
             return Ok(());
         }
         let why = format!("the certificate or its issuer expired at {}; renew it", validity.date());
-        Err(TlsError(Cause::File { option: "tls_cert", path: self.chain.clone(), why }))
+        Err(TlsError(TlsErrorKind::File { option: "tls_cert", path: self.chain.clone(), why }))
     }
 
     /// The files' fingerprint, if they differ from what is served.
-    pub(super) fn changed(&self) -> Option<Fingerprint> {
+    pub(super) fn changed_fingerprint(&self) -> Option<Fingerprint> {
         let found = fingerprint([&read(&self.chain), &read(&self.key)]);
         (found != self.current.load().fingerprint).then_some(found)
     }
 
     /// Logs the certificate that is served.
-    pub(crate) fn announce(&self, events: &Events) {
+    pub(crate) fn log_loaded(&self, events: &Events) {
         events.tls_loaded(&self.chain);
         if self.current.load().is_authority {
             events.tls_ca_certificate(&self.chain);
@@ -121,10 +121,10 @@ fn fingerprint(files: [&Result<Vec<u8>, String>; 2]) -> Fingerprint {
     files.map(|file| file.as_deref().ok().map(xxh3))
 }
 
-fn load(chain_path: &Path, key_path: &Path) -> Result<Loaded, TlsError> {
+fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsError> {
     let failed = |option, path: &Path| {
         let path = path.to_owned();
-        move |why| TlsError(Cause::File { option, path, why })
+        move |why| TlsError(TlsErrorKind::File { option, path, why })
     };
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     // The fastest suite with AES instructions; clients list AES-256 first.
@@ -134,7 +134,8 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<Loaded, TlsError> {
     let chain =
         chain.and_then(|text| parse_chain(&text)).map_err(failed("tls_cert", chain_path))?;
     let is_authority = check(&chain[0], &provider).map_err(failed("tls_cert", chain_path))?;
-    let validity = Validity::of(&chain, &provider).map_err(failed("tls_cert", chain_path))?;
+    let validity =
+        Validity::from_chain(&chain, &provider).map_err(failed("tls_cert", chain_path))?;
     let key = key.and_then(|text| parse_key(&text)).map_err(failed("tls_key", key_path))?;
     let config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
@@ -152,13 +153,13 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<Loaded, TlsError> {
     config.ignore_client_order = true;
     // Connections are long-lived, and a session cache would be a lock that all shards share.
     (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-    Ok(Loaded { config: Arc::new(config), is_authority, validity, fingerprint })
+    Ok(LoadedCertificate { config: Arc::new(config), is_authority, validity, fingerprint })
 }
 
 /// At least one certificate.
 fn parse_chain(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let chain = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
-    let chain = chain.map_err(|error| malformed(&error))?;
+    let chain = chain.map_err(|error| describe_pem_error(&error))?;
     // The parser skips a certificate whose BEGIN line is damaged, or joined to the previous line.
     let ends =
         text.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"-----END CERTIFICATE-"));
@@ -180,12 +181,12 @@ fn parse_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
         pem::Error::NoItemsFound => {
             "it has no PEM private key (-----BEGIN PRIVATE KEY-----)".to_owned()
         }
-        error => malformed(&error),
+        error => describe_pem_error(&error),
     })
 }
 
 /// The parser's own message may quote the file.
-fn malformed(error: &pem::Error) -> String {
+fn describe_pem_error(error: &pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { .. } => "a PEM section has no END line; is it truncated?",
         _ => "it is not valid PEM",

@@ -14,5 +14,5 @@ mod watcher;
 
 pub(crate) use certificate::Certificate;
 pub use certificate::TlsError;
-pub(super) use stream::{Stream, is_client_hello};
-pub(crate) use watcher::Watcher;
+pub(super) use stream::{TlsStream, is_client_hello};
+pub(crate) use watcher::CertificateWatcher;

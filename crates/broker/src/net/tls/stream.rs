@@ -6,23 +6,23 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use rustls::{AlertDescription, Error, InvalidMessage, ServerConfig, ServerConnection};
 
-use crate::limits::AT_ONCE;
+use crate::limits::RECEIVE_CHUNK_BYTES;
 
 /// The most ciphertext that is received, or waits to be sent, at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
-pub(in crate::net) struct Stream {
+pub(in crate::net) struct TlsStream {
     connection: ServerConnection,
     /// Received; decrypted up to `consumed`.
     ciphertext: Vec<u8>,
     consumed: usize,
 }
 
-impl Stream {
-    pub(in crate::net) fn new(config: Arc<ServerConfig>) -> io::Result<Stream> {
+impl TlsStream {
+    pub(in crate::net) fn new(config: Arc<ServerConfig>) -> io::Result<TlsStream> {
         let mut connection = ServerConnection::new(config).map_err(io::Error::other)?;
         connection.set_buffer_limit(Some(CHUNK_BYTES));
-        Ok(Stream { connection, ciphertext: Vec::new(), consumed: 0 })
+        Ok(TlsStream { connection, ciphertext: Vec::new(), consumed: 0 })
     }
 
     pub(in crate::net) fn is_handshaking(&self) -> bool {
@@ -33,7 +33,8 @@ impl Stream {
     pub(in crate::net) fn buffer(&mut self, plaintext: usize) -> &mut Vec<u8> {
         debug_assert_eq!(self.consumed, self.ciphertext.len());
         // Records add about 0.2 %. An idle connection must not keep a large buffer.
-        let len = (plaintext + plaintext / 256).next_multiple_of(AT_ONCE).min(CHUNK_BYTES);
+        let len =
+            (plaintext + plaintext / 256).next_multiple_of(RECEIVE_CHUNK_BYTES).min(CHUNK_BYTES);
         if self.ciphertext.capacity() != len {
             self.ciphertext = Vec::with_capacity(len);
         }
@@ -53,7 +54,7 @@ impl Stream {
             0 => self.consumed = self.ciphertext.len(),
             read => self.consumed += read,
         }
-        self.connection.process_new_packets().map_err(|error| explain(&error))?;
+        self.connection.process_new_packets().map_err(|error| error_with_hint(&error))?;
         Ok(true)
     }
 
@@ -61,15 +62,15 @@ impl Stream {
     pub(in crate::net) fn decrypt(
         &mut self,
         into: &mut impl BufMut,
-        room: usize,
+        limit: usize,
     ) -> io::Result<Option<usize>> {
         let mut got = 0;
-        while got < room {
+        while got < limit {
             let mut reader = self.connection.reader();
             match reader.fill_buf() {
                 Ok([]) => break,
                 Ok(plaintext) => {
-                    let len = plaintext.len().min(room - got);
+                    let len = plaintext.len().min(limit - got);
                     into.put_slice(&plaintext[..len]);
                     reader.consume(len);
                     got += len;
@@ -104,7 +105,7 @@ impl Stream {
     }
 }
 
-fn explain(error: &Error) -> io::Error {
+fn error_with_hint(error: &Error) -> io::Error {
     use AlertDescription::{BadCertificate, CertificateUnknown, DecryptError, UnknownCA};
     let hint = match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {

@@ -10,19 +10,19 @@ use rustls::{CertificateError, Error, RootCertStore};
 
 /// Warnings begin this long before the expiry, or in the last fifth of a shorter lifetime: automatic
 /// renewal usually leaves a third.
-const NOTICE_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
+const WARNING_PERIOD_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// Until when clients accept a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Validity {
     pub(crate) expiry: SystemTime,
-    notice: Duration,
+    warning_period: Duration,
 }
 
 impl Validity {
     /// That of the first certificate, or of its issuer if that is in the chain and expires earlier.
     /// Clients may not need the others, such as a cross-signed root.
-    pub(super) fn of(
+    pub(super) fn from_chain(
         chain: &[CertificateDer<'_>],
         provider: &CryptoProvider,
     ) -> Result<Self, String> {
@@ -51,11 +51,11 @@ impl Validity {
             Duration::from_secs(end.as_secs() - not_before(&leaf).map_or(0, |it| it.as_secs()));
         let end = issuer_end.map_or(end, |issuer| issuer.min(end));
         let expiry = UNIX_EPOCH + Duration::from_secs(end.as_secs());
-        Ok(Validity { expiry, notice: NOTICE_MAX.min(lifetime / 5) })
+        Ok(Validity { expiry, warning_period: WARNING_PERIOD_MAX.min(lifetime / 5) })
     }
 
     pub(super) fn is_expiring(self) -> bool {
-        SystemTime::now() + self.notice > self.expiry
+        SystemTime::now() + self.warning_period > self.expiry
     }
 
     pub(super) fn is_expired(self) -> bool {
@@ -68,15 +68,15 @@ impl Validity {
 }
 
 fn not_before(certificate: &ParsedCertificate<'_>) -> Option<UnixTime> {
-    bound(certificate, Duration::ZERO)
+    validity_bound(certificate, Duration::ZERO)
 }
 
 fn not_after(certificate: &ParsedCertificate<'_>) -> Option<UnixTime> {
-    bound(certificate, Duration::MAX)
+    validity_bound(certificate, Duration::MAX)
 }
 
 /// The end of the validity period that `time` is beyond. rustls exposes the dates only in its errors.
-fn bound(certificate: &ParsedCertificate<'_>, time: Duration) -> Option<UnixTime> {
+fn validity_bound(certificate: &ParsedCertificate<'_>, time: Duration) -> Option<UnixTime> {
     match verify(certificate, &RootCertStore::empty(), &[], UnixTime::since_unix_epoch(time), &[]) {
         Err(Error::InvalidCertificate(
             CertificateError::ExpiredContext { not_after: bound, .. }

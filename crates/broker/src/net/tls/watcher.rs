@@ -16,42 +16,42 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const REMIND_AFTER: Duration = Duration::from_secs(3600);
 
 /// Runs until it is dropped.
-pub(crate) struct Watcher {
+pub(crate) struct CertificateWatcher {
     _stop: mpsc::Sender<()>,
 }
 
 #[derive(Default)]
-struct State {
+struct WatcherState {
     events: Events,
     /// The files at the previous check.
-    seen: Option<Fingerprint>,
+    last_fingerprint: Option<Fingerprint>,
     /// The failure to load them has been logged.
     has_failed: bool,
     /// The subject of the last warning, whether it had expired, and when that was.
-    warned: Option<((Validity, bool), Instant)>,
+    last_warning: Option<((Validity, bool), Instant)>,
 }
 
-impl Watcher {
-    pub(crate) fn start(certificate: Arc<Certificate>) -> io::Result<Watcher> {
+impl CertificateWatcher {
+    pub(crate) fn start(certificate: Arc<Certificate>) -> io::Result<CertificateWatcher> {
         let (stop, stopped) = mpsc::channel();
         thread::Builder::new().name("broker-tls".to_owned()).spawn(move || {
-            let mut state = State::default();
+            let mut state = WatcherState::default();
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 state.reload(&certificate);
                 state.warn(&certificate);
             }
         })?;
-        Ok(Watcher { _stop: stop })
+        Ok(CertificateWatcher { _stop: stop })
     }
 }
 
-impl State {
+impl WatcherState {
     /// Waits until the files are unchanged for an interval, since they are written one by one. A failure is
     /// retried, because a certificate may become valid.
     fn reload(&mut self, certificate: &Certificate) {
-        let changed = certificate.changed();
-        if changed != self.seen {
-            (self.seen, self.has_failed) = (changed, false);
+        let changed = certificate.changed_fingerprint();
+        if changed != self.last_fingerprint {
+            (self.last_fingerprint, self.has_failed) = (changed, false);
         } else if changed.is_some()
             && let Err(error) = certificate.reload(&self.events)
             && !std::mem::replace(&mut self.has_failed, true)
@@ -64,12 +64,13 @@ impl State {
         let validity = certificate.validity();
         let is_expired = validity.is_expired();
         let subject = (validity, is_expired);
-        let is_known =
-            self.warned.is_some_and(|(was, at)| was == subject && at.elapsed() < REMIND_AFTER);
+        let is_known = self
+            .last_warning
+            .is_some_and(|(was, at)| was == subject && at.elapsed() < REMIND_AFTER);
         if is_known || !validity.is_expiring() {
             return;
         }
-        self.warned = Some((subject, Instant::now()));
+        self.last_warning = Some((subject, Instant::now()));
         match is_expired {
             true => self.events.tls_expired(certificate.path(), &validity.date()),
             false => self.events.tls_expiring(certificate.path(), &validity.date()),

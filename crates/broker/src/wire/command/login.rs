@@ -14,7 +14,7 @@ pub(crate) struct Login<'a> {
 
 /// By what it proves who it is.
 pub(crate) enum Secret<'a> {
-    Password { user: &'a str, password: &'a [u8] },
+    Password { user: &'a str, decode_password: &'a [u8] },
     Token(&'a [u8]),
 }
 
@@ -24,28 +24,28 @@ impl<'a> Login<'a> {
         let version = reader.u32()?;
         let (sdk, sdk_version) = (reader.name()?, reader.name()?);
         let rest = &body[reader.position()..];
-        let secret = password(rest).or_else(|_| token(rest)).ok();
+        let secret = decode_password(rest).or_else(|_| decode_token(rest)).ok();
         Ok(Login { version, sdk, sdk_version, secret })
     }
 }
 
 /// Both shapes end with a context, which is not looked at.
-fn password(bytes: &[u8]) -> Result<Secret<'_>, Undecodable> {
+fn decode_password(bytes: &[u8]) -> Result<Secret<'_>, Undecodable> {
     let mut reader = Reader::new(bytes);
     let user = reader.name()?;
-    let password = reader.text()?;
-    context(&mut reader)?;
-    Ok(Secret::Password { user, password })
+    let decode_password = reader.short_bytes()?;
+    skip_context(&mut reader)?;
+    Ok(Secret::Password { user, decode_password })
 }
 
-fn token(bytes: &[u8]) -> Result<Secret<'_>, Undecodable> {
+fn decode_token(bytes: &[u8]) -> Result<Secret<'_>, Undecodable> {
     let mut reader = Reader::new(bytes);
-    let token = reader.text()?;
-    context(&mut reader)?;
+    let token = reader.short_bytes()?;
+    skip_context(&mut reader)?;
     Ok(Secret::Token(token))
 }
 
-fn context(reader: &mut Reader<'_>) -> Result<(), Undecodable> {
+fn skip_context(reader: &mut Reader<'_>) -> Result<(), Undecodable> {
     let len = reader.u32()?;
     reader.bytes(usize::try_from(len).map_err(|_| Undecodable)?)?;
     Ok(())

@@ -12,7 +12,7 @@ pub(crate) struct SendMessages<'a> {
     /// How many messages the batch has, as the client says.
     pub(crate) messages: u32,
     /// True where the routing has the length that it says.
-    pub(crate) is_tight: bool,
+    pub(crate) is_metadata_len_exact: bool,
     /// Where the batch stands in the body.
     pub(crate) batch: Range<usize>,
 }
@@ -56,10 +56,16 @@ impl<'a> SendMessages<'a> {
             begin.checked_add(metadata).filter(|end| *end <= body.len()).ok_or(Undecodable)?;
         let mut reader = Reader::new(&body[begin..end]);
         let topic = TopicPath::read(&mut reader)?;
-        let partitioning = reader.prefix(Partitioning::decode_prefix)?;
+        let partitioning = reader.decode_with(Partitioning::decode_prefix)?;
         let messages = reader.u32()?;
-        let is_tight = reader.position() == metadata;
-        Ok(SendMessages { topic, partitioning, messages, is_tight, batch: end..body.len() })
+        let is_metadata_len_exact = reader.position() == metadata;
+        Ok(SendMessages {
+            topic,
+            partitioning,
+            messages,
+            is_metadata_len_exact,
+            batch: end..body.len(),
+        })
     }
 }
 
@@ -67,7 +73,7 @@ impl<'a> PollMessages<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
         let mut reader = Reader::new(body);
         let OffsetPath { consumer, topic, partition } = OffsetPath::read(&mut reader)?;
-        let strategy = reader.prefix(PollingStrategy::decode_prefix)?;
+        let strategy = reader.decode_with(PollingStrategy::decode_prefix)?;
         let (count, auto_commit) = (reader.u32()?, reader.flag()?);
         Ok(PollMessages { consumer, topic, partition, strategy, count, auto_commit })
     }

@@ -26,17 +26,17 @@ pub(crate) struct Undecodable;
 /// What is read of a body, from the front.
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
-    whole: usize,
+    total_len: usize,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(body: &'a [u8]) -> Reader<'a> {
-        Reader { rest: body, whole: body.len() }
+        Reader { rest: body, total_len: body.len() }
     }
 
     /// Bytes read so far.
     pub(crate) fn position(&self) -> usize {
-        self.whole - self.rest.len()
+        self.total_len - self.rest.len()
     }
 
     pub(crate) fn bytes(&mut self, len: usize) -> Result<&'a [u8], Undecodable> {
@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Something that knows its own length.
-    pub(crate) fn prefix<T, E>(
+    pub(crate) fn decode_with<T, E>(
         &mut self,
         decode: impl FnOnce(&'a [u8]) -> Result<(T, usize), E>,
     ) -> Result<T, Undecodable> {
@@ -81,25 +81,25 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn name(&mut self) -> Result<&'a str, Undecodable> {
-        self.prefix(Name::decode_prefix).map(|name| name.as_str())
+        self.decode_with(Name::decode_prefix).map(|name| name.as_str())
     }
 
     /// Up to 255 bytes of any kind, after their length.
-    pub(crate) fn text(&mut self) -> Result<&'a [u8], Undecodable> {
+    pub(crate) fn short_bytes(&mut self) -> Result<&'a [u8], Undecodable> {
         let len = self.u8()?;
         self.bytes(usize::from(len))
     }
 
     pub(crate) fn identifier(&mut self) -> Result<Identifier<'a>, Undecodable> {
-        self.prefix(Identifier::decode_prefix)
+        self.decode_with(Identifier::decode_prefix)
     }
 
     pub(crate) fn consumer(&mut self) -> Result<Consumer<'a>, Undecodable> {
-        self.prefix(Consumer::decode_prefix)
+        self.decode_with(Consumer::decode_prefix)
     }
 
     pub(crate) fn optional_partition(&mut self) -> Result<Option<u32>, Undecodable> {
-        self.prefix(OptionalPartition::decode_prefix).map(|partition| partition.0)
+        self.decode_with(OptionalPartition::decode_prefix).map(|partition| partition.0)
     }
 
     /// All that is left, as options.
@@ -109,6 +109,6 @@ impl<'a> Reader<'a> {
 }
 
 /// A stream by itself: GET, DELETE and PURGE_STREAM, GET_TOPICS.
-pub(crate) fn stream(body: &[u8]) -> Result<Identifier<'_>, Undecodable> {
+pub(crate) fn decode_stream_id(body: &[u8]) -> Result<Identifier<'_>, Undecodable> {
     Reader::new(body).identifier()
 }

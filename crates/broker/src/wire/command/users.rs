@@ -5,7 +5,7 @@ use std::ops::Range;
 use corelog::format::{Identifier, OptionsBlock};
 
 use super::{Reader, Undecodable};
-use crate::users::{Flags, Grant, Grants, Permissions};
+use crate::users::{Grant, Grants, PermissionFlags, Permissions};
 
 /// Streams and topics in one user's permissions.
 const GRANTS_MAX: usize = 16_384;
@@ -15,7 +15,7 @@ pub(crate) struct CreateUser<'a> {
     pub(crate) name: &'a str,
     pub(crate) password: &'a [u8],
     pub(crate) is_active: bool,
-    pub(crate) permissions: Option<Permissions>,
+    pub(crate) read_permissions: Option<Permissions>,
     pub(crate) options: OptionsBlock<'a>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct ChangePassword<'a> {
 /// UPDATE_PERMISSIONS.
 pub(crate) struct UpdatePermissions<'a> {
     pub(crate) user: Identifier<'a>,
-    pub(crate) permissions: Option<Permissions>,
+    pub(crate) read_permissions: Option<Permissions>,
 }
 
 /// CREATE_PERSONAL_ACCESS_TOKEN.
@@ -50,17 +50,24 @@ pub(crate) struct CreateToken<'a> {
 impl<'a> CreateUser<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
         let mut reader = Reader::new(body);
-        let (name, password, is_active) = (reader.name()?, reader.text()?, status(&mut reader)?);
-        let permissions = optional(&mut reader, permissions)?;
-        Ok(CreateUser { name, password, is_active, permissions, options: reader.options()? })
+        let (name, password, is_active) =
+            (reader.name()?, reader.short_bytes()?, read_is_active(&mut reader)?);
+        let permissions = read_optional(&mut reader, read_permissions)?;
+        Ok(CreateUser {
+            name,
+            password,
+            is_active,
+            read_permissions: permissions,
+            options: reader.options()?,
+        })
     }
 }
 
 impl<'a> UpdateUser<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
         let mut reader = Reader::new(body);
-        let (user, name) = (reader.identifier()?, optional(&mut reader, Reader::name)?);
-        let is_active = optional(&mut reader, status)?;
+        let (user, name) = (reader.identifier()?, read_optional(&mut reader, Reader::name)?);
+        let is_active = read_optional(&mut reader, read_is_active)?;
         Ok(UpdateUser { user, name, is_active, options: reader.options()? })
     }
 }
@@ -69,7 +76,7 @@ impl<'a> ChangePassword<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
         let mut reader = Reader::new(body);
         let user = reader.identifier()?;
-        Ok(ChangePassword { user, current: reader.text()?, new: reader.text()? })
+        Ok(ChangePassword { user, current: reader.short_bytes()?, new: reader.short_bytes()? })
     }
 }
 
@@ -77,7 +84,10 @@ impl<'a> UpdatePermissions<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
         let mut reader = Reader::new(body);
         let user = reader.identifier()?;
-        Ok(UpdatePermissions { user, permissions: optional(&mut reader, permissions)? })
+        Ok(UpdatePermissions {
+            user,
+            read_permissions: read_optional(&mut reader, read_permissions)?,
+        })
     }
 }
 
@@ -90,7 +100,7 @@ impl<'a> CreateToken<'a> {
     }
 }
 
-fn optional<'a, T>(
+fn read_optional<'a, T>(
     reader: &mut Reader<'a>,
     read: impl FnOnce(&mut Reader<'a>) -> Result<T, Undecodable>,
 ) -> Result<Option<T>, Undecodable> {
@@ -98,7 +108,7 @@ fn optional<'a, T>(
 }
 
 /// True for an active user.
-fn status(reader: &mut Reader<'_>) -> Result<bool, Undecodable> {
+fn read_is_active(reader: &mut Reader<'_>) -> Result<bool, Undecodable> {
     match reader.u8()? {
         1 => Ok(true),
         2 => Ok(false),
@@ -106,25 +116,28 @@ fn status(reader: &mut Reader<'_>) -> Result<bool, Undecodable> {
     }
 }
 
-fn permissions(reader: &mut Reader<'_>) -> Result<Permissions, Undecodable> {
+fn read_permissions(reader: &mut Reader<'_>) -> Result<Permissions, Undecodable> {
     let len = reader.u32()? as usize;
-    let (reader, mut room) = (&mut Reader::new(reader.bytes(len)?), GRANTS_MAX);
-    let global = flags(reader, Flags::GLOBAL_BITS)?;
-    Ok(Permissions { global, streams: grants(reader, Flags::STREAM_BITS, &mut room)? })
+    let (reader, mut remaining) = (&mut Reader::new(reader.bytes(len)?), GRANTS_MAX);
+    let global = read_flags(reader, PermissionFlags::GLOBAL_BITS)?;
+    Ok(Permissions {
+        global,
+        streams: read_grants(reader, PermissionFlags::STREAM_BITS, &mut remaining)?,
+    })
 }
 
 /// A list in which a flag before each entry says that there is one.
-fn grants(
+fn read_grants(
     reader: &mut Reader<'_>,
     bits: Range<u16>,
-    room: &mut usize,
+    remaining: &mut usize,
 ) -> Result<Grants, Undecodable> {
     let mut all = Grants::new();
     while reader.flag()? {
-        *room = room.checked_sub(1).ok_or(Undecodable)?;
-        let (id, flags) = (reader.u32()?, flags(reader, bits.clone())?);
-        let topics = match bits == Flags::STREAM_BITS {
-            true => grants(reader, Flags::TOPIC_BITS, room)?,
+        *remaining = remaining.checked_sub(1).ok_or(Undecodable)?;
+        let (id, flags) = (reader.u32()?, read_flags(reader, bits.clone())?);
+        let topics = match bits == PermissionFlags::STREAM_BITS {
+            true => read_grants(reader, PermissionFlags::TOPIC_BITS, remaining)?,
             false => Grants::new(),
         };
         if all.insert(id, Grant { flags, created_us: None, topics }).is_some() {
@@ -134,6 +147,11 @@ fn grants(
     Ok(all)
 }
 
-fn flags(reader: &mut Reader<'_>, mut bits: Range<u16>) -> Result<Flags, Undecodable> {
-    bits.try_fold(Flags(0), |all, bit| Ok(all.or(Flags(u16::from(reader.flag()?) << bit))))
+fn read_flags(
+    reader: &mut Reader<'_>,
+    mut bits: Range<u16>,
+) -> Result<PermissionFlags, Undecodable> {
+    bits.try_fold(PermissionFlags(0), |all, bit| {
+        Ok(all.or(PermissionFlags(u16::from(reader.flag()?) << bit)))
+    })
 }

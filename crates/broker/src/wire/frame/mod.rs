@@ -8,7 +8,7 @@
 mod reply;
 mod request;
 
-pub(crate) use reply::{Eviction, eviction, reply};
+pub(crate) use reply::{Eviction, encode_eviction, encode_reply_header};
 pub(crate) use request::{FrameError, Request, frame_len};
 
 /// Length of every header, bytes.
@@ -25,7 +25,7 @@ mod command {
 }
 
 /// Places in a header, bytes from its start. Those up to `CLIENT` are the same in all three.
-mod at {
+mod position {
     pub(super) const SIZE: usize = 48;
     pub(super) const COMMAND: usize = 60;
     /// End of what a reply gives back as the request had it.

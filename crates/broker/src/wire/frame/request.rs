@@ -1,7 +1,7 @@
 //! A client's header, taken apart and checked.
 
-use super::{FRAME_MAX, HEADER_LEN, at, command};
-use crate::wire::operation::{Operation, Question};
+use super::{FRAME_MAX, HEADER_LEN, command, position};
+use crate::wire::operation::{Operation, Query};
 
 /// What a client asks, but for the body.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +50,7 @@ pub(crate) enum FrameError {
 /// # Errors
 /// A length that no frame can have.
 pub(crate) fn frame_len(header: &[u8; HEADER_LEN], max: usize) -> Result<usize, FrameError> {
-    let size = u32_at(header, at::SIZE);
+    let size = u32_at(header, position::SIZE);
     let len = size as usize;
     if (HEADER_LEN..=max).contains(&len) { Ok(len) } else { Err(FrameError::Size { size, max }) }
 }
@@ -62,34 +62,34 @@ impl Request {
     /// What the reference server refuses: see [`FrameError`].
     pub(crate) fn decode(header: &[u8; HEADER_LEN]) -> Result<Request, FrameError> {
         frame_len(header, FRAME_MAX)?;
-        if header[at::COMMAND] != command::REQUEST {
-            return Err(FrameError::Command(header[at::COMMAND]));
+        if header[position::COMMAND] != command::REQUEST {
+            return Err(FrameError::Command(header[position::COMMAND]));
         }
-        let operation = Operation::of(header[at::OPERATION])
-            .ok_or(FrameError::Operation(header[at::OPERATION]))?;
+        let operation = Operation::of(header[position::OPERATION])
+            .ok_or(FrameError::Operation(header[position::OPERATION]))?;
         let request = Request {
             header: *header,
             operation,
-            code: u32_at(header, at::CODE),
-            client: u128_at(header, at::CLIENT),
-            session: u64_at(header, at::SESSION),
-            request: u64_at(header, at::REQUEST),
-            checksum: u128_at(header, at::REQUEST_CHECKSUM),
+            code: u32_at(header, position::CODE),
+            client: u128_at(header, position::CLIENT),
+            session: u64_at(header, position::SESSION),
+            request: u64_at(header, position::REQUEST),
+            checksum: u128_at(header, position::REQUEST_CHECKSUM),
         };
         if request.client == 0 {
             return Err(FrameError::NoClient);
         }
-        let is_fit = match operation {
+        let is_valid = match operation {
             Operation::Register => (request.session, request.request) == (0, 0),
             Operation::NonReplicated => true,
             _ => request.session > 0 && request.request > 0,
         };
-        if is_fit { Ok(request) } else { Err(FrameError::Session) }
+        if is_valid { Ok(request) } else { Err(FrameError::Session) }
     }
 
     /// True for what may be answered with messages.
     pub(crate) fn is_poll(&self) -> bool {
-        let polls = [Question::PollMessages as u32, Question::PollMessagesOnPrimary as u32];
+        let polls = [Query::PollMessages as u32, Query::PollMessagesOnPrimary as u32];
         self.operation == Operation::NonReplicated && polls.contains(&self.code)
     }
 }
@@ -116,17 +116,17 @@ mod tests {
 
     fn header() -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
-        header[at::SIZE..at::SIZE + 4].copy_from_slice(&300_u32.to_le_bytes());
-        header[at::COMMAND] = command::REQUEST;
-        header[at::CLIENT] = 7;
-        header[at::SESSION] = 3;
-        header[at::REQUEST] = 2;
-        header[at::OPERATION] = 128;
+        header[position::SIZE..position::SIZE + 4].copy_from_slice(&300_u32.to_le_bytes());
+        header[position::COMMAND] = command::REQUEST;
+        header[position::CLIENT] = 7;
+        header[position::SESSION] = 3;
+        header[position::REQUEST] = 2;
+        header[position::OPERATION] = 128;
         header
     }
 
     #[test]
-    fn each_field_comes_from_its_place() {
+    fn header_fields_are_decoded_from_their_positions() {
         let request = Request::decode(&header()).unwrap();
         assert_eq!((request.client, request.session, request.request), (7, 3, 2));
         assert_eq!(request.operation, Operation::CreateStream);
@@ -135,18 +135,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_refused_by_the_field_that_says_so() {
+    fn an_invalid_header_is_rejected_with_the_error_for_its_field() {
         type Set = fn(&mut [u8; HEADER_LEN]);
         let wrong: [(Set, FrameError); 9] = [
-            (|h| h[at::SIZE..at::SIZE + 4].fill(0), FrameError::Size { size: 0, max: FRAME_MAX }),
-            (|h| h[at::SIZE + 3] = 4, FrameError::Size { size: (4 << 24) + 300, max: FRAME_MAX }),
-            (|h| h[at::COMMAND] = 8, FrameError::Command(8)),
-            (|h| h[at::OPERATION] = 0, FrameError::Operation(0)),
-            (|h| h[at::OPERATION] = 64, FrameError::Operation(64)),
-            (|h| h[at::CLIENT] = 0, FrameError::NoClient),
-            (|h| h[at::SESSION] = 0, FrameError::Session),
-            (|h| h[at::REQUEST] = 0, FrameError::Session),
-            (|h| h[at::OPERATION] = 1, FrameError::Session),
+            (
+                |h| h[position::SIZE..position::SIZE + 4].fill(0),
+                FrameError::Size { size: 0, max: FRAME_MAX },
+            ),
+            (
+                |h| h[position::SIZE + 3] = 4,
+                FrameError::Size { size: (4 << 24) + 300, max: FRAME_MAX },
+            ),
+            (|h| h[position::COMMAND] = 8, FrameError::Command(8)),
+            (|h| h[position::OPERATION] = 0, FrameError::Operation(0)),
+            (|h| h[position::OPERATION] = 64, FrameError::Operation(64)),
+            (|h| h[position::CLIENT] = 0, FrameError::NoClient),
+            (|h| h[position::SESSION] = 0, FrameError::Session),
+            (|h| h[position::REQUEST] = 0, FrameError::Session),
+            (|h| h[position::OPERATION] = 1, FrameError::Session),
         ];
         for (number, (set, error)) in wrong.into_iter().enumerate() {
             let mut header = header();
@@ -156,11 +162,11 @@ mod tests {
     }
 
     #[test]
-    fn questions_need_no_session() {
+    fn a_query_needs_no_session() {
         let mut header = header();
-        header[at::OPERATION] = 2;
-        (header[at::SESSION], header[at::REQUEST]) = (0, 0);
-        header[at::CODE] = 100;
+        header[position::OPERATION] = 2;
+        (header[position::SESSION], header[position::REQUEST]) = (0, 0);
+        header[position::CODE] = 100;
         assert_eq!(Request::decode(&header).unwrap().code, 100);
     }
 }

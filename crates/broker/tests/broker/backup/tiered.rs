@@ -5,8 +5,10 @@ use corelog_testkit::wait::until;
 
 use super::payload;
 use crate::launch::directory;
-use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
-use crate::running::Running;
+use crate::messages::{
+    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,
+};
+use crate::running::TestBroker;
 
 #[test]
 fn evicted_messages_are_reported_or_downloaded_by_a_running_and_a_stopped_broker() {
@@ -17,15 +19,15 @@ fn evicted_messages_are_reported_or_downloaded_by_a_running_and_a_stopped_broker
     tiered.tier.location = Some(path("cold").to_str().unwrap().parse().unwrap());
     tiered.tier.local_bytes = 0;
     let start = |source: Config| {
-        Running::start_with(move |config| {
+        TestBroker::start_with(move |config| {
             (config.data, config.tier) = (source.data.clone(), source.tier.clone());
         })
     };
     let broker = start(tiered.clone());
     let mut client = broker.log_in();
-    create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
+    create(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
     for offset in 0..60 {
-        assert_eq!(send(&mut client, &to(0), &[&payload(offset)]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(0), &[&payload(offset)]).status(), 0);
     }
     let first = path("data/streams/0/topics/0/partitions/0/00000000000000000000.log");
     until("evicted", || first.exists(), |exists| !exists);
@@ -46,8 +48,8 @@ fn evicted_messages_are_reported_or_downloaded_by_a_running_and_a_stopped_broker
         let copy = start(Config::new(path(name)));
         let mut client = copy.log_in();
         for offset in 0..60 {
-            let body = poll_body(&ME, Some(0), From::Offset(offset), 1, false);
-            assert!(polled(&client.question(100, &body)).messages == [(offset, payload(offset))]);
+            let body = poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
+            assert!(parse_poll(&client.query(100, &body)).messages == [(offset, payload(offset))]);
         }
     }
 }

@@ -1,57 +1,57 @@
 //! Who may act for a consumer group, on a single node and on a sole voter.
 
-use crate::accounts::{SECRET, create_user, grant, permit};
-use crate::client::{Client, PASSWORD, join, name, named};
-use crate::messages::{From, create, poll_body, polled, send, to, topic};
+use crate::accounts::{SECRET, create_user, grant, set_permissions};
+use crate::client::{Client, PASSWORD, join, name, named_id};
+use crate::messages::{PollFrom, create, parse_poll, poll_body, send, to_partition, topic};
 use crate::nodes::Nodes;
 use crate::nodes::leader::{GROUP, offset_path, store_body};
 
-fn path() -> Vec<u8> {
-    join([&topic(), &named("g")])
+fn group_path() -> Vec<u8> {
+    join([&topic(), &named_id("g")])
 }
 
 fn with_group(nodes: &Nodes) -> Client {
     let mut root = nodes.log_in(0);
     create(&mut root, 1, &[]);
-    send(&mut root, &to(0), &["a", "b", "c", "d"]);
-    root.ask(139, &join([&topic(), &name("g")])).done();
+    send(&mut root, &to_partition(0), &["a", "b", "c", "d"]);
+    root.execute(139, &join([&topic(), &name("g")])).expect_ok();
     root
 }
 
 fn store(client: &mut Client, offset: u64) -> u32 {
-    client.ask(161, &store_body(&GROUP, offset)).status()
+    client.execute(161, &store_body(&GROUP, offset)).status()
 }
 
 #[test]
-fn only_a_manager_that_was_not_evicted_moves_an_idle_group() {
+fn only_a_topic_manager_that_was_not_evicted_can_set_an_idle_groups_offset() {
     let mut nodes = Nodes::new();
     nodes.start_with(0, &[]);
     let mut root = with_group(&nodes);
-    create_user(&mut root, "ada", &grant(&["t.read_topic"], 0, 0)).done();
+    create_user(&mut root, "ada", &grant(&["t.read_topic"], 0, 0)).expect_ok();
     let mut ada = Client::connect(nodes.address(0));
-    ada.log_in_with("1.0", &["ada", SECRET]).done();
+    ada.log_in_with("1.0", &["ada", SECRET]).expect_ok();
     assert_eq!(store(&mut ada, 1), 20);
     let manage = grant(&["t.manage_topic"], 0, 0);
-    permit(&mut root, "ada", &manage);
+    set_permissions(&mut root, "ada", &manage);
     assert_eq!(store(&mut ada, 1), 0);
 
-    ada.ask(148, &path()).done();
-    let next = polled(&ada.question(100, &poll_body(&GROUP, Some(0), From::Next, 1, false)));
+    ada.execute(148, &group_path()).expect_ok();
+    let next = parse_poll(&ada.query(100, &poll_body(&GROUP, Some(0), PollFrom::Next, 1, false)));
     assert_eq!(next.messages[0].1, "c");
     assert_eq!(store(&mut root, 3), 20, "it has a member");
-    ada.ask(149, &path()).done();
+    ada.execute(149, &group_path()).expect_ok();
     assert_eq!(store(&mut ada, 2), 0, "it left by itself");
 
-    ada.ask(148, &path()).done();
-    permit(&mut root, "ada", &[0]);
+    ada.execute(148, &group_path()).expect_ok();
+    set_permissions(&mut root, "ada", &[0]);
     assert_eq!(store(&mut ada, 0), 41);
-    permit(&mut root, "ada", &manage);
+    set_permissions(&mut root, "ada", &manage);
     assert_eq!(store(&mut ada, 0), 20, "it was evicted");
     ada.log_out_and_in();
     assert_eq!(store(&mut ada, 0), 20, "also after another login");
-    assert_eq!(nodes.stored(&GROUP), Some(2));
-    root.ask(162, &join([&offset_path(&GROUP), &[1]])).done();
-    assert_eq!(nodes.stored(&GROUP), None);
+    assert_eq!(nodes.stored_offset(&GROUP), Some(2));
+    root.execute(162, &join([&offset_path(&GROUP), &[1]])).expect_ok();
+    assert_eq!(nodes.stored_offset(&GROUP), None);
 }
 
 #[test]
@@ -62,11 +62,11 @@ fn an_attached_connection_is_fenced_with_its_member() {
     let (mut member, mut attached) = (nodes.log_in(0), nodes.log_in(0));
     let session = member.log_in(PASSWORD).body[8..16].to_vec();
     assert_eq!(
-        attached.question(14, &join([&member.id.to_le_bytes(), &session, &session])).status(),
+        attached.query(14, &join([&member.id.to_le_bytes(), &session, &session])).status(),
         0
     );
     assert_eq!(store(&mut attached, 1), 0);
-    member.ask(148, &path()).done();
+    member.execute(148, &group_path()).expect_ok();
     member.log_out_and_in();
     assert_eq!(store(&mut attached, 0), 20);
     assert_eq!(store(&mut root, 2), 0);
@@ -77,23 +77,23 @@ fn a_second_connection_polls_for_a_member_of_the_same_user_and_session() {
     let mut nodes = Nodes::new();
     nodes.form(1);
     let (mut member, mut second) = (with_group(&nodes), nodes.log_in(0));
-    member.ask(148, &path()).done();
-    let poll = poll_body(&GROUP, Some(0), From::Next, 2, true);
-    assert_eq!(polled(&second.question(104, &poll)).partition, u32::MAX);
-    let route = member.question(103, &poll).body;
+    member.execute(148, &group_path()).expect_ok();
+    let poll = poll_body(&GROUP, Some(0), PollFrom::Next, 2, true);
+    assert_eq!(parse_poll(&second.query(104, &poll)).partition, u32::MAX);
+    let route = member.query(103, &poll).body;
     assert_eq!(
         (&route[..16], &route[route.len() - 10..][..2]),
         (&member.id.to_le_bytes()[..], &18090_u16.to_le_bytes()[..])
     );
-    assert_eq!(member.question(123, &offset_path(&GROUP)).body, route);
+    assert_eq!(member.query(123, &offset_path(&GROUP)).body, route);
 
     let mut other_session = route[..32].to_vec();
     other_session[16] ^= 64;
-    assert_eq!(second.question(14, &other_session).status(), 58);
-    create_user(&mut member, "other", &grant(&["read_streams"], 0, 0)).done();
+    assert_eq!(second.query(14, &other_session).status(), 58);
+    create_user(&mut member, "other", &grant(&["read_streams"], 0, 0)).expect_ok();
     let mut stranger = Client::connect(nodes.address(0));
-    stranger.log_in_with("1.0", &["other", SECRET]).done();
-    assert_eq!(stranger.question(14, &route[..32]).status(), 58);
-    assert_eq!(second.question(14, &route[..32]).status(), 0);
-    assert_eq!(polled(&second.question(104, &poll)).messages.len(), 2);
+    stranger.log_in_with("1.0", &["other", SECRET]).expect_ok();
+    assert_eq!(stranger.query(14, &route[..32]).status(), 58);
+    assert_eq!(second.query(14, &route[..32]).status(), 0);
+    assert_eq!(parse_poll(&second.query(104, &poll)).messages.len(), 2);
 }

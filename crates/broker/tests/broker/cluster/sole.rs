@@ -4,14 +4,14 @@ use std::fs;
 
 use corelog_testkit::wait::until;
 
-use crate::client::named;
-use crate::messages::{ME, block};
+use crate::client::named_id;
+use crate::messages::{CONSUMER, options_block};
 use crate::nodes::Nodes;
 use crate::nodes::segments::{LARGE, segments};
-use crate::running::Running;
+use crate::running::TestBroker;
 
 #[test]
-fn invalid_options_are_named() {
+fn invalid_cluster_options_are_reported_with_a_hint() {
     let nodes = Nodes::new();
     fs::write(nodes.path("short"), "too short\n").unwrap();
     let node = "--cluster-listen 127.0.0.1:1 --cluster-secret-file secret";
@@ -36,10 +36,10 @@ fn invalid_options_are_named() {
 }
 
 #[test]
-fn a_single_node_does_not_know_the_commands_of_a_cluster() {
-    let broker = Running::start();
+fn a_standalone_broker_rejects_cluster_only_queries() {
+    let broker = TestBroker::start();
     let mut client = broker.log_in();
-    assert_eq!([14, 103, 104, 123].map(|code| client.question(code, &[]).status()), [3; 4]);
+    assert_eq!([14, 103, 104, 123].map(|code| client.query(code, &[]).status()), [3; 4]);
 }
 
 /// `tests/fixtures/README.md` of the engine lists the contents.
@@ -49,9 +49,9 @@ fn format_5_opens_after_a_close_and_after_a_kill_and_the_manual_lists_its_metric
         let mut nodes = Nodes::from_fixture("format-5.tar.gz", directory);
         nodes.start(0);
         assert_eq!(nodes.payloads(), ["before", "small", "LLLLLLLL", "last"], "{directory}");
-        assert_eq!(nodes.stored(&ME), Some(2));
-        assert!(!nodes.question(31, &named("late")).body.is_empty());
-        assert!(!nodes.question(200, &named("late")).body.is_empty());
+        assert_eq!(nodes.stored_offset(&CONSUMER), Some(2));
+        assert!(!nodes.query(31, &named_id("late")).body.is_empty());
+        assert!(!nodes.query(200, &named_id("late")).body.is_empty());
 
         let (manual, metrics) =
             (include_str!("../../../../../docs/cluster.md"), nodes.http(0).scrape());
@@ -65,7 +65,7 @@ fn format_5_opens_after_a_close_and_after_a_kill_and_the_manual_lists_its_metric
 }
 
 #[test]
-fn format_6_keeps_its_starts_and_its_suspect_mark() {
+fn a_format_6_directory_keeps_its_start_offsets_and_suspect_mark() {
     for directory in ["closed", "killed", "suspect"] {
         let mut nodes = Nodes::from_fixture("format-6.tar.gz", directory);
         nodes.start(0);
@@ -79,7 +79,7 @@ fn format_6_keeps_its_starts_and_its_suspect_mark() {
 }
 
 #[test]
-fn stored_forks_tell_the_current_volume_from_a_stale_one() {
+fn fork_records_distinguish_the_current_volume_from_a_stale_one() {
     let mut nodes = Nodes::from_fixture("forks.tar.gz", "closed");
     nodes.start(0);
     nodes.assert_serves(0..2);
@@ -92,7 +92,7 @@ fn stored_forks_tell_the_current_volume_from_a_stale_one() {
 }
 
 #[test]
-fn a_sole_member_gives_up_a_directory_and_reuses_no_offset() {
+fn a_sole_member_accepts_a_lost_directory_and_reuses_no_offset() {
     let mut nodes = Nodes::new();
     nodes.form(1);
     nodes.create(1, &[]);
@@ -113,7 +113,7 @@ fn a_sole_member_gives_up_a_directory_and_reuses_no_offset() {
 fn a_poll_of_an_emptied_segment_counts_as_a_corrupt_read() {
     let mut nodes = Nodes::new();
     nodes.form(1);
-    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
     nodes.send_all(0..10, LARGE);
     nodes.stop(0);
     nodes.start(0);
@@ -125,13 +125,13 @@ fn a_poll_of_an_emptied_segment_counts_as_a_corrupt_read() {
 }
 
 #[test]
-fn the_status_includes_every_acknowledged_entry() {
+fn the_applied_index_includes_every_acknowledged_entry() {
     let mut nodes = Nodes::new();
     nodes.form(1);
     nodes.create(1, &[]);
     for offset in 0..20 {
-        let before = nodes.applied(0);
+        let before = nodes.applied_index(0);
         nodes.send_all(offset..offset + 1, 10);
-        assert!(nodes.applied(0) > before, "message {offset}");
+        assert!(nodes.applied_index(0) > before, "message {offset}");
     }
 }

@@ -8,9 +8,9 @@ use corelog_storage::Condition;
 use corelog_testkit::wait::until;
 
 use super::procedures::run;
-use super::{KEYS, Place, Run, payload, poll};
+use super::{AWS_KEYS, RunningBroker, TierFixture, payload, poll_body_from};
 use crate::launch::program;
-use crate::messages::{send, to};
+use crate::messages::{send, to_partition};
 
 const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
 const JOURNAL: &str = "--journal --journal-bytes 1MiB";
@@ -30,7 +30,7 @@ use Command::*;
 const COMMANDS: [Command; 7] = [Ready, PollEvicted, Backup, Scrub, Losses, Send, HandOver];
 
 /// The commands that fail, and the remedy in their messages. `None` if a broker ends the condition by itself.
-fn row(condition: Condition) -> Option<(&'static [Command], &'static str)> {
+fn expected_failures(condition: Condition) -> Option<(&'static [Command], &'static str)> {
     use Condition::*;
     Some(match condition {
         Serving => (&[], ""),
@@ -47,10 +47,10 @@ fn row(condition: Condition) -> Option<(&'static [Command], &'static str)> {
 }
 
 /// Leaves a stopped directory that opens in `condition`.
-fn cause(place: &Place, condition: Condition) {
-    let (mut broker, partition) = (place.filled(5), place.path(PARTITION));
+fn induce_condition(fixture: &TierFixture, condition: Condition) {
+    let (mut broker, partition) = (fixture.start_filled(5), fixture.path(PARTITION));
     if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
-        run(place, "data", "--backup older", 0, "backup complete");
+        run(fixture, "data", "--backup older", 0, "backup complete");
         broker.send(5..9);
         broker.await_value("evicted_segments_total", 2);
     }
@@ -61,45 +61,52 @@ fn cause(place: &Place, condition: Condition) {
         }
         Condition::Diverged | Condition::BehindBucket => {
             fs::remove_dir_all(&partition).unwrap();
-            fs::rename(place.path(&PARTITION.replace("data", "older")), &partition).unwrap();
+            fs::rename(fixture.path(&PARTITION.replace("data", "older")), &partition).unwrap();
             if condition == Condition::Diverged {
-                place.start("data", "--tier off").send(5..9);
+                fixture.start("data", "--tier off").send(5..9);
             }
         }
         Condition::RestoredBackup => {
-            fs::remove_dir_all(place.path("data")).unwrap();
-            fs::rename(place.path("older"), place.path("data")).unwrap();
+            fs::remove_dir_all(fixture.path("data")).unwrap();
+            fs::rename(fixture.path("older"), fixture.path("data")).unwrap();
         }
         Condition::JournalLost => {
-            place.start("data", JOURNAL).http.await_value("corelog_journal_active", 1.0);
-            fs::remove_file(place.path("data/journal/0.journal")).unwrap();
+            fixture.start("data", JOURNAL).http.await_value("corelog_journal_active", 1.0);
+            fs::remove_file(fixture.path("data/journal/0.journal")).unwrap();
         }
         Condition::DirectoryLost => fs::remove_dir_all(&partition).unwrap(),
         _ => {}
     }
 }
 
-fn follow(place: &Place, condition: Condition, remedy: &str) {
+fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
     match remedy {
-        "consumer_offsets" => fs::remove_file(place.path(PARTITION).join(remedy)).unwrap(),
+        "consumer_offsets" => fs::remove_file(fixture.path(PARTITION).join(remedy)).unwrap(),
         "tier take-over" if condition == Condition::Diverged => {
-            run(place, "data", remedy, 1, "--keep-local");
-            run(place, "data", "--take-over --keep-local", 0, "kept the local messages");
+            run(fixture, "data", remedy, 1, "--keep-local");
+            run(fixture, "data", "--take-over --keep-local", 0, "kept the local messages");
         }
-        "tier take-over" => run(place, "data", remedy, 0, "next offset 8"),
-        "corelog-broker losses" => run(place, "data", "--losses --accept all --yes", 0, "Accepted"),
+        "tier take-over" => run(fixture, "data", remedy, 0, "next offset 8"),
+        "corelog-broker losses" => {
+            run(fixture, "data", "--losses --accept all --yes", 0, "Accepted")
+        }
         _ => {}
     }
 }
 
 /// Runs all commands. The protocol has no text, and a scrub only counts, so they name no remedy.
-fn check(place: &Place, tier: &str, failing: &[Command], remedy: &str) -> Vec<String> {
-    let Run { program: process, mut client, http, .. } =
-        place.start("data", &format!("--tier {tier}"));
+fn check_commands(
+    fixture: &TierFixture,
+    tier: &str,
+    failing: &[Command],
+    remedy: &str,
+) -> Vec<String> {
+    let RunningBroker { program: process, mut client, http, .. } =
+        fixture.start("data", &format!("--tier {tier}"));
     let (mut process, mut wrong) = (Some(process), Vec::new());
     let cli = |flags: &str| {
-        let launcher = program().dir(&place.dir).args(["--data", "data", "--tier", tier]);
-        let exit = launcher.flags("--shards 1").flags(flags).envs(&KEYS).run();
+        let launcher = program().dir(&fixture.dir).args(["--data", "data", "--tier", tier]);
+        let exit = launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run();
         (exit.status.success(), Some(exit.text()))
     };
     for command in COMMANDS {
@@ -112,8 +119,8 @@ fn check(place: &Place, tier: &str, failing: &[Command], remedy: &str) -> Vec<St
                 let (status, text) = until("readiness", || http.get("/ready"), is_settled);
                 (status == 200, Some(text))
             }
-            PollEvicted => (client.question(100, &poll(0)).status() == 0, None),
-            Send => (send(&mut client, &to(0), &[&payload(0)]).status() == 0, None),
+            PollEvicted => (client.query(100, &poll_body_from(0)).status() == 0, None),
+            Send => (send(&mut client, &to_partition(0), &[&payload(0)]).status() == 0, None),
             Backup => cli(&format!("--backup backup-{}", failing.len())),
             Scrub if must_fail => (cli("--scrub").0, None),
             Scrub => cli("--scrub"),
@@ -141,13 +148,16 @@ fn check(place: &Place, tier: &str, failing: &[Command], remedy: &str) -> Vec<St
 fn every_command_succeeds_or_names_a_remedy_that_works() {
     let mut wrong = Vec::new();
     for &condition in Condition::ALL {
-        let (place, Some((failing, remedy))) = (Place::new(), row(condition)) else { continue };
-        cause(&place, condition);
-        let tier = if condition == Condition::NoStore { "off" } else { &place.url };
-        wrong.push((condition, "before", check(&place, tier, failing, remedy)));
+        let (fixture, Some((failing, remedy))) = (TierFixture::new(), expected_failures(condition))
+        else {
+            continue;
+        };
+        induce_condition(&fixture, condition);
+        let tier = if condition == Condition::NoStore { "off" } else { &fixture.url };
+        wrong.push((condition, "before", check_commands(&fixture, tier, failing, remedy)));
         if !failing.is_empty() {
-            follow(&place, condition, remedy);
-            wrong.push((condition, "after", check(&place, &place.url, &[], "")));
+            apply_remedy(&fixture, condition, remedy);
+            wrong.push((condition, "after", check_commands(&fixture, &fixture.url, &[], "")));
         }
     }
     wrong.retain(|(.., commands)| !commands.is_empty());

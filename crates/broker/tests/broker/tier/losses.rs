@@ -8,28 +8,30 @@ use corelog_testkit::broker::Signal;
 use corelog_testkit::wait::until;
 
 use super::procedures::run;
-use super::{CANNOT_READ, Place, Run, poll};
-use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
+use super::{CANNOT_READ, RunningBroker, TierFixture, poll_body_from};
+use crate::messages::{
+    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,
+};
 
 const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
 
 /// A place whose bucket is a directory, also in a run on S3.
-fn place() -> Place {
-    let place = Place::new();
-    Place { url: place.path("cold").display().to_string(), ..place }
+fn fixture() -> TierFixture {
+    let fixture = TierFixture::new();
+    TierFixture { url: fixture.path("cold").display().to_string(), ..fixture }
 }
 
-fn untiered() -> Place {
-    Place { url: "off".to_owned(), ..Place::new() }
+fn untiered() -> TierFixture {
+    TierFixture { url: "off".to_owned(), ..TierFixture::new() }
 }
 
-fn segment(place: &Place, base: u64) -> PathBuf {
-    place.path(&format!("{PARTITION}/{base:020}.log"))
+fn segment(fixture: &TierFixture, base: u64) -> PathBuf {
+    fixture.path(&format!("{PARTITION}/{base:020}.log"))
 }
 
-fn objects(place: &Place, extension: &str) -> Vec<PathBuf> {
+fn objects(fixture: &TierFixture, extension: &str) -> Vec<PathBuf> {
     let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|it| it.unwrap().path());
-    let mut all: Vec<_> = list(place.path("cold")).flat_map(list).collect();
+    let mut all: Vec<_> = list(fixture.path("cold")).flat_map(list).collect();
     all.retain(|path| path.extension().is_some_and(|it| it == extension));
     all.sort();
     all
@@ -46,75 +48,81 @@ fn damage(path: &Path, nth: u64) {
 }
 
 /// The offsets that a consumer gets, and the status that ends them.
-fn consume(broker: &mut Run) -> (Vec<u64>, u32) {
+fn consume(broker: &mut RunningBroker) -> (Vec<u64>, u32) {
     let mut offsets = Vec::new();
     loop {
-        let reply = broker.client.question(100, &poll(offsets.last().map_or(0, |last| last + 1)));
-        if reply.status() != 0 || polled(&reply).messages.is_empty() {
+        let reply =
+            broker.client.query(100, &poll_body_from(offsets.last().map_or(0, |last| last + 1)));
+        if reply.status() != 0 || parse_poll(&reply).messages.is_empty() {
             return (offsets, reply.status());
         }
-        offsets.extend(polled(&reply).messages.iter().map(|(offset, _)| offset));
+        offsets.extend(parse_poll(&reply).messages.iter().map(|(offset, _)| offset));
     }
 }
 
 #[test]
-fn only_confirmed_and_chosen_losses_are_skipped_and_no_file_changes() {
-    let place = untiered();
-    let mut broker = place.start("data", "");
-    create(&mut broker.client, 1, &block(&[("segment_size", "1MiB"), ("durability", "persisted")]));
+fn only_accepted_losses_are_skipped_and_the_damaged_file_is_unchanged() {
+    let fixture = untiered();
+    let mut broker = fixture.start("data", "");
+    create(
+        &mut broker.client,
+        1,
+        &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
+    );
     broker.send(0..14);
     drop(broker);
-    let mut broker = place.start("data", "");
+    let mut broker = fixture.start("data", "");
     [(0, 0), (0, 2), (12, 1)]
         .into_iter()
-        .for_each(|(base, nth)| damage(&segment(&place, base), nth));
-    let damaged = fs::read(segment(&place, 0)).unwrap();
-    run(&place, "data", "--losses", 0, "Add --full");
-    fs::remove_file(segment(&place, 4)).unwrap();
-    run(&place, "data", "--losses --full", 1, "unresolved losses: 4");
-    run(&place, "data", "--losses", 1, "4 to 7 (4 in all)\n  cause:        missing on the disk");
-    run(&place, "data", "--losses --accept all", 1, "nothing was accepted");
-    run(&place, "data", "--losses --accept 0/0/0:0-0,0/0/0:1-1 --yes", 1, "no loss has the id");
+        .for_each(|(base, nth)| damage(&segment(&fixture, base), nth));
+    let damaged = fs::read(segment(&fixture, 0)).unwrap();
+    run(&fixture, "data", "--losses", 0, "Add --full");
+    fs::remove_file(segment(&fixture, 4)).unwrap();
+    run(&fixture, "data", "--losses --full", 1, "unresolved losses: 4");
+    run(&fixture, "data", "--losses", 1, "4 to 7 (4 in all)\n  cause:        missing on the disk");
+    run(&fixture, "data", "--losses --accept all", 1, "nothing was accepted");
+    run(&fixture, "data", "--losses --accept 0/0/0:0-0,0/0/0:1-1 --yes", 1, "no loss has the id");
     assert_eq!(consume(&mut broker), (vec![], CANNOT_READ));
 
-    run(&place, "data", "--losses --accept 0/0/0:0-0 --yes", 0, "Accepted 0/0/0:0-0.");
+    run(&fixture, "data", "--losses --accept 0/0/0:0-0 --yes", 0, "Accepted 0/0/0:0-0.");
     assert_eq!(consume(&mut broker), (vec![1], CANNOT_READ));
-    run(&place, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:13-13.");
+    run(&fixture, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:13-13.");
     broker.send(14..15);
     for _ in 0..2 {
         assert_eq!(consume(&mut broker), (vec![1, 3, 8, 9, 10, 11, 12, 14], 0));
-        let by_time =
-            broker.client.question(100, &poll_body(&ME, Some(0), From::Timestamp(1), 1, false));
-        assert_eq!(polled(&by_time).messages[0].0, 1);
+        let by_time = broker
+            .client
+            .query(100, &poll_body(&CONSUMER, Some(0), PollFrom::Timestamp(1), 1, false));
+        assert_eq!(parse_poll(&by_time).messages[0].0, 1);
         broker.http.await_value("corelog_damaged_segments", 0.0);
-        run(&place, "data", "--scrub", 0, "damaged: 0");
+        run(&fixture, "data", "--scrub", 0, "damaged: 0");
         drop(broker);
-        broker = place.start("data", "");
+        broker = fixture.start("data", "");
     }
-    assert!(fs::read(segment(&place, 0)).unwrap() == damaged);
+    assert!(fs::read(segment(&fixture, 0)).unwrap() == damaged);
 }
 
 #[test]
-fn a_running_broker_gives_up_a_directory() {
-    let place = untiered();
-    let mut broker = place.start("data", "");
-    create(&mut broker.client, 1, &block(&[]));
+fn a_running_broker_can_accept_the_loss_of_a_directory() {
+    let fixture = untiered();
+    let mut broker = fixture.start("data", "");
+    create(&mut broker.client, 1, &options_block(&[]));
     broker.send(0..2);
     drop(broker);
-    fs::remove_dir_all(place.path(PARTITION)).unwrap();
-    run(&place, "data", "--losses", 1, "any from 0 on");
-    assert!(!place.path(PARTITION).exists());
-    let mut broker = place.start("data", "");
+    fs::remove_dir_all(fixture.path(PARTITION)).unwrap();
+    run(&fixture, "data", "--losses", 1, "any from 0 on");
+    assert!(!fixture.path(PARTITION).exists());
+    let mut broker = fixture.start("data", "");
     broker.http.await_get("/ready", 503, "corelog-broker losses");
-    run(&place, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
+    run(&fixture, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
     broker.send(0..1);
     assert_eq!(broker.check(0), 1);
 }
 
 #[test]
 fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
-    let (place, rest) = (place(), (vec![0, 2, 3, 8, 9, 10, 11, 12], 0));
-    drop(place.filled(13));
+    let (place, rest) = (fixture(), (vec![0, 2, 3, 8, 9, 10, 11, 12], 0));
+    drop(place.start_filled(13));
     damage(&objects(&place, "log")[0], 1);
     fs::remove_file(&objects(&place, "log")[1]).unwrap();
     run(&place, "data", "--backup failed --self-contained", 1, "corelog-broker losses");
@@ -150,9 +158,9 @@ fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
 }
 
 #[test]
-fn damage_that_the_bucket_can_repair_is_no_loss() {
-    let place = place();
-    drop(place.filled(5));
+fn damage_that_the_bucket_can_repair_is_not_a_loss() {
+    let place = fixture();
+    drop(place.start_filled(5));
     let mut broker = place.start("data", "--tier-local-bytes 1GiB");
     broker.send(5..10);
     broker.await_above("remote_bytes", 2 << 20);
@@ -166,9 +174,9 @@ fn damage_that_the_bucket_can_repair_is_no_loss() {
 }
 
 #[test]
-fn a_command_claims_an_empty_bucket() {
-    let place = place();
-    let broker = place.filled(1);
+fn tier_claim_adopts_an_empty_bucket() {
+    let place = fixture();
+    let broker = place.start_filled(1);
     broker.await_value("catalog_current", 1);
     drop(broker);
     fs::remove_dir_all(place.path("cold")).unwrap();
@@ -180,15 +188,15 @@ fn a_command_claims_an_empty_bucket() {
 }
 
 #[test]
-fn an_acceptance_ends_when_the_messages_are_back() {
-    let place = place();
-    let broker = place.filled(5);
+fn an_accepted_loss_is_withdrawn_when_the_messages_return() {
+    let place = fixture();
+    let broker = place.start_filled(5);
     let object = objects(&place, "log").remove(0);
-    let sound = fs::read(&object).unwrap();
+    let intact = fs::read(&object).unwrap();
     fs::remove_file(&object).unwrap();
     run(&place, "data", "--losses --full --accept all --yes", 0, "Accepted 0/0/0:0-3.");
     until("recorded", || objects(&place, "gap"), |gaps| gaps.len() == 1);
-    fs::write(&object, sound).unwrap();
+    fs::write(&object, intact).unwrap();
     run(&place, "data", "--scrub", 0, "damaged: 0");
     until("withdrawn", || objects(&place, "gap"), Vec::is_empty);
     drop(broker);
@@ -198,25 +206,25 @@ fn an_acceptance_ends_when_the_messages_are_back() {
 
 const ACCEPT: &str = "--losses --accept all --yes";
 
-fn rename(place: &Place, from: &str, to: &str) {
-    fs::rename(place.path(from), place.path(to)).unwrap();
+fn rename(fixture: &TierFixture, from: &str, to: &str) {
+    fs::rename(fixture.path(from), fixture.path(to)).unwrap();
 }
 
 /// A stopped directory without a bucket.
-fn with_messages(segment_size: &str, messages: u64) -> Place {
-    let place = untiered();
-    let mut broker = place.start("data", "");
+fn with_messages(segment_size: &str, messages: u64) -> TierFixture {
+    let fixture = untiered();
+    let mut broker = fixture.start("data", "");
     let options = [("segment_size", segment_size), ("durability", "persisted")];
-    create(&mut broker.client, 1, &block(&options));
+    create(&mut broker.client, 1, &options_block(&options));
     broker.send(0..messages);
     broker.program.terminate();
-    place
+    fixture
 }
 
 #[test]
 fn a_lost_directory_is_accepted_only_after_its_own_bucket_was_read() {
-    let place = place();
-    drop(place.filled(9));
+    let place = fixture();
+    drop(place.start_filled(9));
     fs::remove_dir_all(place.path(PARTITION)).unwrap();
     fs::create_dir(place.path("typo")).unwrap();
     run(&place, "data", &format!("{ACCEPT} --tier ./typo"), 1, "not this directory's bucket");
@@ -237,8 +245,8 @@ fn a_lost_directory_is_accepted_only_after_its_own_bucket_was_read() {
 
 #[test]
 fn a_directory_that_is_lost_with_its_bucket_is_accepted_after_a_claim() {
-    let place = place();
-    drop(place.filled(5));
+    let place = fixture();
+    drop(place.start_filled(5));
     [PARTITION, "cold"].iter().for_each(|it| fs::remove_dir_all(place.path(it)).unwrap());
     run(&place, "data", ACCEPT, 1, "run `corelog-broker tier claim` and restart");
     run(&place, "data", "--tier-claim", 0, "Restart");
@@ -249,14 +257,14 @@ fn a_directory_that_is_lost_with_its_bucket_is_accepted_after_a_claim() {
 }
 
 #[test]
-fn an_accepted_directory_is_created_only_with_the_bucket_that_was_read() {
-    let place = place();
-    drop(place.filled(9));
+fn a_lost_directory_is_recreated_only_with_the_bucket_used_to_accept_the_loss() {
+    let place = fixture();
+    drop(place.start_filled(9));
     fs::remove_dir_all(place.path(PARTITION)).unwrap();
     run(&place, "data", ACCEPT, 0, "any from 8 on");
     for tier in ["off".to_owned(), place.path("typo").display().to_string()] {
         let mut broker = place.start("data", &format!("--tier {tier}"));
-        assert_ne!(send(&mut broker.client, &to(0), &["refused"]).status(), 0);
+        assert_ne!(send(&mut broker.client, &to_partition(0), &["refused"]).status(), 0);
     }
     let mut broker = place.start("data", "");
     broker.send(8..9);
@@ -266,90 +274,90 @@ fn an_accepted_directory_is_created_only_with_the_bucket_that_was_read() {
 
 #[test]
 fn a_truncated_tail_is_listed_until_it_is_accepted() {
-    let place = with_messages("16MiB", 2);
-    let manifest = place.path(PARTITION).join("manifest");
+    let fixture = with_messages("16MiB", 2);
+    let manifest = fixture.path(PARTITION).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
     for first in ["--losses --full", "--backup backup"] {
-        place.start("data", "").send(2..6);
+        fixture.start("data", "").send(2..6);
         fs::write(&manifest, &earlier_mark).unwrap();
-        damage(&segment(&place, 0), 2);
+        damage(&segment(&fixture, 0), 2);
         match first {
-            "--losses --full" => run(&place, "data", first, 1, ": truncated"),
-            _ => run(&place, "data", first, 0, "tail_altered"),
+            "--losses --full" => run(&fixture, "data", first, 1, ": truncated"),
+            _ => run(&fixture, "data", first, 0, "tail_altered"),
         }
-        run(&place, "data", "--losses", 1, "truncated 4 or more messages");
-        let _broker = place.start("data", "");
-        run(&place, "data", "--losses --accept 0/0/0:2-end --yes", 0, "Accepted 0/0/0:2-end.");
-        run(&place, "data", "--losses", 0, "No unresolved loss");
+        run(&fixture, "data", "--losses", 1, "truncated 4 or more messages");
+        let _broker = fixture.start("data", "");
+        run(&fixture, "data", "--losses --accept 0/0/0:2-end --yes", 0, "Accepted 0/0/0:2-end.");
+        run(&fixture, "data", "--losses", 0, "No unresolved loss");
     }
     // Recovery leaves such a copy when it restores a batch from the journal.
-    let copy = place.path(&format!("{PARTITION}/quarantine/{:020}.altered", 0));
+    let copy = fixture.path(&format!("{PARTITION}/quarantine/{:020}.altered", 0));
     assert!(copy.with_file_name(format!("{:020}.log.accepted.1", 2)).exists());
-    fs::copy(segment(&place, 0), &copy).unwrap();
+    fs::copy(segment(&fixture, 0), &copy).unwrap();
     damage(&copy, 0);
-    run(&place, "data", "--losses", 0, "No unresolved loss");
+    run(&fixture, "data", "--losses", 0, "No unresolved loss");
 }
 
 #[test]
 fn a_hand_over_fails_until_a_truncated_tail_is_accepted() {
-    let mut place = with_messages("16MiB", 2);
-    let manifest = place.path(PARTITION).join("manifest");
+    let mut fixture = with_messages("16MiB", 2);
+    let manifest = fixture.path(PARTITION).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
-    place.start("data", "").send(2..6);
+    fixture.start("data", "").send(2..6);
     fs::write(&manifest, &earlier_mark).unwrap();
-    damage(&segment(&place, 0), 2);
-    place.url = place.path("cold").display().to_string();
+    damage(&segment(&fixture, 0), 2);
+    fixture.url = fixture.path("cold").display().to_string();
     // The first command truncates the tail itself.
     for expected in ["truncated 4 or more messages", "corelog-broker losses"] {
-        run(&place, "data", "--hand-over", 1, expected);
+        run(&fixture, "data", "--hand-over", 1, expected);
     }
-    run(&place, "data", ACCEPT, 0, "Accepted 0/0/0:2-end.");
-    run(&place, "data", "--hand-over", 0, "all 1 partitions");
+    run(&fixture, "data", ACCEPT, 0, "Accepted 0/0/0:2-end.");
+    run(&fixture, "data", "--hand-over", 0, "all 1 partitions");
 }
 
 #[test]
-fn files_that_are_back_are_no_loss() {
-    let place = with_messages("1MiB", 13);
-    for lost in [segment(&place, 4), place.path(PARTITION)] {
-        fs::rename(&lost, place.path("away")).unwrap();
-        let broker = place.start("data", "");
-        run(&place, "data", "--losses --full", 1, "unresolved losses: 1");
-        fs::rename(place.path("away"), &lost).unwrap();
-        run(&place, "data", ACCEPT, 1, "files are back; restart the broker");
+fn files_that_have_returned_are_not_accepted_as_lost() {
+    let fixture = with_messages("1MiB", 13);
+    for lost in [segment(&fixture, 4), fixture.path(PARTITION)] {
+        fs::rename(&lost, fixture.path("away")).unwrap();
+        let broker = fixture.start("data", "");
+        run(&fixture, "data", "--losses --full", 1, "unresolved losses: 1");
+        fs::rename(fixture.path("away"), &lost).unwrap();
+        run(&fixture, "data", ACCEPT, 1, "files are back; restart the broker");
         drop(broker);
-        assert_eq!(place.start("data", "").check(0), 13);
-        run(&place, "data", "--losses", 0, "No unresolved loss");
+        assert_eq!(fixture.start("data", "").check(0), 13);
+        run(&fixture, "data", "--losses", 0, "No unresolved loss");
     }
 }
 
 #[test]
-fn a_link_without_its_target_is_named_in_the_remedy() {
+fn a_dangling_symlink_is_named_in_the_remedy() {
     for link in [PARTITION, "data/streams/0"] {
-        let place = with_messages("1MiB", 1);
-        let link = place.path(link);
+        let fixture = with_messages("1MiB", 1);
+        let link = fixture.path(link);
         fs::remove_dir_all(&link).unwrap();
-        std::os::unix::fs::symlink(place.path("volume/gone"), &link).unwrap();
-        let mut broker = place.start("data", "");
-        run(&place, "data", ACCEPT, 1, &format!("remove the link {})", link.display()));
+        std::os::unix::fs::symlink(fixture.path("volume/gone"), &link).unwrap();
+        let mut broker = fixture.start("data", "");
+        run(&fixture, "data", ACCEPT, 1, &format!("remove the link {})", link.display()));
         fs::remove_file(&link).unwrap();
-        run(&place, "data", ACCEPT, 0, "Accepted 0/0/0.");
+        run(&fixture, "data", ACCEPT, 0, "Accepted 0/0/0.");
         broker.send(0..1);
     }
 }
 
 #[test]
-fn a_silent_store_ends_the_command_at_its_deadline() {
-    let (place, _silent) = super::with_silent_store();
+fn the_losses_command_times_out_on_a_silent_store() {
+    let (fixture, _silent) = super::with_silent_store();
     let command = format!("{ACCEPT} --full --timeout 200ms");
-    run(&place, "data", &command, 1, "not verified: the store does not respond");
-    let _broker = place.start("data", "");
-    run(&place, "data", &command, 1, "not verified: 1");
+    run(&fixture, "data", &command, 1, "not verified: the store does not respond");
+    let _broker = fixture.start("data", "");
+    run(&fixture, "data", &command, 1, "not verified: 1");
 }
 
 #[test]
-fn a_discard_needs_a_reported_conflict() {
-    let place = place();
-    drop(place.filled(1));
+fn tier_discard_is_refused_without_a_reported_conflict() {
+    let place = fixture();
+    drop(place.start_filled(1));
     run(&place, "data", "--tier-discard --yes", 1, "nothing to discard");
     assert!(!place.path("data/tier-discard").exists());
     fs::remove_file(place.path("data/catalog.redb")).unwrap();
@@ -364,54 +372,54 @@ fn a_discard_needs_a_reported_conflict() {
 }
 
 #[test]
-fn the_file_of_a_lost_object_is_no_loss_before_it_is_uploaded() {
-    let place = place();
-    drop(place.filled(5));
+fn a_lost_object_is_not_a_loss_if_its_local_file_exists() {
+    let place = fixture();
+    drop(place.start_filled(5));
     fs::rename(&objects(&place, "log")[0], segment(&place, 0)).unwrap();
     run(&place, "data", &format!("{ACCEPT} --full"), 1, "files are back");
     assert_eq!(place.start("data", "").check(0), 5);
 }
 
 #[test]
-fn polls_use_a_replaced_file_once_it_is_found_sound() {
-    let place = with_messages("1MiB", 5);
-    fs::copy(segment(&place, 0), place.path("sound")).unwrap();
-    damage(&segment(&place, 0), 0);
-    let mut broker = place.start("data", "");
+fn polls_use_a_replaced_file_once_it_is_verified() {
+    let fixture = with_messages("1MiB", 5);
+    fs::copy(segment(&fixture, 0), fixture.path("sound")).unwrap();
+    damage(&segment(&fixture, 0), 0);
+    let mut broker = fixture.start("data", "");
     assert_eq!(consume(&mut broker), (vec![], CANNOT_READ));
-    fs::rename(place.path("sound"), segment(&place, 0)).unwrap();
-    run(&place, "data", "--losses", 0, "No unresolved loss");
+    fs::rename(fixture.path("sound"), segment(&fixture, 0)).unwrap();
+    run(&fixture, "data", "--losses", 0, "No unresolved loss");
     assert_eq!(broker.check(0), 5);
 }
 
 #[test]
 fn a_second_truncation_at_one_offset_keeps_the_first_listed() {
-    let place = with_messages("16MiB", 2);
-    let (manifest, mut copies) = (place.path(PARTITION).join("manifest"), Vec::new());
+    let fixture = with_messages("16MiB", 2);
+    let (manifest, mut copies) = (fixture.path(PARTITION).join("manifest"), Vec::new());
     let earlier_mark = fs::read(&manifest).unwrap();
-    let copy = |name| fs::read(place.path(&format!("{PARTITION}/quarantine/{:020}.{name}", 2)));
+    let copy = |name| fs::read(fixture.path(&format!("{PARTITION}/quarantine/{:020}.{name}", 2)));
     for _ in 0..2 {
-        place.start("data", "").send(2..3);
+        fixture.start("data", "").send(2..3);
         fs::write(&manifest, &earlier_mark).unwrap();
-        damage(&segment(&place, 0), 2);
-        run(&place, "data", "--losses", 1, "truncated 1 or more messages");
+        damage(&segment(&fixture, 0), 2);
+        run(&fixture, "data", "--losses", 1, "truncated 1 or more messages");
         copies.push(copy("altered").unwrap());
     }
     assert!(copies[0] != copies[1] && copy("log.altered.0").unwrap() == copies[0]);
     // The log has the messages of the second copy, as it does after the journal has restored them.
-    place.start("data", "").send(2..3);
-    let second = place.path(&format!("{PARTITION}/quarantine/{:020}.altered", 2));
-    fs::copy(segment(&place, 0), second).unwrap();
-    run(&place, "data", "--losses", 1, "log.altered.0");
-    run(&place, "data", ACCEPT, 0, "Accepted 0/0/0:2-end.");
-    run(&place, "data", "--losses", 0, "No unresolved loss");
+    fixture.start("data", "").send(2..3);
+    let second = fixture.path(&format!("{PARTITION}/quarantine/{:020}.altered", 2));
+    fs::copy(segment(&fixture, 0), second).unwrap();
+    run(&fixture, "data", "--losses", 1, "log.altered.0");
+    run(&fixture, "data", ACCEPT, 0, "Accepted 0/0/0:2-end.");
+    run(&fixture, "data", "--losses", 0, "No unresolved loss");
     assert!(copy("log.accepted.0").unwrap() == copies[0]);
 }
 
 #[test]
-fn a_discard_ends_when_another_catalog_is_opened() {
-    let place = place();
-    drop(place.filled(1));
+fn a_recorded_discard_is_cancelled_when_another_catalog_is_opened() {
+    let place = fixture();
+    drop(place.start_filled(1));
     rename(&place, "data/catalog.redb", "catalog");
     rename(&place, "data/streams", "streams");
     place.start("data", "").program.await_log("tier_catalog_outdated");
@@ -425,29 +433,29 @@ fn a_discard_ends_when_another_catalog_is_opened() {
 /// Removes `path` under a running broker and follows each remedy that `/ready` names. Returns the
 /// offsets that a consumer gets after one more send.
 fn remove_while_running(path: &str, flags: &str) -> Vec<u64> {
-    let place = with_messages("8MiB", 1);
-    let mut broker = place.start("data", flags);
+    let fixture = with_messages("8MiB", 1);
+    let mut broker = fixture.start("data", flags);
     if !flags.is_empty() {
         broker.http.await_value("corelog_journal_active", 1.0);
     }
-    rename(&place, path, "away");
+    rename(&fixture, path, "away");
     broker.http.await_get("/ready", 503, "move the original back");
     broker.program.await_log("files_removed");
-    rename(&place, "away", path);
+    rename(&fixture, "away", path);
     broker.http.await_get("/ready", 200, "");
     broker.program.await_log("files_returned");
     broker.send(1..2);
 
-    rename(&place, path, "away");
+    rename(&fixture, path, "away");
     broker.http.await_get("/ready", 503, "restart and then accept any loss");
-    assert_eq!(send(&mut broker.client, &to(0), &["refused"]).status(), 1);
-    run(&place, "data", ACCEPT, 1, "restart and then accept any loss");
+    assert_eq!(send(&mut broker.client, &to_partition(0), &["refused"]).status(), 1);
+    run(&fixture, "data", ACCEPT, 1, "restart and then accept any loss");
     broker.program.signal(Signal::TERM);
     broker.program.wait();
-    let broker = place.start("data", flags);
-    run(&place, "data", ACCEPT, 0, "Accepted");
+    let broker = fixture.start("data", flags);
+    run(&fixture, "data", ACCEPT, 0, "Accepted");
     drop(broker);
-    let mut broker = place.start("data", flags);
+    let mut broker = fixture.start("data", flags);
     broker.http.await_get("/ready", 200, "");
     broker.send(2..3);
     consume(&mut broker).0

@@ -12,31 +12,31 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use tempfile::TempDir;
 
 use super::Identity;
-use crate::launch::{broker, directory, own_address};
+use crate::launch::{broker, directory, unique_address};
 
 const TLS: &str = "--tls-cert live/cert.pem --tls-key live/key.pem";
 const EXPIRY: &str = "corelog_broker_tls_certificate_expiry_timestamp_seconds";
 
 /// A broker whose certificate is mounted as Kubernetes does it, behind a link to a directory.
-struct Mounted {
+struct MountedCertBroker {
     program: Process,
     dir: TempDir,
     address: SocketAddr,
     http: Http,
 }
 
-impl Mounted {
-    fn start(identity: &Identity) -> Mounted {
-        Mounted::start_with(identity, "")
+impl MountedCertBroker {
+    fn start(identity: &Identity) -> MountedCertBroker {
+        MountedCertBroker::start_with(identity, "")
     }
 
-    fn start_with(identity: &Identity, flags: &str) -> Mounted {
+    fn start_with(identity: &Identity, flags: &str) -> MountedCertBroker {
         let dir = directory();
         fs::write(dir.path().join("secret"), [b's'; 32]).unwrap();
-        swap(&dir, identity);
+        swap_certificate(&dir, identity);
         let launcher = broker("data").dir(&dir).flags(TLS).flags("--metrics 127.0.0.1:0");
         let program = launcher.flags(flags).start();
-        Mounted { address: program.listen(), http: program.http(), program, dir }
+        MountedCertBroker { address: program.listen(), http: program.http(), program, dir }
     }
 
     /// Waits until `text` has been logged `times` times.
@@ -45,7 +45,7 @@ impl Mounted {
     }
 }
 
-fn swap(dir: &TempDir, identity: &Identity) {
+fn swap_certificate(dir: &TempDir, identity: &Identity) {
     let version = tempfile::tempdir_in(dir).unwrap().keep();
     identity.write(&version);
     symlink(version, dir.path().join("next")).unwrap();
@@ -74,12 +74,12 @@ fn with_issuer_until(expiry: u64) -> Identity {
 }
 
 #[test]
-fn changed_files_are_loaded_unless_they_are_unusable() {
+fn changed_certificate_files_are_loaded_unless_they_are_unusable() {
     let [first, second, third] = [(); 3].map(|()| Identity::new(|_| ()));
-    let broker = Mounted::start(&first);
-    swap(&broker.dir, &second);
+    let broker = MountedCertBroker::start(&first);
+    swap_certificate(&broker.dir, &second);
     until("swapped", || second.is_served(broker.address), |is_served| *is_served);
-    swap(&broker.dir, &with_issuer_until(1_000_000_000));
+    swap_certificate(&broker.dir, &with_issuer_until(1_000_000_000));
     broker.program.await_log("its issuer expired at 2001");
     assert!(second.is_served(broker.address));
     third.write(&broker.dir.path().join("live"));
@@ -89,20 +89,20 @@ fn changed_files_are_loaded_unless_they_are_unusable() {
 }
 
 #[test]
-fn an_expiry_is_announced_and_fails_readiness_until_the_renewal() {
+fn certificate_expiry_is_announced_and_fails_readiness_until_renewal() {
     let now = || UNIX_EPOCH.elapsed().unwrap().as_secs();
     let tomorrow = now() + 86_400;
     let mut first = with_issuer_until(tomorrow);
     // No client needs this one.
     first.cert += &Identity::new(|params| expire_at(params, 1_000_000_000)).cert;
-    let broker = Mounted::start(&first);
+    let broker = MountedCertBroker::start(&first);
     broker.await_logged("tls_expiring", 1);
     broker.http.await_value(EXPIRY, tomorrow as f64);
     broker.http.await_get("/ready", 200, "");
     // A certificate is loaded only while it is valid, so one that expires too early is replaced.
     let load = || {
         let soon = now() + 2;
-        swap(&broker.dir, &Identity::new(|params| expire_at(params, soon)));
+        swap_certificate(&broker.dir, &Identity::new(|params| expire_at(params, soon)));
         broker.program.signal(Signal::HUP);
         broker.http.await_metric(EXPIRY, |expiry| expiry != tomorrow as f64 || now() > soon)
     };
@@ -110,7 +110,7 @@ fn an_expiry_is_announced_and_fails_readiness_until_the_renewal() {
     broker.await_logged("tls_expired", 1);
     broker.http.await_get("/ready", 503, "expired at");
     assert_eq!(broker.http.get("/health").0, 200);
-    swap(&broker.dir, &first);
+    swap_certificate(&broker.dir, &first);
     broker.http.await_get("/ready", 200, "");
 }
 
@@ -130,8 +130,8 @@ fn a_malformed_chain_is_refused() {
 }
 
 #[test]
-fn a_peer_follows_the_authority_that_is_renewed_with_the_certificate() {
-    let peer = own_address(19_100);
+fn a_peer_picks_up_a_ca_that_is_renewed_with_the_certificate() {
+    let peer = unique_address(19_100);
     let name = |params: &mut CertificateParams| {
         params.subject_alt_names.push(rcgen::SanType::IpAddress(peer.ip()))
     };
@@ -139,12 +139,12 @@ fn a_peer_follows_the_authority_that_is_renewed_with_the_certificate() {
     let flags = format!(
         "--cluster-listen {peer} --cluster-secret-file secret --cluster-tls-ca live/cert.pem"
     );
-    let broker = Mounted::start_with(&first, &flags);
+    let broker = MountedCertBroker::start_with(&first, &flags);
     let [secret, ca] = ["secret", "live/cert.pem"].map(|name| broker.dir.path().join(name));
     let credentials = Credentials::load(&secret, Some(&ca)).unwrap();
     let dial = || administer(&peer.to_string(), &credentials, &Action::Status, |_| ()).unwrap();
     dial();
-    swap(&broker.dir, &second);
+    swap_certificate(&broker.dir, &second);
     broker.await_logged("tls_loaded", 2);
     dial();
     fs::write(&ca, "half written").unwrap();

@@ -13,7 +13,7 @@ const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCES
 const REPLY: &[u8] = b"HTTP/1.1 200 OK\r\netag: 1\r\ncontent-length: 7\r\n\r\nprivate";
 
 #[test]
-fn a_ca_bundle_is_trusted() {
+fn the_store_client_trusts_the_certificates_in_aws_ca_bundle() {
     let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let (own, other) = (generate(), generate().cert.pem());
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();

@@ -9,8 +9,10 @@ use std::ops::Range;
 use corelog_testkit::wait::until;
 
 use super::Nodes;
-use crate::client::{Client, PASSWORD, Reply, join, name, named};
-use crate::messages::{From, ME, STREAM, TOPIC, batch, poll_body, polled, send_body, to, topic};
+use crate::client::{Client, PASSWORD, Reply, join, name, named_id};
+use crate::messages::{
+    CONSUMER, PollFrom, STREAM, TOPIC, batch, parse_poll, poll_body, send_body, to_partition, topic,
+};
 
 pub(crate) const NOT_ACCEPTED: u32 = 58;
 pub(crate) const GROUP: [u8; 4] = [2, 2, 1, b'g'];
@@ -22,7 +24,7 @@ pub(crate) enum Refusal {
     Closed,
 }
 
-pub(crate) fn served(reply: io::Result<Reply>) -> Result<Reply, Refusal> {
+pub(crate) fn classify_reply(reply: io::Result<Reply>) -> Result<Reply, Refusal> {
     match reply {
         Ok(reply) if reply.status() == NOT_ACCEPTED => Err(Refusal::NotAccepted),
         Ok(reply) => Ok(reply),
@@ -38,12 +40,13 @@ pub(crate) fn try_change(
     body: &[u8],
 ) -> Result<Reply, Refusal> {
     client.request += u64::from((128..160).contains(&operation));
-    let reply = served(client.try_ask(operation, body))?;
+    let reply = classify_reply(client.try_execute(operation, body))?;
     if reply.result() == NOT_ACCEPTED { Err(Refusal::NotAccepted) } else { Ok(reply) }
 }
 
 pub(crate) fn try_send(client: &mut Client, partition: u32, payload: &str) -> Result<(), Refusal> {
-    try_change(client, 160, &send_body(&to(partition), 1, &batch(&[payload])))?.done();
+    try_change(client, 160, &send_body(&to_partition(partition), 1, &batch(&[payload])))?
+        .expect_ok();
     Ok(())
 }
 
@@ -74,7 +77,7 @@ impl Nodes {
 
     pub(crate) fn try_log_in_with(&self, node: usize, secret: &[&str]) -> Result<Client, Refusal> {
         let mut client = Client::connect(self.address(node));
-        served(client.try_log_in_with("1.0", secret))?.done();
+        classify_reply(client.try_log_in_with("1.0", secret))?.expect_ok();
         Ok(client)
     }
 
@@ -86,7 +89,7 @@ impl Nodes {
     /// Calls `requests` with the leader, and again with the next one after a refusal.
     #[track_caller]
     pub(crate) fn on_leader<T>(&self, mut requests: impl FnMut(usize) -> Result<T, Refusal>) -> T {
-        follow(|| requests(self.leader()))
+        retry_until_served(|| requests(self.leader()))
     }
 
     /// Like [`Nodes::on_leader`], on a connection that is kept for the next call.
@@ -95,7 +98,7 @@ impl Nodes {
         &self,
         mut requests: impl FnMut(&mut Client) -> Result<T, Refusal>,
     ) -> T {
-        follow(|| {
+        retry_until_served(|| {
             let log_in = || self.try_log_in(self.leader());
             let mut client = self.session.take().map_or_else(log_in, Ok)?;
             let result = requests(&mut client)?;
@@ -104,8 +107,8 @@ impl Nodes {
         })
     }
 
-    pub(crate) fn question(&self, code: u32, body: &[u8]) -> Reply {
-        self.with_client(|client| served(client.try_question(code, body)))
+    pub(crate) fn query(&self, code: u32, body: &[u8]) -> Reply {
+        self.with_client(|client| classify_reply(client.try_query(code, body)))
     }
 
     /// Makes a change. It must succeed, unless it repeats one that may have taken effect.
@@ -121,7 +124,10 @@ impl Nodes {
     /// Creates the stream and the topic.
     pub(crate) fn create(&self, partitions: u32, options: &[u8]) {
         self.change(128, &name(STREAM));
-        self.change(132, &join([&named(STREAM), &partitions.to_le_bytes(), &name(TOPIC), options]));
+        self.change(
+            132,
+            &join([&named_id(STREAM), &partitions.to_le_bytes(), &name(TOPIC), options]),
+        );
     }
 
     /// Commits an entry that changes nothing in the topic.
@@ -139,8 +145,8 @@ impl Nodes {
             self.session.take();
             // A later entry decides the outcome of the send.
             self.commit_entry();
-            let poll = poll_body(&ME, Some(0), From::Offset(offset), 1, false);
-            if !polled(&self.question(100, &poll)).messages.is_empty() {
+            let poll = poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
+            if !parse_poll(&self.query(100, &poll)).messages.is_empty() {
                 return;
             }
         }
@@ -155,8 +161,10 @@ impl Nodes {
     pub(crate) fn consume(&self, mut next: u64) -> (Vec<u64>, u32) {
         let mut offsets = Vec::new();
         loop {
-            let reply = self.question(100, &poll_body(&ME, Some(0), From::Offset(next), 10, false));
-            let messages = if reply.status() == 0 { polled(&reply).messages } else { Vec::new() };
+            let reply =
+                self.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::Offset(next), 10, false));
+            let messages =
+                if reply.status() == 0 { parse_poll(&reply).messages } else { Vec::new() };
             if messages.is_empty() {
                 return (offsets, reply.status());
             }
@@ -177,17 +185,19 @@ impl Nodes {
 
     /// The first eight characters of each message.
     pub(crate) fn payloads(&self) -> Vec<String> {
-        let all = polled(&self.question(100, &poll_body(&ME, Some(0), From::First, 100, false)));
+        let all = parse_poll(
+            &self.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 100, false)),
+        );
         all.messages.into_iter().map(|(_, payload)| payload.chars().take(8).collect()).collect()
     }
 
-    pub(crate) fn stored(&self, consumer: &[u8]) -> Option<u64> {
-        stored_offset(&self.question(120, &offset_path(consumer)))
+    pub(crate) fn stored_offset(&self, consumer: &[u8]) -> Option<u64> {
+        stored_offset(&self.query(120, &offset_path(consumer)))
     }
 }
 
 #[track_caller]
-fn follow<T>(mut requests: impl FnMut() -> Result<T, Refusal>) -> T {
+fn retry_until_served<T>(mut requests: impl FnMut() -> Result<T, Refusal>) -> T {
     let mut result = None;
     let observe = || requests().map(|served| result = Some(served));
     until("a leader that serves the request", observe, Result::is_ok).unwrap();

@@ -20,7 +20,7 @@ pub(crate) fn segments(root: &Path) -> Vec<PathBuf> {
 }
 
 /// The first offset of each segment.
-pub(crate) fn bases(root: &Path) -> Vec<u64> {
+pub(crate) fn base_offsets(root: &Path) -> Vec<u64> {
     let base = |path: PathBuf| path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
     segments(root).into_iter().map(base).collect()
 }
@@ -41,7 +41,7 @@ pub(crate) fn await_stored(root: &Path, offset: u64) {
 }
 
 /// Damages the message at `offset`.
-pub(crate) fn flip(root: &Path, offset: u64) {
+pub(crate) fn flip_bit(root: &Path, offset: u64) {
     let Some((path, at)) = find(root, offset) else { panic!("{root:?} lacks message {offset}") };
     let mut bytes = fs::read(&path).unwrap();
     bytes[at] ^= 1;

@@ -25,7 +25,7 @@ fn roster(metadata: &Reply) -> Vec<(u16, u8, u8)> {
 }
 
 #[test]
-fn a_single_node_becomes_a_cluster_and_everything_survives_its_loss() {
+fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
     let (mut nodes, large) = (Nodes::new(), "L".repeat(100_000));
     nodes.start_with(0, &["--journal"]);
     let mut client = nodes.log_in(0);
@@ -123,7 +123,7 @@ fn propose(
 }
 
 #[test]
-fn what_no_majority_has_is_neither_acknowledged_nor_seen_and_is_taken_back() {
+fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     let mut nodes = Nodes::new();
     let links = Links::form(&mut nodes, 3);
     nodes.create(1, &[]);

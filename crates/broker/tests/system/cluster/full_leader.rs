@@ -10,7 +10,7 @@ use crate::launch::directory;
 use crate::nodes::Nodes;
 
 #[test]
-fn a_nearly_full_leader_logs_it_and_hands_over() {
+fn a_nearly_full_leader_logs_that_and_hands_over_leadership() {
     let dir = directory();
     let (disk, _mounted) = small_disk::ext4(dir.path(), 256);
     let mut nodes = Nodes::new();

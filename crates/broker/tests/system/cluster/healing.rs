@@ -12,7 +12,7 @@ use crate::nodes::Nodes;
 use crate::nodes::segments::{LARGE, PARTITION, await_stored, flip, segments};
 
 #[test]
-fn a_damaged_entry_log_does_not_outvote_the_sound_one() {
+fn a_node_with_a_damaged_entry_log_cannot_outvote_an_intact_one() {
     let mut nodes = formed(&[]);
     nodes.settle();
     nodes.stop(2);
@@ -52,7 +52,7 @@ fn nodes_that_are_damaged_in_different_ranges_repair_each_other() {
     nodes.stop_all();
     let bytes =
         |root: &Path| segments(root).iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>();
-    let sound = bytes(&nodes.data(0)).concat();
+    let intact = bytes(&nodes.data(0)).concat();
     flip(&nodes.data(0), 5);
     fs::remove_file(&segments(&nodes.data(1))[0]).unwrap();
     fs::remove_file(nodes.data(1).join(PARTITION).join("manifest")).unwrap();
@@ -66,7 +66,7 @@ fn nodes_that_are_damaged_in_different_ranges_repair_each_other() {
     }
     nodes.stop_all();
     for node in 0..3 {
-        assert!(bytes(&nodes.data(node)).concat() == sound, "node {node}");
+        assert!(bytes(&nodes.data(node)).concat() == intact, "node {node}");
     }
 }
 
@@ -121,7 +121,7 @@ fn a_node_that_returns_with_the_last_copy_repairs_the_others_after_later_sends()
 }
 
 /// Message 5 is lost everywhere, and messages 1 and 2 on one node each.
-fn replace_the_only_sound_node(checkpoint: &'static str) {
+fn replace_the_only_intact_node(checkpoint: &'static str) {
     let mut nodes = formed(&["--cluster-checkpoint", checkpoint]);
     nodes.send_all(0..10, LARGE);
     nodes.settle();
@@ -138,17 +138,17 @@ fn replace_the_only_sound_node(checkpoint: &'static str) {
 }
 
 #[test]
-fn entries_bring_a_new_node_a_peers_copy_and_a_lost_range_as_a_gap() {
+fn a_new_node_catching_up_by_entries_gets_intact_copies_and_a_gap_for_lost_data() {
     replace_the_only_sound_node("1h");
 }
 
 #[test]
-fn a_snapshot_brings_a_new_node_a_peers_copy_and_a_lost_range_as_a_gap() {
+fn a_new_node_catching_up_by_snapshot_gets_intact_copies_and_a_gap_for_lost_data() {
     replace_the_only_sound_node("100ms");
 }
 
 #[test]
-fn a_follower_whose_directory_went_back_catches_up() {
+fn a_follower_with_a_rolled_back_directory_catches_up() {
     let mut nodes = formed(&[]);
     nodes.stop(2);
     run(std::process::Command::new("cp").arg("-a").args([nodes.data(2), nodes.path("older")]));

@@ -11,7 +11,7 @@ fn accept(nodes: &Nodes, node: usize) -> Result<String, String> {
 }
 
 #[test]
-fn a_loss_is_accepted_once_for_all_nodes_and_only_after_all_were_tried() {
+fn a_loss_is_accepted_cluster_wide_and_only_after_every_peer_was_tried() {
     let mut nodes = formed(&[]);
     nodes.send_all(0..10, LARGE);
     nodes.settle();

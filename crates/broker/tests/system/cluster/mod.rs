@@ -17,7 +17,7 @@ use crate::messages::block;
 use crate::nodes::Nodes;
 
 /// Three nodes with a topic whose segments have 1 MiB. A leader that stops does not wait for a successor.
-fn formed(options: &[&'static str]) -> Nodes {
+fn form_cluster(options: &[&'static str]) -> Nodes {
     let mut nodes = Nodes::new();
     nodes.options = [options, &["--stop-timeout", "0s"]].concat();
     nodes.form(3);

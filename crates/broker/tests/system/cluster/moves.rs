@@ -6,7 +6,7 @@ use super::formed;
 use crate::nodes::Nodes;
 
 /// The ids that `status` lists with the present addresses of the first `count` nodes.
-fn listed(nodes: &Nodes, count: usize) -> Vec<String> {
+fn listed_ids(nodes: &Nodes, count: usize) -> Vec<String> {
     let id = |node| {
         let status = nodes.command(node, &["status"]).unwrap();
         let addresses = format!("{}  {}", nodes.peer(node), nodes.address(node));
@@ -37,7 +37,7 @@ fn swapped_addresses_are_found_and_recorded_even_while_one_node_is_down() {
 }
 
 #[test]
-fn add_records_new_addresses_without_a_leader() {
+fn cluster_add_records_new_addresses_without_a_leader() {
     let mut nodes = formed(&[]);
     nodes.settle();
     let ids = listed(&nodes, 3);
@@ -54,7 +54,7 @@ fn add_records_new_addresses_without_a_leader() {
 }
 
 #[test]
-fn add_can_be_sent_to_the_node_that_has_moved() {
+fn cluster_add_can_be_sent_to_the_node_that_has_moved() {
     let mut nodes = formed(&[]);
     nodes.settle();
     let ids = listed(&nodes, 3);

@@ -9,7 +9,7 @@ use crate::nodes::Nodes;
 use crate::nodes::segments::LARGE;
 
 #[test]
-fn a_long_round_trip_is_named_and_the_advised_timeout_works() {
+fn a_long_round_trip_is_logged_and_the_advised_timeout_works() {
     let mut nodes = Nodes::new();
     let links = Links::form(&mut nodes, 3);
     links.change(|conditions| conditions.delay = Duration::from_millis(50));
@@ -81,7 +81,7 @@ fn a_leader_that_reaches_one_follower_of_four_is_replaced() {
 }
 
 #[test]
-fn a_quiet_cluster_keeps_its_connections() {
+fn an_idle_cluster_renews_its_connections_without_failed_requests() {
     let mut nodes = Nodes::new();
     nodes.variables = &[("CORELOG_TEST_PEER_IDLE_MS", "3000")];
     let links = Links::form(&mut nodes, 3);

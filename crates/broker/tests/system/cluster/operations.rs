@@ -29,7 +29,7 @@ fn the_holder_of_the_secret_resets_the_root_password() {
 }
 
 #[test]
-fn the_secret_changes_one_node_at_a_time() {
+fn the_cluster_secret_can_be_rotated_one_node_at_a_time() {
     let (mut nodes, mut sent) = (Nodes::new(), 0);
     nodes.form(3);
     nodes.create(1, &[]);
@@ -104,7 +104,7 @@ fn a_force_init_that_has_failed_does_not_take_effect_later() {
 }
 
 #[test]
-fn a_restarted_survivor_says_where_its_log_ends() {
+fn a_restarted_survivor_reports_the_end_of_its_log() {
     let mut nodes = formed(&[]);
     nodes.send_all(0..5, 10);
     let survivor = nodes.leader();

@@ -31,11 +31,11 @@ fn damaged_credential_files_are_rewritten() {
     // Byte 14 is the version.
     for (name, at) in [("users", 60), ("users", 14), ("root-password", 0)] {
         let path = nodes.data(2).join(name);
-        let sound = fs::read(nodes.data(0).join(name)).unwrap();
-        let mut damaged = sound.clone();
+        let intact = fs::read(nodes.data(0).join(name)).unwrap();
+        let mut damaged = intact.clone();
         damaged[at] ^= 2;
         restart_after(&mut nodes, |_| fs::write(&path, &damaged).unwrap());
-        assert!(fs::read(&path).unwrap() == sound, "{name}, byte {at}");
+        assert!(fs::read(&path).unwrap() == intact, "{name}, byte {at}");
         assert!(fs::read(path.with_extension("damaged")).unwrap() == damaged);
     }
 }
@@ -88,7 +88,7 @@ fn a_node_that_waits_for_a_catalog_is_alive_but_not_ready() {
 }
 
 #[test]
-fn a_node_is_ready_only_with_its_messages() {
+fn a_node_is_ready_only_after_it_has_copied_its_missing_messages() {
     let mut nodes = Nodes::new();
     let links = Links::form(&mut nodes, 3);
     nodes.create(1, &[]);

@@ -14,7 +14,7 @@ fn set_expiry(nodes: &Nodes, expiry: &str) {
 }
 
 #[test]
-fn expired_messages_that_a_consumer_holds_reach_new_nodes_and_go_everywhere_once_read() {
+fn expired_unread_messages_reach_new_nodes_and_are_deleted_everywhere_once_read() {
     let mut nodes = Nodes::new();
     nodes.start_with(0, &[]);
     nodes.create(1, &block(&[("segment_size", "1MiB")]));
@@ -44,7 +44,7 @@ fn expired_messages_that_a_consumer_holds_reach_new_nodes_and_go_everywhere_once
 }
 
 #[test]
-fn a_node_that_was_away_neither_expires_by_old_options_nor_revives_deleted_segments() {
+fn a_node_that_was_down_neither_expires_by_old_options_nor_revives_deleted_segments() {
     let mut nodes = formed(&["--cluster-checkpoint", "100ms"]);
     nodes.send_all(0..10, LARGE);
     nodes.settle();

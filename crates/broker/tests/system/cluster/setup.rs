@@ -9,7 +9,7 @@ use crate::nodes::leader::{label, try_send};
 use crate::nodes::segments::await_stored;
 
 #[test]
-fn strangers_and_nodes_with_data_are_kept_out() {
+fn nodes_with_another_secret_or_existing_data_cannot_be_added() {
     let mut nodes = Nodes::new();
     nodes.start_with(1, &[]);
     nodes.change(128, &name("precious"));
@@ -33,7 +33,7 @@ fn strangers_and_nodes_with_data_are_kept_out() {
 }
 
 #[test]
-fn a_wiped_node_is_another_node_and_a_survivor_can_begin_anew() {
+fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     let mut nodes = Nodes::new();
     nodes.form(3);
     nodes.create(1, &[]);

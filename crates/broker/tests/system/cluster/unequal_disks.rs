@@ -34,10 +34,10 @@ fn disk() -> Disk {
 }
 
 /// Leaves this many thousandths of `disk` free. The reserve is 125.
-fn leave(disk: &Path, thousandths: u64) {
-    let (space, taken) = (statvfs(disk).unwrap(), File::create(disk.join("taken")).unwrap());
+fn leave_free(disk: &Path, thousandths: u64) {
+    let (space, filler) = (statvfs(disk).unwrap(), File::create(disk.join("taken")).unwrap());
     let bytes = (space.f_bavail - space.f_blocks * thousandths / 1000) * space.f_frsize;
-    fallocate(taken, FallocateFlags::empty(), 0, bytes).unwrap();
+    fallocate(filler, FallocateFlags::empty(), 0, bytes).unwrap();
 }
 
 /// Puts a directory of node 0 on `disk`.
@@ -48,7 +48,7 @@ fn link(nodes: &Nodes, name: &str, disk: &Path) {
 }
 
 /// Nodes 1, 2 and 0 get the `disks`, in that order.
-fn formed(disks: &[Disk], checkpoint: &'static str) -> Nodes {
+fn form_on_disks(disks: &[Disk], checkpoint: &'static str) -> Nodes {
     let mut nodes = Nodes::new();
     nodes.options = vec!["--cluster-checkpoint", checkpoint];
     for (((disk, _), _), node) in disks.iter().zip([1, 2, 0]) {
@@ -85,11 +85,11 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
     nodes.send_all(0..24, LARGE);
     nodes.settle();
     for (node, ((disk, _), _)) in (1..).zip(&disks) {
-        let (taken, process) = (File::create(disk.join("taken")).unwrap(), nodes.process(node));
+        let (filler, process) = (File::create(disk.join("taken")).unwrap(), nodes.process(node));
         // ext4 retries a failed allocation, and would take the ballast that a running node frees.
         process.signal(Signal::STOP);
         waitpid(Some(process.pid()), WaitOptions::UNTRACED).unwrap();
-        fallocate(taken, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
+        fallocate(filler, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
         process.signal(Signal::CONT);
         let free = || statvfs(disk).map(|space| space.f_bavail * space.f_frsize).unwrap();
         until("the space of the ballast", free, |bytes| *bytes > 1 << 20);
@@ -101,7 +101,7 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
 }
 
 /// Fills the disk of node 1 with batches of `len` bytes, which it stores `copies` times, and deletes them.
-fn resume_after((operation, body): (u8, &[u8]), len: usize, copies: usize) {
+fn assert_resumes_after((operation, body): (u8, &[u8]), len: usize, copies: usize) {
     let disks = [disk()];
     let nodes = formed(&disks, "1h");
     nodes.create(1, &block(&[("segment_size", "4MiB")]));
@@ -136,7 +136,7 @@ fn a_tiered_node_evicts_before_it_refuses_sends() {
 }
 
 #[test]
-fn every_volume_of_a_node_is_watched() {
+fn free_space_is_monitored_on_every_volume_of_a_node() {
     for name in ["streams", "streams/0/topics/0/partitions/0", "cluster"] {
         let (((disk, _mounted), _dir), mut nodes) = (&disk(), Nodes::new());
         link(&nodes, name, disk);
@@ -150,7 +150,7 @@ fn every_volume_of_a_node_is_watched() {
 
 /// Node 1 is full, so only nodes 0 and 2 have the messages 1 to 20. Node 0 is killed and has no checkpoint
 /// of them, while the others soon replace their entries with one.
-fn behind_a_full_follower(disk: &Path, len: usize) -> Nodes {
+fn cluster_with_full_follower(disk: &Path, len: usize) -> Nodes {
     let mut nodes = Nodes::new();
     symlink(disk, nodes.data(1)).unwrap();
     for (node, checkpoint) in [(0, "1h"), (1, "100ms"), (2, "100ms")] {
@@ -169,7 +169,7 @@ fn behind_a_full_follower(disk: &Path, len: usize) -> Nodes {
 }
 
 #[test]
-fn a_lost_disk_beside_a_full_one_loses_no_small_send() {
+fn losing_a_disk_while_another_is_full_loses_no_small_send() {
     let ((disk, _mounted), _dir) = &disk();
     let mut nodes = behind_a_full_follower(disk, 100);
     // They fit into the reserve, so node 1 completes the majority.
@@ -182,7 +182,7 @@ fn a_lost_disk_beside_a_full_one_loses_no_small_send() {
 }
 
 #[test]
-fn a_lost_disk_beside_a_full_one_loses_no_large_send() {
+fn losing_a_disk_while_another_is_full_loses_no_large_send() {
     let ((disk, _mounted), _dir) = &disk();
     let mut nodes = behind_a_full_follower(disk, LARGE);
     nodes.await_unready(2, "sends are refused");
@@ -221,7 +221,7 @@ fn await_purge(nodes: &Nodes) {
 }
 
 /// Node 1 is down. It has a large batch but no checkpoint of it, and lacks a later entry.
-fn one_entry_behind(disks: &[Disk]) -> Nodes {
+fn cluster_with_lagging_follower(disks: &[Disk]) -> Nodes {
     let mut nodes = formed(disks, "1h");
     nodes.create(1, &block(&[("segment_size", "1MiB")]));
     // The batch goes straight into the partition only if that exists.
@@ -292,7 +292,7 @@ fn a_send_that_fits_on_no_majority_does_not_block_a_deletion() {
 }
 
 #[test]
-fn adding_a_node_whose_disk_is_too_small_ends_with_the_remedy() {
+fn adding_a_node_whose_disk_is_too_small_fails_and_names_the_remedy() {
     let (((disk, _mounted), _dir), mut nodes) = (&disk(), Nodes::new());
     symlink(disk, nodes.data(1)).unwrap();
     leave(disk, 300);

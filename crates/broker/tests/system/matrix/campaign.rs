@@ -36,7 +36,7 @@ struct Campaign {
 }
 
 #[test]
-fn every_message_with_a_sound_copy_survives_damage_and_its_remedies() {
+fn every_message_with_an_intact_copy_survives_damage_and_its_remedies() {
     let seed = setting("CORELOG_MATRIX_SEED").unwrap_or(1);
     let cases = select(&setting("CORELOG_MATRIX").unwrap_or("sample".to_owned()), seed);
     // A case mostly waits for the broker's timers.

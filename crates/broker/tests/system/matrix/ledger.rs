@@ -12,14 +12,14 @@ use crate::client::Client;
 pub(crate) type Messages = BTreeSet<(Log, u64)>;
 
 /// The last byte of every payload, and so of every batch.
-const END: u8 = b'$';
+const END_MARKER: u8 = b'$';
 
 #[derive(Clone, Default)]
 pub(crate) struct Ledger(BTreeMap<(Log, u64), Vec<u8>>);
 
 /// The result of polling every log.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Reading {
+pub(crate) struct ReadResult {
     /// Required messages that were not served.
     pub(crate) missing: Messages,
     /// Lost messages whose poll fails, which keeps a consumer from reaching required ones.
@@ -51,7 +51,7 @@ impl Ledger {
     }
 
     /// The messages whose whole batch is in any of the files.
-    pub(crate) fn copies(&self, files: &Snapshot) -> Messages {
+    pub(crate) fn messages_in(&self, files: &Snapshot) -> Messages {
         let mut found = Messages::new();
         for content in files.0.values() {
             let mut rest = &content.bytes[..];

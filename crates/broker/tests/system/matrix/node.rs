@@ -91,13 +91,13 @@ impl Node {
         self.recorded(launcher.flags(&[&[COMMON], &self.flags[..], flags].concat().join(" ")))
     }
 
-    fn recorded(&self, launcher: Launcher) -> Launcher {
+    fn with_transcript(&self, launcher: Launcher) -> Launcher {
         self.note(&launcher.to_string());
         launcher.log_to(self.transcript())
     }
 
     /// Completes the transcript, and returns the output of a program that has failed.
-    fn judge(&self, exit: &Exit) -> Result<(), String> {
+    fn check_exit(&self, exit: &Exit) -> Result<(), String> {
         self.note(&format!("{}\n{}", exit.status, exit.stdout));
         assert!(matches!(exit.status.code(), Some(0..=3)), "a program crashed: {}", exit.status);
         assert!(!exit.log.contains("_panicked"), "a task panicked");

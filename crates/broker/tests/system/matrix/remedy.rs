@@ -25,7 +25,7 @@ pub(crate) enum Remedy {
 }
 
 /// Each remedy with the phrases that name it, in order of preference.
-const PHRASES: &[(Remedy, &[&str])] = &[
+const REMEDY_PHRASES: &[(Remedy, &[&str])] = &[
     (Remedy::RebuildCatalog, &["corelog-broker rebuild-catalog"]),
     (Remedy::Claim, &["tier claim"]),
     (Remedy::TakeOver, &["tier take-over"]),
@@ -47,7 +47,7 @@ impl Remedy {
     }
 
     /// Applies the remedy to a stopped node. Returns the output of a command that fails.
-    pub(crate) fn follow(
+    pub(crate) fn apply(
         self,
         node: &mut Node,
         unmounted: Option<(&Path, Snapshot)>,

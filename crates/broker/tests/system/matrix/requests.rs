@@ -55,7 +55,7 @@ impl Client {
     }
 
     /// Logs in with a name and a password, or with a token.
-    pub(crate) fn accepts(&mut self, secret: &[&str]) -> bool {
+    pub(crate) fn logs_in_successfully(&mut self, secret: &[&str]) -> bool {
         let reply = self.log_in_with("1.0", secret);
         reply.command() == 8 && reply.status() == 0 && reply.result() == 0
     }

@@ -5,7 +5,7 @@ pub(crate) fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
     Some(text.parse().unwrap_or_else(|_| panic!("invalid {name}: {text:?}")))
 }
 
-pub(crate) fn scratch() -> tempfile::TempDir {
+pub(crate) fn scratch_dir() -> tempfile::TempDir {
     let parent = setting("CORELOG_MATRIX_DIR").unwrap_or(env!("CARGO_TARGET_TMPDIR").to_owned());
     tempfile::TempDir::with_prefix_in("matrix-", parent).unwrap()
 }

@@ -30,7 +30,7 @@ impl Snapshot {
     }
 
     /// The file `path`, or the files below it.
-    pub(crate) fn part(&self, path: impl AsRef<Path>) -> Snapshot {
+    pub(crate) fn subtree(&self, path: impl AsRef<Path>) -> Snapshot {
         let files = self.0.iter().filter(|(file, _)| file.starts_with(&path));
         Snapshot(files.map(|(file, content)| (file.clone(), content.clone())).collect())
     }

@@ -109,14 +109,14 @@ impl Specimen {
     }
 
     /// The directory of a partition's objects, relative to the node.
-    pub(crate) fn prefix(&self, log: Log) -> PathBuf {
+    pub(crate) fn bucket_prefix(&self, log: Log) -> PathBuf {
         let catalog = &self.files.0[Path::new("bucket/catalog")].bytes;
         let key = corelog_format::tier::manifest_key(incarnations(catalog)[&log]);
         Path::new("bucket").join(key).parent().unwrap().to_owned()
     }
 
     /// The new ids of the logs that a take-over or a restore has put into a placeholder stream.
-    pub(crate) fn moved(&self, node: &Node) -> BTreeMap<Log, Log> {
+    pub(crate) fn moved_logs(&self, node: &Node) -> BTreeMap<Log, Log> {
         let before = incarnations(&self.files.0[Path::new("bucket/catalog")].bytes);
         let now = incarnations(&fs::read(node.bucket().join("catalog")).unwrap());
         let moved = now.range((TOPICS_PER_STREAM, 0)..).filter_map(|(to, incarnation)| {

@@ -18,14 +18,14 @@ use crate::client::Client;
 
 const GRACE: &str = "--tier-delete-after 100ms";
 /// How long a broker runs before its advice is followed: many grace periods.
-const REACTION: Duration = Duration::from_secs(2);
+const REMEDY_DELAY: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(25);
 const REMEDIES_MAX: usize = 8;
 
 /// Damage to these may need a decision even if it is the only damage and no message is lost.
 const NEEDS_OPERATOR: &[&str] =
     &["catalog", "owner", "origin", "password", "journal", "bucket-lock", "bucket-catalog"];
-const MOUNTS: &[&str] = &["streams", "partition", "journal", "bucket"];
+const MOUNTABLE_TARGETS: &[&str] = &["streams", "partition", "journal", "bucket"];
 
 pub(crate) struct Trial<'a> {
     node: Node,
@@ -40,7 +40,7 @@ pub(crate) struct Trial<'a> {
     has_appended: bool,
     /// The remedy to follow first instead of the preferred one.
     alternative: Option<Remedy>,
-    pub(crate) followed: Vec<Remedy>,
+    pub(crate) applied_remedies: Vec<Remedy>,
     /// The remedies that were named together with the first one followed.
     pub(crate) alternatives: Vec<Remedy>,
 }
@@ -144,7 +144,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Waits until the broker is healthy, names a remedy, or times out.
-    fn watch(&mut self, broker: &Broker) -> Result<Client, Problem> {
+    fn await_health_or_remedy(&mut self, broker: &Broker) -> Result<Client, Problem> {
         let mut client = self.log_in(broker);
         let began = Instant::now();
         let mut observe = || {
@@ -220,7 +220,7 @@ impl<'a> Trial<'a> {
         remedies
     }
 
-    fn follow(&mut self, problem: &Problem) -> Result<(), String> {
+    fn apply_remedy(&mut self, problem: &Problem) -> Result<(), String> {
         let mut offered = self.remedies(problem);
         let alternative = self.alternative.take().filter(|remedy| offered.contains(remedy));
         // What is lost may be gone for good, so remounting must not be the only remedy.
@@ -274,12 +274,12 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    fn give_up(&mut self, messages: Messages) {
+    fn abandon(&mut self, messages: Messages) {
         self.required = &self.required - &messages;
         self.set_aside = &(&messages & &self.specimen.ledger.all()) - &self.lost;
     }
 
-    fn unmounted(&self) -> Option<PathBuf> {
+    fn unmounted_path(&self) -> Option<PathBuf> {
         let mut lost = self.case.faults.iter().filter(|fault| fault.damage == Damage::Lost);
         Some(lost.find(|fault| MOUNTS.contains(&fault.target))?.path(self.specimen))
     }
@@ -292,7 +292,7 @@ impl<'a> Trial<'a> {
     }
 
     /// The damage to a target or to a directory above it.
-    fn damage(&self, target: &str) -> Option<Damage> {
+    fn damage_to(&self, target: &str) -> Option<Damage> {
         let path = path_of(target, self.specimen);
         let mut faults = self.case.faults.iter();
         Some(faults.rfind(|fault| path.starts_with(fault.path(self.specimen)))?.damage)
@@ -336,7 +336,7 @@ impl<'a> Trial<'a> {
 
     /// The messages of whose existence a record survives. Without one, the node cannot be told from
     /// one that never received them.
-    fn traceable(&self) -> Messages {
+    fn traceable_messages(&self) -> Messages {
         let held_by = |path| self.specimen.ledger.copies(&self.specimen.files.part(path));
         let mut messages = Messages::new();
         if self.damage("manifest").is_none() {
@@ -440,6 +440,6 @@ fn eventually(violation: &str, check: impl FnMut() -> Result<(), String>) {
 }
 
 /// Gives a damaged node the time to do harm.
-fn expose(since: Instant) {
+fn wait_for_side_effects(since: Instant) {
     std::thread::sleep(REACTION.saturating_sub(since.elapsed()));
 }

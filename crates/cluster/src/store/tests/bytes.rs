@@ -13,26 +13,30 @@ use openraft::{EntryPayload, Membership};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::rig::log_id;
-use crate::action::Step;
+use super::harness::log_id;
+use crate::action::AttemptOutcome;
 use crate::codec::Coded;
-use crate::entry::{Batch, Command, Consumer, End, Entry, Life, Meta, Types, Vote};
-use crate::net::peers::{Applied, Details, Holding, Progress, Query, Report, Response};
-use crate::net::{Call, Levels, Reply, Request};
-use crate::replicate::snapshot::{Sent, Wanted};
+use crate::entry::{
+    Batch, Command, Consumer, Entry, LogEnd, PartitionIncarnation, SnapshotMeta, Types, Vote,
+};
+use crate::net::peers::{
+    ApplyReport, NodeReport, ProgressReport, Query, ReportDetails, Response, StoredRange,
+};
+use crate::net::{LevelInfo, RaftCall, Reply, Request};
+use crate::replicate::snapshot::{ResumeOffsets, SnapshotMessage};
 use crate::store::Checkpoint;
 use crate::store::identity::Identity;
-use crate::store::state::Own;
+use crate::store::state::HardState;
 use crate::store::wal::Record;
 use crate::{Action, Addresses, Member, Role, Status};
 
-const END: End = End { offset: 310, timestamp: 1 << 50 };
+const END: LogEnd = LogEnd { offset: 310, timestamp: 1 << 50 };
 const GROUP: Consumer = Consumer { is_group: true, id: 9 };
 
 #[derive(Default)]
-struct Lines(String);
+struct HexLines(String);
 
-impl Lines {
+impl HexLines {
     fn add<T: Serialize + DeserializeOwned>(
         &mut self,
         name: &str,
@@ -49,8 +53,8 @@ impl Lines {
     }
 }
 
-fn life() -> Life {
-    Life::new(PartitionId::new(2, 3, 4), 500)
+fn sample_partition() -> PartitionIncarnation {
+    PartitionIncarnation::new(PartitionId::new(2, 3, 4), 500)
 }
 
 fn addresses() -> Addresses {
@@ -64,21 +68,24 @@ fn members() -> Membership<u64, Addresses> {
 
 fn entries() -> Vec<Entry> {
     let batch = Batch {
-        life: life(),
+        partition: sample_partition(),
         base: 300,
         end: END,
         len: 999,
         checksum: 77,
-        is_hollow: false,
+        lacks_payload: false,
         body: None,
     };
     let commands = [
         Command::Batch(batch.clone()),
-        Command::Batch(Batch { is_hollow: true, ..batch }),
+        Command::Batch(Batch { lacks_payload: true, ..batch }),
         Command::Dropped,
         Command::Catalog("rows".into()),
-        Command::Offsets(vec![(life(), GROUP, Some(8)), (life(), GROUP, None)]),
-        Command::Trim(life(), 200),
+        Command::Offsets(vec![
+            (sample_partition(), GROUP, Some(8)),
+            (sample_partition(), GROUP, None),
+        ]),
+        Command::Trim(sample_partition(), 200),
         Command::Record(6, "users".into()),
     ];
     let payloads = [EntryPayload::Blank, EntryPayload::Membership(members())].into_iter();
@@ -86,16 +93,19 @@ fn entries() -> Vec<Entry> {
     payloads.map(|payload| Entry { log_id: log_id(7, 400), payload }).collect()
 }
 
-fn stored(lines: &mut Lines) {
-    let own = Own {
+fn add_stored_types(lines: &mut HexLines) {
+    let own = HardState {
         id: 11,
         cluster: Some(1 << 100),
         vote: Some(Vote::new(7, 12)),
         staging_until: Some(5),
-        staged: vec![(life(), 6)],
+        staged: vec![(sample_partition(), 6)],
         is_suspect: false,
     };
-    lines.add("record", [Record::Own(Own::default()), Record::Own(own), Record::Truncate(401)]);
+    lines.add(
+        "record",
+        [Record::HardState(HardState::default()), Record::HardState(own), Record::Truncate(401)],
+    );
     lines.add(
         "entry",
         entries().into_iter().map(|entry| Record::Entry {
@@ -105,29 +115,32 @@ fn stored(lines: &mut Lines) {
         }),
     );
     let last_membership = StoredMembershipOf::<Types>::new(Some(log_id(6, 20)), members());
-    let metas = [Meta { last_log_id: Some(log_id(7, 400)), last_membership }, Meta::default()];
+    let metas = [
+        SnapshotMeta { last_log_id: Some(log_id(7, 400)), last_membership },
+        SnapshotMeta::default(),
+    ];
     lines.add(
         "checkpoint",
         metas.map(|meta| Checkpoint {
             meta,
             catalog: (Some(30), "rows".into()),
             record: (6, "users".into()),
-            lives: vec![(life(), END, BTreeMap::from([(GROUP, 8)]))],
+            partitions: vec![(sample_partition(), END, BTreeMap::from([(GROUP, 8)]))],
             starts: None,
         }),
     );
 }
 
-fn consensus(lines: &mut Lines) {
+fn add_raft_messages(lines: &mut HexLines) {
     let (vote, other, last) = (Vote::new_committed(7, 12), Vote::new(8, 13), Some(log_id(7, 400)));
     let transfer =
         VoteRequest { leadership_transfer_from: Some(vote), ..VoteRequest::new(other, last) };
     let calls = [
-        Call::Vote(transfer),
-        Call::PreVote(VoteRequest::new(other, None)),
-        Call::Transfer(TransferLeaderRequest::new(vote, 13, last)),
-        Call::Appends,
-        Call::Snapshot,
+        RaftCall::Vote(transfer),
+        RaftCall::PreVote(VoteRequest::new(other, None)),
+        RaftCall::Transfer(TransferLeaderRequest::new(vote, 13, last)),
+        RaftCall::Appends,
+        RaftCall::Snapshot,
     ];
     lines.add("call", calls.map(|call| Request::Raft { cluster: 1 << 100, target: 11, call }));
     lines.add(
@@ -162,12 +175,15 @@ fn consensus(lines: &mut Lines) {
         Err(AppendError::HigherVote(other)),
     ];
     lines.add("appended", results.map(Coded));
-    lines.add("wanted", [Wanted::Ok(vec![1, 300]), Wanted::Err(Coded(other))]);
-    lines.add("sent", [Sent::Batches(life(), vec![999, 304]), Sent::End]);
+    lines.add("wanted", [ResumeOffsets::Ok(vec![1, 300]), ResumeOffsets::Err(Coded(other))]);
+    lines.add(
+        "sent",
+        [SnapshotMessage::Batches(sample_partition(), vec![999, 304]), SnapshotMessage::End],
+    );
     lines.add("installed", [Coded(vote)]);
 }
 
-fn commands(lines: &mut Lines) {
+fn add_admin_messages(lines: &mut HexLines) {
     let text = str::to_owned;
     let actions = [
         Action::Status,
@@ -194,17 +210,17 @@ fn commands(lines: &mut Lines) {
         ..Status::default()
     };
     let steps = [
-        Step::Done(status),
-        Step::Redirect(text("a")),
-        Step::Progress(text("b")),
-        Step::Blocked(text("c")),
-        Step::Outside(Status::default()),
+        AttemptOutcome::Done(status),
+        AttemptOutcome::Redirect(text("a")),
+        AttemptOutcome::Progress(text("b")),
+        AttemptOutcome::Blocked(text("c")),
+        AttemptOutcome::Outside(Status::default()),
     ];
     lines.add("step", steps.map(Reply::Admin));
 }
 
-fn level_two(lines: &mut Lines) {
-    let starts = vec![(life(), 200)];
+fn add_level_two_types(lines: &mut HexLines) {
+    let starts = vec![(sample_partition(), 200)];
     lines.add("starts", [Command::Upgrade(starts.clone()), Command::Starts(starts)]);
     lines.add("suspect", [Record::Suspect]);
     let identity = Identity {
@@ -217,16 +233,25 @@ fn level_two(lines: &mut Lines) {
         checkpointed: Some(6),
     };
     lines.add("identity", [identity]);
-    lines.add("exchange", [Call::SnapshotWithStarts, Call::Queries]);
-    lines.add("stated", [Sent::Start(life(), 200), Sent::Gap(life(), 5..9)]);
+    lines.add("exchange", [RaftCall::SnapshotWithStarts, RaftCall::Queries]);
+    lines.add(
+        "stated",
+        [
+            SnapshotMessage::Start(sample_partition(), 200),
+            SnapshotMessage::Gap(sample_partition(), 5..9),
+        ],
+    );
     lines.add("operation", [Action::Upgrade, Action::Amend(vec![8])]);
-    let levels = |missing_messages| Levels { current: 1, supported: 2, missing_messages };
+    let levels = |missing_messages| LevelInfo { current: 1, supported: 2, missing_messages };
     lines.add("levels", [(Request::Levels, Reply::Levels(levels(None)))]);
     let batch = crate::entry::batch_of(&entries()[2]).unwrap().clone();
-    lines.add("query", [Query::Report(4), Query::Committed(life(), 5), Query::Batch(6, batch)]);
-    let holding = Holding { life: life(), trimmed: 5, stored: 6..7 };
-    lines.add("holdings", [(Query::Holdings, Response::Holdings(vec![holding]))]);
-    let report = Report {
+    lines.add(
+        "query",
+        [Query::Report(4), Query::Committed(sample_partition(), 5), Query::Batch(6, batch)],
+    );
+    let holding = StoredRange { partition: sample_partition(), committed_start: 5, stored: 6..7 };
+    lines.add("holdings", [(Query::StoredRanges, Response::StoredRanges(vec![holding]))]);
+    let report = NodeReport {
         supported: 2,
         clock_us: 3,
         election_timeout_ms: 4,
@@ -246,27 +271,34 @@ fn level_two(lines: &mut Lines) {
             Response::Failed("why".to_owned()),
         ],
     );
-    let details =
-        |progress| Details { spare_bytes: 6, is_exhausted: true, client: "c:2".into(), progress };
+    let details = |progress| ReportDetails {
+        spare_bytes: 6,
+        is_exhausted: true,
+        client: "c:2".into(),
+        progress,
+    };
     lines.add("details", [Response::Report(report, Some(details(None)))]);
     lines.add("locate", [Request::Locate(vec!["p:1".to_owned()])]);
     lines.add("catalog", [(Request::Catalog { cluster: 3 }, Reply::Catalog(vec![8]))]);
-    lines.add("loss", [(Query::AcceptedLoss(life(), 5), Response::AcceptedLoss(Some(5..9)))]);
-    lines.add("adopt", [Query::AdoptLoss(life(), 5..9)]);
-    let progress = Progress {
+    lines.add(
+        "loss",
+        [(Query::AcceptedLoss(sample_partition(), 5), Response::AcceptedLoss(Some(5..9)))],
+    );
+    lines.add("adopt", [Query::AdoptLoss(sample_partition(), 5..9)]);
+    let progress = ProgressReport {
         position: (7, 8),
         missing_messages: 9,
         problem: Some("a".into()),
         applied: None,
     };
-    let applied = Some(Applied { steps: 3, membership_index: 4, members: vec![5] });
-    let all = [progress.clone(), Progress { applied, ..progress }];
+    let applied = Some(ApplyReport { steps: 3, membership_index: 4, members: vec![5] });
+    let all = [progress.clone(), ProgressReport { applied, ..progress }];
     lines.add("progress", all.map(|it| details(Some(it))));
     lines.add("missing", [levels(Some([(11, 9)].into()))]);
 }
 
 #[test]
-fn an_unknown_variant_or_version_asks_for_a_newer_release() {
+fn an_unknown_variant_or_version_is_reported_as_from_a_newer_release() {
     for (version, bytes) in [(1, [99, 0]), (3, [2, 0])] {
         let error = Record::decode(version, &bytes).map(drop).unwrap_err();
         assert!(error.to_string().contains("newer release"), "{error}");
@@ -275,16 +307,16 @@ fn an_unknown_variant_or_version_asks_for_a_newer_release() {
 
 #[test]
 fn an_older_nodes_request_to_leave_out_batches_is_ignored() {
-    let wanted: Wanted = crate::codec::decode("the message", &[0, 1, 1, 1, 9]).unwrap();
+    let wanted: ResumeOffsets = crate::codec::decode("the message", &[0, 1, 1, 1, 9]).unwrap();
     assert_eq!(wanted.ok(), Some(vec![1]));
 }
 
 #[test]
-fn every_variant_keeps_its_bytes() {
-    let mut lines = Lines::default();
-    stored(&mut lines);
-    consensus(&mut lines);
-    commands(&mut lines);
-    level_two(&mut lines);
+fn every_variant_encodes_to_its_golden_bytes() {
+    let mut lines = HexLines::default();
+    add_stored_types(&mut lines);
+    add_raft_messages(&mut lines);
+    add_admin_messages(&mut lines);
+    add_level_two_types(&mut lines);
     assert!(lines.0 == include_str!("bytes.txt"), "the bytes are now:\n{}", lines.0);
 }

@@ -5,18 +5,18 @@ use openraft::RaftLogReader;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftLogStorage;
 
-use super::rig::{LARGE, P, Rig, SMALL, log_id};
-use crate::entry::{Level, Vote};
+use super::harness::{LARGE, PARTITION_ID, SMALL, TestNode, log_id};
+use crate::entry::{ClusterLevel, Vote};
 use crate::net::frame::Connection;
 use crate::replicate::snapshot;
 
 /// A leader of term 2 with the tags 1 to 6 in its checkpoint, and a follower that has the first one and
 /// four entries of term 1 that were never committed.
-async fn diverged() -> (Rig, Rig) {
-    let mut leader = Rig::founder().await;
-    let mut follower = leader.follower().await;
+async fn leader_and_diverged_follower() -> (TestNode, TestNode) {
+    let mut leader = TestNode::bootstrapped().await;
+    let mut follower = leader.new_follower().await;
     leader.send(1, &[(1, LARGE)]).await;
-    follower.fetch(&leader, 1..2).await;
+    follower.replicate_from(&leader, 1..2).await;
     follower.send(1, &[(90, LARGE), (91, SMALL), (92, LARGE), (93, LARGE)]).await;
     leader.send(2, &[(2, SMALL), (3, LARGE), (4, LARGE), (5, LARGE), (6, SMALL)]).await;
     leader.apply().await;
@@ -25,118 +25,118 @@ async fn diverged() -> (Rig, Rig) {
 
 #[tokio::test]
 async fn a_snapshot_replaces_hidden_batches_that_were_never_committed() {
-    let (mut leader, mut follower) = diverged().await;
+    let (mut leader, mut follower) = leader_and_diverged_follower().await;
     leader.checkpoint().await;
-    follower.install(&leader).await;
+    follower.install_snapshot_from(&leader).await;
     leader.send(2, &[(7, LARGE)]).await;
-    follower.fetch(&leader, 7..8).await;
-    let mut follower = follower.image().open().await;
+    follower.replicate_from(&leader, 7..8).await;
+    let mut follower = follower.disk_image().open().await;
     follower.apply().await;
-    assert_eq!(follower.visible().await, [1, 2, 3, 4, 5, 6, 7]);
-    assert!(follower.stored().await == leader.stored().await);
+    assert_eq!(follower.visible_tags().await, [1, 2, 3, 4, 5, 6, 7]);
+    assert!(follower.stored_batches().await == leader.stored_batches().await);
 }
 
 #[tokio::test]
-async fn hidden_batches_beyond_a_snapshot_go_unless_the_log_agrees_with_it() {
-    let mut leader = Rig::founder().await;
-    let (mut agrees, mut differs) = (leader.follower().await, leader.follower().await);
+async fn uncommitted_batches_beyond_a_snapshot_are_dropped_unless_the_log_matches_it() {
+    let mut leader = TestNode::bootstrapped().await;
+    let (mut agrees, mut differs) = (leader.new_follower().await, leader.new_follower().await);
     differs.send(1, &[(90, LARGE)]).await;
-    leader.change(2, |catalog| catalog.create_stream("one")).await;
-    leader.change(2, |catalog| catalog.create_stream("two")).await;
+    leader.change_catalog(2, |catalog| catalog.create_stream("one")).await;
+    leader.change_catalog(2, |catalog| catalog.create_stream("two")).await;
     leader.send(2, &[(1, LARGE)]).await;
-    agrees.fetch(&leader, 1..4).await;
+    agrees.replicate_from(&leader, 1..4).await;
     leader.checkpoint().await;
-    agrees.install(&leader).await;
-    differs.install(&leader).await;
-    differs.fetch(&leader, 3..4).await;
+    agrees.install_snapshot_from(&leader).await;
+    differs.install_snapshot_from(&leader).await;
+    differs.replicate_from(&leader, 3..4).await;
     for mut follower in [agrees, differs] {
         follower.apply().await;
         assert_eq!(
-            (follower.visible().await, follower.store.catalog.streams().len()),
+            (follower.visible_tags().await, follower.store.catalog.streams().len()),
             (vec![1], 3)
         );
     }
 }
 
 #[tokio::test]
-async fn a_snapshot_may_end_within_the_entries_that_its_leader_has_sent() {
-    let mut leader = Rig::founder().await;
-    let (follower, founded) = (leader.follower().await, leader.store.state().last());
+async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
+    let mut leader = TestNode::bootstrapped().await;
+    let (follower, bootstrap_log_id) = (leader.new_follower().await, leader.store.state().last());
     leader.send(2, &[1, 2, 3, 4].map(|tag| (tag, SMALL))).await;
-    leader.store.release(u64::MAX);
+    leader.store.evict_cached_batches(u64::MAX);
     let entries = leader.store.limited_get_log_entries(1, 5).await.unwrap();
     assert_eq!(entries.len(), 4);
     leader.apply_below(3).await;
     leader.checkpoint().await;
-    let (node, vote) = (follower.run().await, Vote::new_committed(2, 1));
+    let (node, vote) = (follower.start_raft().await, Vote::new_committed(2, 1));
     let append = async |prev_log_id, entries, leader_commit| {
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
         assert!(node.raft.append_entries(request).await.unwrap().is_ok());
     };
     // The leader misses this acknowledgement, and the follower misses the commit.
-    append(founded, entries, None).await;
+    append(bootstrap_log_id, entries, None).await;
     let checkpoint = leader.store.state().checkpoint.clone().unwrap();
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let [ours, theirs] = [ours, theirs].map(|it| Connection::new(Box::new(it)));
     tokio::try_join!(
-        snapshot::send(ours, &leader.store, vote, &checkpoint, Level::Two),
-        snapshot::receive(theirs, &node, Level::Two),
+        snapshot::send(ours, &leader.store, vote, &checkpoint, ClusterLevel::Two),
+        snapshot::receive(theirs, &node, ClusterLevel::Two),
     )
     .unwrap();
     append(Some(log_id(2, 4)), Vec::new(), Some(log_id(2, 4))).await;
     node.raft.wait(Some(LIMIT)).applied_index(Some(4), "all entries").await.unwrap();
-    assert_eq!(follower.visible().await, [1, 2, 3, 4]);
+    assert_eq!(follower.visible_tags().await, [1, 2, 3, 4]);
 }
 
 #[tokio::test]
-async fn a_transfer_continues_after_a_crash_where_it_was_durable() {
-    let (mut leader, follower) = diverged().await;
+async fn a_snapshot_transfer_resumes_after_a_crash_from_the_last_synced_batch() {
+    let (mut leader, follower) = leader_and_diverged_follower().await;
     leader.checkpoint().await;
-    follower.stage(&leader, 3).await;
-    let early = follower.image();
-    follower.store.settle_staged().await.unwrap();
-    for (image, sent) in [(early, 6), (follower.image(), 3)] {
+    follower.stage_snapshot_from(&leader, 3).await;
+    let early = follower.disk_image();
+    follower.store.sync_staged().await.unwrap();
+    for (image, sent) in [(early, 6), (follower.disk_image(), 3)] {
         let mut follower = image.open().await;
         assert!(follower.next_index() > 1, "it keeps the entry that it has acknowledged");
-        assert_eq!(follower.install(&leader).await, sent);
-        assert_eq!(follower.visible().await, [1, 2, 3, 4, 5, 6]);
+        assert_eq!(follower.install_snapshot_from(&leader).await, sent);
+        assert_eq!(follower.visible_tags().await, [1, 2, 3, 4, 5, 6]);
     }
 }
 
 #[tokio::test]
 async fn another_leader_can_send_entries_after_an_interrupted_transfer() {
-    let (mut leader, mut follower) = diverged().await;
-    let other = leader.image().open().await;
+    let (mut leader, mut follower) = leader_and_diverged_follower().await;
+    let other = leader.disk_image().open().await;
     leader.checkpoint().await;
-    follower.stage(&leader, 4).await;
-    follower.store.settle_staged().await.unwrap();
+    follower.stage_snapshot_from(&leader, 4).await;
+    follower.store.sync_staged().await.unwrap();
     follower.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
-    follower.fetch(&other, 2..7).await;
+    follower.replicate_from(&other, 2..7).await;
     follower.apply().await;
-    assert_eq!(follower.visible().await, [1, 2, 3, 4, 5, 6]);
-    assert!(follower.stored().await == leader.stored().await);
+    assert_eq!(follower.visible_tags().await, [1, 2, 3, 4, 5, 6]);
+    assert!(follower.stored_batches().await == leader.stored_batches().await);
 }
 
 #[tokio::test]
-async fn a_snapshot_begins_where_the_leader_retains_messages() {
-    let (mut leader, mut follower) = diverged().await;
+async fn a_snapshot_transfer_begins_at_the_leaders_start_offset() {
+    let (mut leader, mut follower) = leader_and_diverged_follower().await;
     leader.trim(2, 5).await;
     leader.checkpoint().await;
-    assert_eq!(follower.install(&leader).await, 1);
-    assert_eq!(follower.image().open().await.visible().await, [6]);
+    assert_eq!(follower.install_snapshot_from(&leader).await, 1);
+    assert_eq!(follower.disk_image().open().await.visible_tags().await, [6]);
 }
 
 #[tokio::test]
-async fn batches_that_do_not_arrive_are_a_gap_and_delete_nothing() {
-    let mut leader = Rig::founder().await;
-    let mut follower = leader.follower().await;
+async fn batches_missing_from_a_snapshot_leave_holes_and_delete_nothing() {
+    let mut leader = TestNode::bootstrapped().await;
+    let mut follower = leader.new_follower().await;
     leader.send(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE))).await;
-    follower.fetch(&leader, 1..3).await;
+    follower.replicate_from(&leader, 1..3).await;
     leader.apply().await;
     leader.checkpoint().await;
-    let damaged = leader.image().flip("", 2).flip("", 6).open().await;
-    assert_eq!(damaged.follower().await.readable().await, [1, 0, 3, 4, 5, 0]);
-    leader.store.client.trim_to(P, 4).await.unwrap();
-    follower.install(&leader).await;
-    assert_eq!(follower.readable().await, [1, 2, 0, 0, 5, 6]);
+    let damaged = leader.disk_image().flip_bit("", 2).flip_bit("", 6).open().await;
+    assert_eq!(damaged.new_follower().await.tags_by_offset().await, [1, 0, 3, 4, 5, 0]);
+    leader.store.client.trim_to(PARTITION_ID, 4).await.unwrap();
+    follower.install_snapshot_from(&leader).await;
+    assert_eq!(follower.tags_by_offset().await, [1, 2, 0, 0, 5, 6]);
 }

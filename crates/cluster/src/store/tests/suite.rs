@@ -3,21 +3,21 @@
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 
-use super::rig::Rig;
+use super::harness::TestNode;
 use crate::entry::Types;
 use crate::store::Store;
 
 struct Builder;
 
-impl StoreBuilder<Types, Store, Store, Rig> for Builder {
-    async fn build(&self) -> Result<(Rig, Store, Store), StorageError<Types>> {
-        let rig = Rig::empty().await;
-        let (log, machine) = (rig.store.clone(), rig.store.clone());
-        Ok((rig, log, machine))
+impl StoreBuilder<Types, Store, Store, TestNode> for Builder {
+    async fn build(&self) -> Result<(TestNode, Store, Store), StorageError<Types>> {
+        let node = TestNode::empty().await;
+        let (log, machine) = (node.store.clone(), node.store.clone());
+        Ok((node, log, machine))
     }
 }
 
 #[tokio::test]
-async fn the_store_passes_the_suite_of_openraft() {
+async fn the_store_passes_the_openraft_storage_test_suite() {
     Suite::test_all(Builder).await.unwrap();
 }

@@ -4,15 +4,15 @@ use std::time::Instant;
 
 use openraft::storage::RaftLogStorage;
 
-use super::rig::Rig;
+use super::harness::TestNode;
 use crate::entry::Vote;
 
 #[tokio::test]
 async fn the_time_to_store_a_vote_is_measured() {
-    let mut node = Rig::founder().await;
+    let mut node = TestNode::bootstrapped().await;
     let (store, vote) = (node.store.clone(), Vote::new(9, 1));
-    store.all_flushed().await;
-    let busy = store.disk.lock().await;
+    store.wait_until_all_flushed().await;
+    let busy = store.write_lock.lock().await;
     let delay = async {
         let began = Instant::now();
         tokio::task::yield_now().await;
@@ -22,5 +22,5 @@ async fn the_time_to_store_a_vote_is_measured() {
     };
     let (saved, held) = tokio::join!(node.store.save_vote(&vote), delay);
     saved.unwrap();
-    assert!(store.state().vote_time > held, "the wait for the disk counts");
+    assert!(store.state().vote_save_time > held, "the wait for the disk counts");
 }

@@ -14,4 +14,4 @@ mod round;
 mod script;
 
 pub use process::{verify, write};
-pub use round::{Tally, is_kept_in, replay, round};
+pub use round::{ReplicaStats, has_saved_image, replay, round};

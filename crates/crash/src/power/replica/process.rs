@@ -7,15 +7,15 @@ use std::{fs, io};
 use corelog::error::OpenError;
 use corelog::{Ack, Client, Engine, Poll, TopicConfig};
 
-use super::script::{ID, Log, SEGMENT_BYTES, Script, Step, batch};
-use crate::judge::small_engine;
+use super::script::{LogState, PARTITION, SEGMENT_BYTES, Script, Step, batch};
+use crate::checker::small_engine;
 use crate::topics::create_topic;
 
 /// The checker prints one of these if it finds a backup.
-pub(super) const COMPLETE: &str = "complete backup";
-pub(super) const INCOMPLETE: &str = "incomplete backup";
+pub(super) const COMPLETE_BACKUP_LINE: &str = "complete backup";
+pub(super) const INCOMPLETE_BACKUP_LINE: &str = "incomplete backup";
 
-type Checked<T = ()> = Result<T, Box<dyn Error>>;
+type BoxResult<T = ()> = Result<T, Box<dyn Error>>;
 
 fn open(dir: &Path) -> Result<Engine, OpenError> {
     small_engine(dir, 1).replica(true).open()
@@ -26,14 +26,14 @@ fn open(dir: &Path) -> Result<Engine, OpenError> {
 /// # Errors
 /// A step fails.
 pub fn write(seed: u64, dir: &Path) -> Result<(), String> {
-    run(&Script::draw(seed), dir).map_err(|error| error.to_string())
+    run(&Script::generate(seed), dir).map_err(|error| error.to_string())
 }
 
-fn run(script: &Script, dir: &Path) -> Checked {
+fn run(script: &Script, dir: &Path) -> BoxResult {
     let engine = open(&dir.join("data"))?;
     let client = engine.client();
     for (number, (step, after)) in script.steps.iter().enumerate() {
-        let log = client.log(ID);
+        let log = client.log(PARTITION);
         match *step {
             Step::Create => {
                 let config = TopicConfig {
@@ -51,7 +51,7 @@ fn run(script: &Script, dir: &Path) -> Checked {
             Step::Reset(offset) => _ = log.reset_to(offset).wait()?,
             Step::Trim(offset) => {
                 log.set_visible(offset).wait()?;
-                client.trim_to(ID, offset).wait()?;
+                client.trim_to(PARTITION, offset).wait()?;
             }
             Step::Backup => _ = client.backup(dir.join("backup")).wait()?,
         }
@@ -66,7 +66,7 @@ fn run(script: &Script, dir: &Path) -> Checked {
 /// # Errors
 /// The first violated guarantee.
 pub fn verify(seed: u64, dir: &Path, done: usize, begun: usize) -> Result<(), String> {
-    let script = Script::draw(seed);
+    let script = Script::generate(seed);
     let checked = check_log(&script, &dir.join("data"), done, begun)
         .and_then(|()| check_backup(&script, &dir.join("backup"), done, begun));
     checked.map_err(|error| {
@@ -75,7 +75,7 @@ pub fn verify(seed: u64, dir: &Path, done: usize, begun: usize) -> Result<(), St
     })
 }
 
-fn check_log(script: &Script, dir: &Path, done: usize, begun: usize) -> Checked {
+fn check_log(script: &Script, dir: &Path, done: usize, begun: usize) -> BoxResult {
     let engine = open(dir)?;
     for (_, opened) in &engine.opened().not_clean {
         if !opened.as_ref().is_ok_and(|report| {
@@ -92,20 +92,20 @@ fn check_log(script: &Script, dir: &Path, done: usize, begun: usize) -> Checked 
         Step::Reset(_) if begun > done => before.durable = before.start,
         _ => {}
     }
-    let fits = |log: &Log| {
+    let fits = |log: &LogState| {
         found.start == log.start && log.ids.starts_with(&found.ids) && found.end() >= log.durable
     };
     if !fits(&before) && !fits(after) {
         return Err(format!("found {found:?}, expected a prefix of {before:?} or {after:?}").into());
     }
     // The recovered log accepts appends and truncations, which must not change the backup either.
-    let (log, end) = (client.log(ID), found.end());
+    let (log, end) = (client.log(PARTITION), found.end());
     log.append_stamped(batch(u128::MAX, end), Ack::Durable).wait()?;
     log.truncate_to(found.start + 1).wait()?;
     Ok(engine.close_blocking()?)
 }
 
-fn check_backup(script: &Script, dir: &Path, done: usize, begun: usize) -> Checked {
+fn check_backup(script: &Script, dir: &Path, done: usize, begun: usize) -> BoxResult {
     let number = script.steps[..begun].iter().position(|(step, _)| *step == Step::Backup);
     let Some(number) = number else { return Ok(()) };
     let was_running = number == done;
@@ -114,7 +114,7 @@ fn check_backup(script: &Script, dir: &Path, done: usize, begun: usize) -> Check
     }
     let engine = match open(dir) {
         Err(OpenError::IncompleteBackup { .. }) if was_running => {
-            println!("{INCOMPLETE}");
+            println!("{INCOMPLETE_BACKUP_LINE}");
             return Ok(());
         }
         opened => opened?,
@@ -127,18 +127,18 @@ fn check_backup(script: &Script, dir: &Path, done: usize, begun: usize) -> Check
     if (found.start, &found.ids) != (expected.start, &expected.ids) {
         return Err(format!("the backup holds {found:?}, expected {expected:?}").into());
     }
-    println!("{COMPLETE}");
+    println!("{COMPLETE_BACKUP_LINE}");
     Ok(engine.close_blocking()?)
 }
 
 /// Reads the whole log of an engine that has just opened, and checks each batch byte for byte.
-fn read(client: &Client) -> Checked<Log> {
-    let log = client.log(ID);
+fn read(client: &Client) -> BoxResult<LogState> {
+    let log = client.log(PARTITION);
     let bounds = log.bounds().wait()?;
-    if !client.poll_blocking(ID, Poll::first())?.is_empty() {
+    if !client.poll_blocking(PARTITION, Poll::first())?.is_empty() {
         return Err("a poll sees messages that were not made visible".into());
     }
-    let mut found = Log { start: bounds.start, ids: Vec::new(), durable: bounds.end };
+    let mut found = LogState { start: bounds.start, ids: Vec::new(), durable: bounds.end };
     while found.end() < bounds.end {
         let records = log.read_batches(Poll::offset(found.end())).wait()?;
         if records.is_empty() {

@@ -10,16 +10,16 @@ use std::{fmt, fs};
 use clap::ValueEnum;
 use corelog_io::sim::Rng;
 
-use super::process::{COMPLETE, INCOMPLETE};
+use super::process::{COMPLETE_BACKUP_LINE, INCOMPLETE_BACKUP_LINE};
 use super::script::{Script, Step};
-use crate::power::cut::{Cut, SHAPES, Shape};
+use crate::power::cut::{LOSS_PATTERNS, LossPattern, PowerCut};
 use crate::power::device::{Device, FileSystem};
 use crate::power::image::Image;
-use crate::power::journal::Journal;
 use crate::power::machine::Trouble;
 use crate::power::recorder::Recording;
-use crate::power::round::{Failed, PATIENCE, Rig};
-use crate::power::watch::{Until, watch};
+use crate::power::round::{Harness, PROCESS_TIMEOUT, RoundError};
+use crate::power::supervisor::{KillLimits, supervise};
+use crate::power::trace::DeviceTrace;
 use crate::runtime;
 
 /// The file that describes a saved image: the fields of [`Case`].
@@ -27,7 +27,7 @@ const CASE_FILE: &str = "replica";
 
 /// Counts of the images that were checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct ReplicaStats {
     images: u64,
     in_truncation: u64,
     in_reset: u64,
@@ -35,9 +35,10 @@ pub struct Tally {
     complete_backups: u64,
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for ReplicaStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Tally { images, in_truncation, in_reset, incomplete_backups, complete_backups } = self;
+        let ReplicaStats { images, in_truncation, in_reset, incomplete_backups, complete_backups } =
+            self;
         write!(
             f,
             "{images} images, {in_truncation} during truncations, {in_reset} during resets; \
@@ -48,7 +49,7 @@ impl fmt::Display for Tally {
 }
 
 /// What is needed to check an image.
-struct Case {
+struct ReplicaCase {
     fs: FileSystem,
     seed: u64,
     /// Steps that were acknowledged before the cut.
@@ -61,115 +62,139 @@ struct Case {
 ///
 /// # Errors
 /// A violated guarantee, or trouble with the machine.
-pub fn round(rig: &Rig, seed: u64, tally: &mut Tally) -> Result<(), Failed> {
-    let steps: Vec<Step> = Script::draw(seed).steps.iter().map(|(step, _)| *step).collect();
-    let (journal, acknowledged) = record(rig, seed, steps.len())?;
+pub fn round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Result<(), RoundError> {
+    let steps: Vec<Step> = Script::generate(seed).steps.iter().map(|(step, _)| *step).collect();
+    let (trace, acknowledged) = record(harness, seed, steps.len())?;
     let is_append = |number: &usize| matches!(steps[*number], Step::Append(_));
     let (appends, others): (Vec<usize>, Vec<usize>) = (1..steps.len()).partition(is_append);
     let mut random = Rng::from_words(&[seed, 5]);
     // Each lap cuts during and after every other step, and during and after one append.
-    let per_lap = 2 * (others.len() + 1);
-    for nth in 0..rig.cuts {
+    let per_pass = 2 * (others.len() + 1);
+    for nth in 0..harness.cuts {
         let number =
-            others.get(nth % per_lap / 2).copied().unwrap_or_else(|| random.pick(&appends));
+            others.get(nth % per_pass / 2).copied().unwrap_or_else(|| random.pick(&appends));
         let (from, to) = (acknowledged[number - 1], acknowledged[number]);
-        let flushes: Vec<usize> = journal.flushes_before(to).filter(|at| *at >= from).collect();
-        let (place, shape) = match (nth % 2, nth / per_lap) {
-            (1, 0) => (to, Shape::None),
-            (1, _) => (to, random.pick(&SHAPES).0),
-            _ if flushes.is_empty() => (from.midpoint(to), random.pick(&SHAPES).0),
-            (_, 0) => (flushes[flushes.len() / 2], random.pick(&SHAPES).0),
-            _ => (random.pick(&flushes) + random.below(2) as usize, random.pick(&SHAPES).0),
+        let flushes: Vec<usize> = trace.flushes_before(to).filter(|at| *at >= from).collect();
+        let (position, pattern) = match (nth % 2, nth / per_pass) {
+            (1, 0) => (to, LossPattern::None),
+            (1, _) => (to, random.pick(&LOSS_PATTERNS).0),
+            _ if flushes.is_empty() => (from.midpoint(to), random.pick(&LOSS_PATTERNS).0),
+            (_, 0) => (flushes[flushes.len() / 2], random.pick(&LOSS_PATTERNS).0),
+            _ => (random.pick(&flushes) + random.below(2) as usize, random.pick(&LOSS_PATTERNS).0),
         };
-        let cut = Cut { place, shape, seed: random.next_u64(), lies: rig.lies };
-        let image = cut.leaves(&rig.pristine, &journal, |at, b| rig.fs.survives_tearing(at, b));
-        let done = acknowledged.partition_point(|at| *at <= place);
-        let is_running = done < steps.len() && acknowledged[done - 1] < place;
-        let case = Case { fs: rig.fs, seed, done, begun: done + usize::from(is_running) };
-        let said = match case.check(&rig.program, &rig.work, &image) {
-            Ok(said) => said,
-            Err(failed) => return Err(case.keep(rig, &image, cut, failed)),
+        let cut = PowerCut {
+            position,
+            pattern,
+            seed: random.next_u64(),
+            ignored_flushes: harness.ignored_flushes,
         };
-        tally.images += 1;
-        tally.in_truncation += u64::from(is_running && matches!(steps[done], Step::Truncate(_)));
-        tally.in_reset += u64::from(is_running && matches!(steps[done], Step::Reset(_)));
-        tally.incomplete_backups += u64::from(said.iter().any(|line| line == INCOMPLETE));
-        tally.complete_backups += u64::from(said.iter().any(|line| line == COMPLETE));
+        let image =
+            cut.build_image(&harness.pristine, &trace, |at, b| harness.fs.survives_tearing(at, b));
+        let done = acknowledged.partition_point(|at| *at <= position);
+        let is_running = done < steps.len() && acknowledged[done - 1] < position;
+        let case =
+            ReplicaCase { fs: harness.fs, seed, done, begun: done + usize::from(is_running) };
+        let lines = match case.check(&harness.program, &harness.work_dir, &image) {
+            Ok(lines) => lines,
+            Err(failed) => return Err(case.save_failure(harness, &image, cut, failed)),
+        };
+        stats.images += 1;
+        stats.in_truncation += u64::from(is_running && matches!(steps[done], Step::Truncate(_)));
+        stats.in_reset += u64::from(is_running && matches!(steps[done], Step::Reset(_)));
+        stats.incomplete_backups +=
+            u64::from(lines.iter().any(|line| line == INCOMPLETE_BACKUP_LINE));
+        stats.complete_backups += u64::from(lines.iter().any(|line| line == COMPLETE_BACKUP_LINE));
     }
     Ok(())
 }
 
 /// Returns the journal, and its place at the acknowledgement of each step.
-fn record(rig: &Rig, seed: u64, steps: usize) -> Result<(Journal, Vec<usize>), Failed> {
-    let mut device = Device::attach(rig.pristine.clone(), &rig.work, seed)?;
-    let (point, recording) = (device.mount(rig.fs)?, device.recording());
-    let mut command = Command::new(&rig.program);
+fn record(
+    harness: &Harness,
+    seed: u64,
+    steps: usize,
+) -> Result<(DeviceTrace, Vec<usize>), RoundError> {
+    let mut device = Device::attach(harness.pristine.clone(), &harness.work_dir, seed)?;
+    let (point, recording) = (device.mount(harness.fs)?, device.recording());
+    let mut command = Command::new(&harness.program);
     command.arg(runtime::flag()).arg("write-replica").arg(seed.to_string()).arg(point);
-    let ran = in_lockstep(command, &recording);
-    let (places, complained) = ran.map_err(|error| Trouble::new("run", &rig.program, &error))?;
-    if places.len() != steps || !complained.is_empty() {
-        let (fs, done) = (rig.fs.name(), places.len());
+    let ran = run_in_lockstep(command, &recording);
+    let (positions, error_output) =
+        ran.map_err(|error| Trouble::new("run", &harness.program, &error))?;
+    if positions.len() != steps || !error_output.is_empty() {
+        let (fs, done) = (harness.fs.name(), positions.len());
         let report =
-            format!("seed {seed} on {fs}: the replica failed after {done} steps\n{complained}");
-        return Err(Failed::Engine { report });
+            format!("seed {seed} on {fs}: the replica failed after {done} steps\n{error_output}");
+        return Err(RoundError::Engine { report });
     }
     device.detach()?;
-    Ok((recording.journal(), places))
+    Ok((recording.trace(), positions))
 }
 
 /// Answers each line of `command` after noting the journal's place. Returns those places, and the
 /// process's complaint if it fails.
-fn in_lockstep(mut command: Command, recording: &Recording) -> io::Result<(Vec<usize>, String)> {
+fn run_in_lockstep(
+    mut command: Command,
+    recording: &Recording,
+) -> io::Result<(Vec<usize>, String)> {
     // A socket, unlike a pipe, has a read timeout.
     let (ours, theirs) = UnixStream::pair()?;
-    ours.set_read_timeout(Some(PATIENCE))?;
+    ours.set_read_timeout(Some(PROCESS_TIMEOUT))?;
     command.stdin(OwnedFd::from(theirs.try_clone()?)).stdout(OwnedFd::from(theirs));
     let mut child = command.stderr(Stdio::piped()).spawn()?;
     drop(command);
-    let mut places = Vec::new();
+    let mut positions = Vec::new();
     for line in BufReader::new(&ours).lines() {
-        let place = recording.place();
+        let position = recording.position();
         if line.and_then(|_| (&ours).write_all(b"\n")).is_err() {
             child.kill()?;
             break;
         }
-        places.push(place);
+        positions.push(position);
     }
     let ended = child.wait_with_output()?;
-    let complained = format!("{}{}", String::from_utf8_lossy(&ended.stderr), ended.status);
-    Ok((places, if ended.status.success() { String::new() } else { complained }))
+    let error_output = format!("{}{}", String::from_utf8_lossy(&ended.stderr), ended.status);
+    Ok((positions, if ended.status.success() { String::new() } else { error_output }))
 }
 
-impl Case {
+impl ReplicaCase {
     /// Mounts `image` and runs the checker on it. Returns the lines that it printed.
-    fn check(&self, program: &Path, work: &Path, image: &Image) -> Result<Vec<String>, Failed> {
-        let Case { fs, seed, done, begun } = *self;
+    fn check(&self, program: &Path, work: &Path, image: &Image) -> Result<Vec<String>, RoundError> {
+        let ReplicaCase { fs, seed, done, begun } = *self;
         let mut device = Device::attach(image.clone(), work, seed)?;
         let mut command = Command::new(program);
         command.arg(runtime::flag()).arg("verify-replica").arg(seed.to_string());
         command.arg(device.mount(fs)?).args([done.to_string(), begun.to_string()]);
-        let until = Until { patience: PATIENCE, opened: None, bytes: u64::MAX };
-        let ended = watch(&mut command, &device.recording(), until)
+        let limits =
+            KillLimits { timeout: PROCESS_TIMEOUT, time_after_open: None, max_bytes: u64::MAX };
+        let ended = supervise(&mut command, &device.recording(), limits)
             .map_err(|error| Trouble::new("run", program, &error))?;
         if !ended.status.is_some_and(|status| status.success()) {
             let how = if ended.hung { "hung" } else { "failed" };
-            let (fs, complained) = (fs.name(), ended.complained.trim_end());
-            let report = format!("seed {seed} on {fs}: the check {how}\n{complained}");
-            return Err(Failed::Engine { report });
+            let (fs, error_output) = (fs.name(), ended.stderr.trim_end());
+            let report = format!("seed {seed} on {fs}: the check {how}\n{error_output}");
+            return Err(RoundError::Engine { report });
         }
         device.detach()?;
-        Ok(ended.said.others)
+        Ok(ended.output.other_lines)
     }
 
     /// Saves the image whose check `failed`, and adds to the report how to replay it.
-    fn keep(&self, rig: &Rig, image: &Image, cut: Cut, mut failed: Failed) -> Failed {
-        let Case { fs, seed, done, begun } = *self;
-        let dir = rig.keep.join(format!("{}-replica-{seed}", fs.name()));
+    fn save_failure(
+        &self,
+        harness: &Harness,
+        image: &Image,
+        cut: PowerCut,
+        mut failed: RoundError,
+    ) -> RoundError {
+        let ReplicaCase { fs, seed, done, begun } = *self;
+        let dir = harness.keep.join(format!("{}-replica-{seed}", fs.name()));
         let kept = fs::create_dir_all(&dir).and_then(|()| {
             image.save(&dir.join("image"))?;
             fs::write(dir.join(CASE_FILE), format!("{} {seed} {done} {begun}\n", fs.name()))
         });
-        let (Failed::Engine { report } | Failed::Rig(Trouble { what: report, .. })) = &mut failed;
+        let (RoundError::Engine { report } | RoundError::Harness(Trouble { what: report, .. })) =
+            &mut failed;
         *report += &format!("\n  cut at (place:shape:seed) {cut}, with {}\n  ", runtime::flag());
         *report += &match kept {
             Ok(()) => format!("replay this image: corelog-powercut replay {}", dir.display()),
@@ -178,18 +203,18 @@ impl Case {
         failed
     }
 
-    fn parse(text: &str) -> Option<Case> {
+    fn parse(text: &str) -> Option<ReplicaCase> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let [fs, seed, done, begun] = words[..] else { return None };
         let (fs, seed) = (FileSystem::from_str(fs, false).ok()?, seed.parse().ok()?);
         let (done, begun) = (done.parse().ok()?, begun.parse().ok()?);
-        let is_valid = 0 < done && done <= begun && begun <= Script::draw(seed).steps.len();
-        is_valid.then_some(Case { fs, seed, done, begun })
+        let is_valid = 0 < done && done <= begun && begun <= Script::generate(seed).steps.len();
+        is_valid.then_some(ReplicaCase { fs, seed, done, begun })
     }
 }
 
 /// True if `dir` holds an image that a failed [`round`] has saved.
-pub fn is_kept_in(dir: &Path) -> bool {
+pub fn has_saved_image(dir: &Path) -> bool {
     dir.join(CASE_FILE).exists()
 }
 
@@ -197,10 +222,11 @@ pub fn is_kept_in(dir: &Path) -> bool {
 ///
 /// # Errors
 /// As [`round`].
-pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), Failed> {
+pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
     let unreadable = |error: &dyn fmt::Display| Trouble::new("read what was kept in", dir, error);
     let text = fs::read_to_string(dir.join(CASE_FILE)).map_err(|error| unreadable(&error))?;
-    let case = Case::parse(&text).ok_or_else(|| unreadable(&format!("invalid case {text:?}")))?;
+    let case =
+        ReplicaCase::parse(&text).ok_or_else(|| unreadable(&format!("invalid case {text:?}")))?;
     let image = Image::load(&dir.join("image")).map_err(|error| unreadable(&error))?;
     case.check(program, work, &image).map(drop)
 }

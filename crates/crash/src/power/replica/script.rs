@@ -4,10 +4,10 @@ use corelog::replication::stamp;
 use corelog::{Ack, BatchBuilder, Message, PartitionId};
 use corelog_io::sim::Rng;
 
-pub(super) const ID: PartitionId = PartitionId::new(0, 0, 0);
+pub(super) const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 /// Each batch has one message, and this many batches fill a segment.
-const PER_SEGMENT: u64 = 4;
+const BATCHES_PER_SEGMENT: u64 = 4;
 const PAYLOAD_BYTES: usize = 270_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(super) enum Step {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Log {
+pub(super) struct LogState {
     pub(super) start: u64,
     /// The id of each message: the number of the step that appended it.
     pub(super) ids: Vec<u128>,
@@ -31,7 +31,7 @@ pub(super) struct Log {
     pub(super) durable: u64,
 }
 
-impl Log {
+impl LogState {
     pub(super) fn end(&self) -> u64 {
         self.start + self.ids.len() as u64
     }
@@ -40,29 +40,30 @@ impl Log {
 pub(super) struct Script {
     pub(super) enforce_fsync: bool,
     /// Each step with the log that it leaves.
-    pub(super) steps: Vec<(Step, Log)>,
-    log: Log,
+    pub(super) steps: Vec<(Step, LogState)>,
+    log: LogState,
 }
 
 impl Script {
-    pub(super) fn draw(seed: u64) -> Script {
+    pub(super) fn generate(seed: u64) -> Script {
         let random = &mut Rng::from_words(&[seed, 4]);
         let enforce_fsync = random.once_in(3);
-        let mut script = Script { enforce_fsync, steps: Vec::new(), log: Log::default() };
+        let mut script = Script { enforce_fsync, steps: Vec::new(), log: LogState::default() };
         script.push(Step::Create);
-        script.fill(2 * PER_SEGMENT + 1, random);
+        script.fill(2 * BATCHES_PER_SEGMENT + 1, random);
         script.push(Step::Backup);
         // Into a segment that the backup has linked.
-        script.push(Step::Truncate(PER_SEGMENT + random.between(1, PER_SEGMENT - 1)));
+        script
+            .push(Step::Truncate(BATCHES_PER_SEGMENT + random.between(1, BATCHES_PER_SEGMENT - 1)));
         let mut kinds: Vec<u8> = (0..5).collect();
         while !kinds.is_empty() {
-            script.fill(PER_SEGMENT + 1, random);
+            script.fill(BATCHES_PER_SEGMENT + 1, random);
             let (start, end) = (script.log.start, script.log.end());
             script.push(match kinds.swap_remove(random.below(kinds.len() as u64) as usize) {
-                0 => Step::Truncate(start + random.below(2) * PER_SEGMENT),
+                0 => Step::Truncate(start + random.below(2) * BATCHES_PER_SEGMENT),
                 1 => Step::Truncate(random.between(start + 1, end - 1)),
-                2 => Step::Trim(start + PER_SEGMENT),
-                3 => Step::Reset(start + random.between(0, PER_SEGMENT)),
+                2 => Step::Trim(start + BATCHES_PER_SEGMENT),
+                3 => Step::Reset(start + random.between(0, BATCHES_PER_SEGMENT)),
                 _ => Step::Reset(end + random.below(100)),
             });
         }
@@ -84,7 +85,7 @@ impl Script {
             Step::Create | Step::Backup => {}
             Step::Append(_) => log.ids.push(self.steps.len() as u128),
             Step::Truncate(end) => log.ids.truncate((end - log.start) as usize),
-            Step::Reset(start) => *log = Log { start, ..Log::default() },
+            Step::Reset(start) => *log = LogState { start, ..LogState::default() },
             Step::Trim(start) => {
                 log.ids.drain(..(start - log.start) as usize);
                 log.start = start;
@@ -105,6 +106,6 @@ pub(super) fn batch(id: u128, offset: u64) -> Vec<u8> {
     let message = Message::new(&payload).id(id).origin_timestamp(1);
     builder.push(message).expect("far below the limits of a batch");
     let mut bytes = builder.finish().expect("it has a message");
-    stamp(&mut bytes, ID, offset, offset + 1).expect("a valid batch");
+    stamp(&mut bytes, PARTITION, offset, offset + 1).expect("a valid batch");
     bytes
 }

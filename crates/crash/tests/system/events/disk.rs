@@ -13,7 +13,7 @@ use super::subscriber::{await_told, await_told_that, told};
 use super::support::{P, batch, builder, log, with_topic};
 use crate::mounted::mounted;
 
-fn fails(op: Op, kind: Kind, errno: i32) -> Rule {
+fn errno_rule(op: Op, kind: Kind, errno: i32) -> Rule {
     Rule::new(op, kind, Answer::Errno(errno))
 }
 
@@ -23,7 +23,7 @@ fn append(client: &Client, len: usize, ack: Ack) -> Result<(), AppendError> {
 
 /// Nobody waits for the write that fails: it is told all the same, and at once.
 #[test]
-fn a_write_that_fails_is_told_though_nobody_waits_for_it() {
+fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
     let mounted = mounted();
     let (engine, client) = with_topic(builder(&mounted.data));
     append(&client, 100, Ack::Durable).expect("a healthy disk");
@@ -47,7 +47,7 @@ fn a_write_that_fails_is_told_though_nobody_waits_for_it() {
 }
 
 #[test]
-fn a_sync_that_fails_and_the_close_behind_it() {
+fn a_failed_sync_and_the_following_unclean_shutdown_are_logged() {
     let mounted = mounted();
     let (engine, client) = with_topic(builder(&mounted.data));
     mounted.disk.begin(&[fails(Op::Fdatasync, Kind::Log, libc::EIO)]);
@@ -64,7 +64,7 @@ fn a_sync_that_fails_and_the_close_behind_it() {
 }
 
 #[test]
-fn a_disk_that_fills_up_is_told_once_and_so_is_its_end() {
+fn a_full_disk_and_its_recovery_are_each_logged_once() {
     let mounted = mounted();
     let (engine, client) = with_topic(builder(&mounted.data));
     append(&client, 100, Ack::Written).expect("a healthy disk");
@@ -91,7 +91,7 @@ fn a_disk_that_fills_up_is_told_once_and_so_is_its_end() {
 }
 
 #[test]
-fn a_segment_that_cannot_be_made_is_told_and_made_later() {
+fn a_failed_segment_creation_is_logged_and_succeeds_later() {
     let mounted = mounted();
     let (engine, client) = with_topic(builder(&mounted.data));
     append(&client, 900_000, Ack::Written).expect("a healthy disk");
@@ -102,16 +102,16 @@ fn a_segment_that_cannot_be_made_is_told_and_made_later() {
         matches!(refused, AppendError::Storage(storage::AppendError::NoSegment(_))),
         "{refused}"
     );
-    let told = await_told(&mounted.data, "no_file");
-    assert!(told.is("path", &log(&mounted.data, 2).display().to_string()), "{told:?}");
-    assert!(told.has("error", "os error 24"), "{told:?}");
+    let event = await_told(&mounted.data, "no_file");
+    assert!(event.is("path", &log(&mounted.data, 2).display().to_string()), "{event:?}");
+    assert!(event.has("error", "os error 24"), "{event:?}");
     mounted.disk.end();
     append(&client, 100, Ack::Written).expect("now there is one");
     engine.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
-fn writes_that_are_slow_and_such_that_hang() {
+fn slow_and_hung_writes_are_logged() {
     let mounted = mounted();
     let slow = Duration::from_millis(100);
     let (engine, client) = with_topic(builder(&mounted.data).slow_io(slow).sync_interval(None));
@@ -138,14 +138,14 @@ fn writes_that_are_slow_and_such_that_hang() {
     until("only the held write is in flight", io, |io| (io.hanging, io.under_way) == (1, 1));
     mounted.disk.end();
     held.wait().expect("it was held only");
-    let ended = await_told_that(&mounted.data, "io_slow", |told| told.is("hung", "true"));
+    let ended = await_told_that(&mounted.data, "io_slow", |event| event.is("hung", "true"));
     assert!(ended.number("took_ms") >= 1000, "{ended:?}");
     until("nothing hangs", io, |io| io.hanging == 0);
     engine.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
-fn a_catalog_that_fails_and_is_written_anew() {
+fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
     let mounted = mounted();
     let (engine, client) = with_topic(builder(&mounted.data));
     let catalog = client.catalog();
@@ -176,7 +176,7 @@ fn a_catalog_that_fails_and_is_written_anew() {
 
 /// The mark is stored behind each sealed segment, and at most a second behind a sync.
 #[test]
-fn a_mark_that_cannot_be_stored_and_segments_that_cannot_be_deleted() {
+fn failures_to_store_the_durable_mark_or_delete_segments_are_logged() {
     let mounted = mounted();
     let (engine, client) = with_topic(builder(&mounted.data));
     mounted.disk.begin(&[fails(Op::Write, Kind::Manifest, libc::EIO)]);

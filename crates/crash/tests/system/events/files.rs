@@ -14,7 +14,7 @@ use super::support::{P, batch, builder, log, partition, with_topic};
 use crate::mounted::{mounted, temp_dir};
 
 /// Everything that the engine's report of its only partition says.
-fn is_as_reported(recovered: &Told, engine: &Engine) {
+fn assert_matches_open_report(recovered: &Told, engine: &Engine) {
     let [(P, Ok(report))] = &engine.opened().not_clean[..] else { panic!("{:?}", engine.opened()) };
     assert!(recovered.is("row", report.row), "{recovered:?}, {report:?}");
     for (field, value) in [
@@ -29,7 +29,7 @@ fn is_as_reported(recovered: &Told, engine: &Engine) {
 
 /// What was appended to a log behind its mark is written again; the event says how much.
 #[test]
-fn a_log_that_was_not_closed() {
+fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     let dir = temp_dir();
     let data = dir.path().join("data");
     let (engine, client) = with_topic(builder(&data));
@@ -49,7 +49,7 @@ fn a_log_that_was_not_closed() {
 
 /// Damage in the last batch that was synced.
 #[test]
-fn damage_below_the_mark_is_told_with_its_place() {
+fn damage_below_the_durable_mark_is_logged_with_its_position() {
     let dir = temp_dir();
     let data = dir.path().join("data");
     let (engine, client) = with_topic(builder(&data));
@@ -69,7 +69,7 @@ fn damage_below_the_mark_is_told_with_its_place() {
 }
 
 #[test]
-fn damage_that_an_opening_finds_and_damage_that_a_poll_meets() {
+fn damage_found_at_startup_and_by_a_poll_is_logged() {
     let dir = temp_dir();
     let data = dir.path().join("data");
     let (engine, client) = with_topic(builder(&data));
@@ -104,7 +104,7 @@ fn damage_that_an_opening_finds_and_damage_that_a_poll_meets() {
 /// A whole batch behind a torn one, of the offset that it would have: the later of two writes that were
 /// under way when the power failed.
 #[test]
-fn whole_batches_that_are_cut_off_are_kept_apart() {
+fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
     let dir = temp_dir();
     let written = |name: &str, batches: usize| {
         let data = dir.path().join(name);
@@ -135,7 +135,7 @@ fn whole_batches_that_are_cut_off_are_kept_apart() {
 }
 
 #[test]
-fn a_partition_that_cannot_be_opened() {
+fn a_partition_that_fails_to_open_is_logged() {
     let mounted = mounted();
     let (engine, client) = with_topic(builder(&mounted.data));
     client.append_blocking(P, batch(100), Ack::Durable).expect("it fits");
@@ -182,7 +182,7 @@ fn a_locked_segment_is_reported_only_if_it_stays_locked() {
 
 /// What consumers stored cannot be read at the opening, and can be a while later.
 #[test]
-fn stored_offsets_that_cannot_be_read_and_then_can() {
+fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     let mounted = mounted();
     let (engine, client) = with_topic(builder(&mounted.data));
     client.append_blocking(P, batch(100), Ack::Durable).expect("it fits");

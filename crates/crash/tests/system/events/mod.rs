@@ -3,6 +3,6 @@
 
 mod disk;
 mod files;
-mod life;
+mod lifecycle;
 mod subscriber;
 mod support;

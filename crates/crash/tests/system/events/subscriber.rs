@@ -13,16 +13,16 @@ use tracing::{Event, Metadata, Subscriber};
 
 /// An event as it was told. Fields that have no value are not in it.
 #[derive(Debug, Clone)]
-pub(crate) struct Told {
+pub(crate) struct LoggedEvent {
     pub(crate) name: &'static str,
     pub(crate) fields: BTreeMap<&'static str, String>,
 }
 
-static ALL: Mutex<Vec<Told>> = Mutex::new(Vec::new());
+static EVENTS: Mutex<Vec<Told>> = Mutex::new(Vec::new());
 /// What does not agree with the document.
-static WRONG: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static DOC_MISMATCHES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-fn all() -> MutexGuard<'static, Vec<Told>> {
+fn lock_events() -> MutexGuard<'static, Vec<Told>> {
     ALL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -35,17 +35,17 @@ pub(crate) fn install() {
 }
 
 impl Told {
-    pub(crate) fn is(&self, field: &str, value: &str) -> bool {
+    pub(crate) fn field_is(&self, field: &str, value: &str) -> bool {
         self.fields.get(field).is_some_and(|found| found == value)
     }
 
     /// The field holds `part`.
-    pub(crate) fn has(&self, field: &str, part: &str) -> bool {
+    pub(crate) fn field_contains(&self, field: &str, part: &str) -> bool {
         self.fields.get(field).is_some_and(|found| found.contains(part))
     }
 
     /// How long something took: a test's while.
-    pub(crate) fn is_a_while(&self) -> bool {
+    pub(crate) fn has_plausible_duration(&self) -> bool {
         self.number("took_ms") < LIMIT.as_millis() as u64 * 2
     }
 
@@ -56,32 +56,32 @@ impl Told {
 }
 
 /// The events called `name` of the engine on `dir`.
-pub(crate) fn told(dir: &Path, name: &str) -> Vec<Told> {
+pub(crate) fn events_named(dir: &Path, name: &str) -> Vec<Told> {
     of_engine(dir).into_iter().filter(|told| told.name == name).collect()
 }
 
-fn of_engine(dir: &Path) -> Vec<Told> {
-    let wrong = WRONG.lock().unwrap_or_else(PoisonError::into_inner);
-    assert!(wrong.is_empty(), "docs/operations.md says otherwise: {wrong:?}");
+fn engine_events(dir: &Path) -> Vec<Told> {
+    let mismatch = WRONG.lock().unwrap_or_else(PoisonError::into_inner);
+    assert!(mismatch.is_empty(), "docs/operations.md says otherwise: {mismatch:?}");
     let engine = dir.display().to_string();
-    all().iter().filter(|told| told.is("engine", &engine)).cloned().collect()
+    all().iter().filter(|event| event.is("engine", &engine)).cloned().collect()
 }
 
 /// The first event called `name` of the engine on `dir`, waited for.
 #[track_caller]
-pub(crate) fn await_told(dir: &Path, name: &str) -> Told {
+pub(crate) fn await_event(dir: &Path, name: &str) -> Told {
     await_told_that(dir, name, |_| true)
 }
 
 /// The first such event for which `accept` holds, waited for.
 #[track_caller]
-pub(crate) fn await_told_that(dir: &Path, name: &str, accept: impl Fn(&Told) -> bool) -> Told {
-    let is_meant = |told: &Told| told.name == name && accept(told);
-    let events = until(name, || of_engine(dir), |events| events.iter().any(is_meant));
-    events.into_iter().find(is_meant).expect("it was seen")
+pub(crate) fn await_event_matching(dir: &Path, name: &str, accept: impl Fn(&Told) -> bool) -> Told {
+    let is_match = |event: &Told| event.name == name && accept(event);
+    let events = until(name, || of_engine(dir), |events| events.iter().any(is_match));
+    events.into_iter().find(is_match).expect("it was seen")
 }
 
-struct Keeps;
+struct RecordingSubscriber;
 
 impl Subscriber for Keeps {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
@@ -99,8 +99,8 @@ impl Subscriber for Keeps {
 
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
-        if let Err(wrong) = is_listed(metadata) {
-            WRONG.lock().unwrap_or_else(PoisonError::into_inner).push(wrong);
+        if let Err(mismatch) = is_listed(metadata) {
+            WRONG.lock().unwrap_or_else(PoisonError::into_inner).push(mismatch);
         }
         let mut fields = Fields(BTreeMap::new());
         event.record(&mut fields);
@@ -108,7 +108,7 @@ impl Subscriber for Keeps {
     }
 }
 
-struct Fields(BTreeMap<&'static str, String>);
+struct FieldCollector(BTreeMap<&'static str, String>);
 
 impl Visit for Fields {
     fn record_str(&mut self, field: &Field, value: &str) {
@@ -121,7 +121,7 @@ impl Visit for Fields {
 }
 
 /// The event has a row with its target and level, and the fields of that, and those that all have.
-fn is_listed(metadata: &Metadata<'_>) -> Result<(), String> {
+fn check_documented(metadata: &Metadata<'_>) -> Result<(), String> {
     let name =
         format!("| `{}` | `{}` | {} |", metadata.name(), metadata.target(), metadata.level());
     let document = include_str!("../../../../../docs/operations.md");

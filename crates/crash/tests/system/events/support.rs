@@ -26,7 +26,7 @@ pub(crate) fn builder(data: &Path) -> EngineBuilder {
 }
 
 /// An engine with one topic of the smallest segments.
-pub(crate) fn with_topic(builder: EngineBuilder) -> (Engine, Client) {
+pub(crate) fn open_with_topic(builder: EngineBuilder) -> (Engine, Client) {
     let engine = builder.open().expect("a healthy disk");
     let client = engine.client();
     client.catalog().create_stream("only").wait().expect("it is the first");
@@ -43,11 +43,11 @@ pub(crate) fn batch(len: usize) -> Bytes {
 }
 
 /// Where the log of [`P`] is.
-pub(crate) fn log(data: &Path, segment: u64) -> PathBuf {
+pub(crate) fn segment_path(data: &Path, segment: u64) -> PathBuf {
     partition(data).join(format!("{segment:020}.log"))
 }
 
 /// The directory of [`P`].
-pub(crate) fn partition(data: &Path) -> PathBuf {
+pub(crate) fn partition_dir(data: &Path) -> PathBuf {
     data.join("streams/0/topics/0/partitions/0")
 }

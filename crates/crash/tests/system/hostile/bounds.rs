@@ -16,7 +16,7 @@ use crate::mounted::mounted;
 /// The neighbour on the same shard goes on till then, and with the trouble gone everything is
 /// answered.
 #[test]
-fn a_partition_that_hangs_takes_no_more_than_the_limits_allow() {
+fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
     let mounted = mounted();
     let _watch = mounted.disk.watch(Duration::from_secs(100), "appends without end");
     let limits = Limits { client_bytes_in_flight: 8 << 20, ..small() };
@@ -65,14 +65,14 @@ fn a_partition_that_hangs_takes_no_more_than_the_limits_allow() {
 /// hurt, and as soon as the trouble ends changes work again, without an opening. Whatever the file
 /// was left with, the next opening finds what was acknowledged and nothing else.
 #[test]
-fn a_catalog_that_cannot_be_written_goes_on_when_it_can() {
+fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     let mounted = mounted();
     let _watch = mounted.disk.watch(Duration::from_secs(100), "a catalog that fails");
     let running = Running::start(&mounted.point, 6);
     let client = running.engine.client();
     let (catalog, name) = (client.catalog(), |nth: usize, what: &str| format!("{what} {nth}"));
     let on = |op, errno| Rule::new(op, Kind::Catalog, Answer::Errno(errno));
-    let troubles = [
+    let rule_sets = [
         vec![on(Op::Write, libc::EIO)],
         vec![on(Op::Write, libc::ENOSPC)],
         // All of the change is in the file, and nobody knows for how long.
@@ -86,26 +86,26 @@ fn a_catalog_that_cannot_be_written_goes_on_when_it_can() {
     // A deletion ends with a catalog commit in the background, which would use up a single error. So
     // the single errors come first, and their topics are deleted later.
     let mut to_delete = Vec::new();
-    for (nth, rules) in troubles.iter().enumerate().rev() {
+    for (nth, rules) in rule_sets.iter().enumerate().rev() {
         let is_lasting = rules.iter().any(|rule| rule.when == When::Always);
-        let (kept, goes, lost) = (name(nth, "kept"), name(nth, "goes"), name(nth, "lost"));
-        create(&goes).expect("the disk is healthy");
+        let (kept, doomed, lost) = (name(nth, "kept"), name(nth, "goes"), name(nth, "lost"));
+        create(&doomed).expect("the disk is healthy");
         mounted.disk.begin(rules);
         let text = create(&lost).expect_err("it cannot be written").to_string();
         assert!(text.contains("catalog") && text.contains("os error"), "{rules:?}: {text}");
         if is_lasting {
-            let error = catalog.delete_topic(0, &*goes).wait().expect_err("nor can this");
+            let error = catalog.delete_topic(0, &*doomed).wait().expect_err("nor can this");
             assert!(error.to_string().contains("os error"), "{rules:?}: {error}");
         }
-        assert!(catalog.topic(0, &*goes).is_some() && catalog.topic(0, &*lost).is_none());
+        assert!(catalog.topic(0, &*doomed).is_some() && catalog.topic(0, &*lost).is_none());
         let start = running.counts();
-        running.wait(&start, |_, new| unhurt(new, 2)).unwrap_or_else(|behind| panic!("{behind}"));
+        running.wait(&start, |_, new| unhurt(new, 2)).unwrap_or_else(|stalled| panic!("{stalled}"));
         mounted.disk.end();
         create(&kept).unwrap_or_else(|error| panic!("the trouble is over: {rules:?}: {error}"));
-        to_delete.push((goes, lost));
-        for (goes, lost) in to_delete.extract_if(.., |_| rules[0].when == When::Always) {
-            catalog.delete_topic(0, &*goes).wait().expect("and this works again");
-            assert!(catalog.topic(0, &*goes).is_none() && catalog.topic(0, &*lost).is_none());
+        to_delete.push((doomed, lost));
+        for (doomed, lost) in to_delete.extract_if(.., |_| rules[0].when == When::Always) {
+            catalog.delete_topic(0, &*doomed).wait().expect("and this works again");
+            assert!(catalog.topic(0, &*doomed).is_none() && catalog.topic(0, &*lost).is_none());
         }
     }
     let names = |client: &Client| -> Vec<Arc<str>> {
@@ -117,6 +117,6 @@ fn a_catalog_that_cannot_be_written_goes_on_when_it_can() {
     running.end(&mounted.point, true);
     let engine = builder(&mounted.point).open().expect("a healthy disk");
     assert_eq!(names(&engine.client()), before);
-    assert_eq!(before.iter().filter(|name| name.starts_with("kept")).count(), troubles.len());
+    assert_eq!(before.iter().filter(|name| name.starts_with("kept")).count(), rule_sets.len());
     engine.close_blocking().expect("nothing is wrong");
 }

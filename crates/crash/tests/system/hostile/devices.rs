@@ -12,7 +12,7 @@ use super::support::{Running, builder, unhurt};
 use crate::mounted::temp_dir;
 
 /// Takes all space there is, to the last block.
-fn fill(path: &Path) {
+fn fill_file_system(path: &Path) {
     let file = File::create(path).expect("the file system has an inode left");
     let (mut end, mut step) = (0, 1 << 30);
     while step >= 4096 {
@@ -24,7 +24,7 @@ fn fill(path: &Path) {
     }
 }
 
-fn fills_up_and_gets_space_back(kind: &str, mib: u64) {
+fn check_full_file_system(kind: &str, mib: u64) {
     let dir = temp_dir();
     let (point, _mounted) = on_sectors(dir.path(), kind, &[], mib, 512);
     let (data, filler) = (point.join("data"), point.join("filler"));
@@ -38,29 +38,29 @@ fn fills_up_and_gets_space_back(kind: &str, mib: u64) {
         let space = running.counts();
         running.wait(&space, |_, new| unhurt(new, 4))
     });
-    outcome.unwrap_or_else(|behind| panic!("{kind}: {behind}"));
-    for (id, seen) in &running.seen {
-        let (counts, messages) = (seen.counts(), seen.messages());
+    outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
+    for (id, counters) in &running.seen {
+        let (counts, messages) = (counters.counts(), counters.messages());
         assert_eq!((counts.poisoned, counts.poll_errors), (0, 0), "{kind}: {id}: {messages:?}");
-        let place = format!("partitions/{}/", id.partition);
-        assert!(messages.iter().all(|text| text.contains(&place)), "{messages:?}");
+        let partition_path = format!("partitions/{}/", id.partition);
+        assert!(messages.iter().all(|text| text.contains(&partition_path)), "{messages:?}");
     }
     running.end(&data, true);
 }
 
 #[test]
-fn a_full_ext4_refuses_and_goes_on_by_itself() {
+fn appends_fail_on_a_full_ext4_and_resume_when_space_is_freed() {
     fills_up_and_gets_space_back("ext4", 64);
 }
 
 #[test]
-fn a_full_xfs_refuses_and_goes_on_by_itself() {
+fn appends_fail_on_a_full_xfs_and_resume_when_space_is_freed() {
     fills_up_and_gets_space_back("xfs", 320);
 }
 
 /// The kernel gives up the file system under the engine, as it does when a device is gone: from then
 /// on nothing is read or written any more, and what was not synced is lost.
-fn is_lost_and_comes_back(kind: &str, mib: u64) {
+fn check_file_system_shutdown(kind: &str, mib: u64) {
     let dir = temp_dir();
     let (point, mounted) = on_sectors(dir.path(), kind, &[], mib, 512);
     let data = point.join("data");
@@ -78,13 +78,15 @@ fn is_lost_and_comes_back(kind: &str, mib: u64) {
         run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&point));
         running.wait(&lost, |_, new| new.poisoned >= 1)
     });
-    outcome.unwrap_or_else(|behind| panic!("{kind}: {behind}"));
-    let Running { engine, traffic, seen } = running;
-    for (id, seen) in &seen {
+    outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
+    let Running { engine, traffic, seen: counters } = running;
+    for (id, counters) in &counters {
         // What fails first is a file of the partition, or the sync of its directory.
-        let place = |end| format!("topics/{}/partitions/{}{end}", id.topic, id.partition);
-        let names_it = |text: &String| text.contains(&place('/')) || text.contains(&place(':'));
-        let messages = seen.messages();
+        let partition_path = |end| format!("topics/{}/partitions/{}{end}", id.topic, id.partition);
+        let names_it = |text: &String| {
+            text.contains(&partition_path('/')) || text.contains(&partition_path(':'))
+        };
+        let messages = counters.messages();
         assert!(messages.iter().any(names_it), "{id}: {messages:?}");
     }
     let histories = traffic.stop();
@@ -94,20 +96,20 @@ fn is_lost_and_comes_back(kind: &str, mib: u64) {
     assert!(opened.to_string().contains("error"), "{opened}");
     mounted.remount();
     let engine = builder(&data).open().unwrap_or_else(|error| panic!("{kind}: {error}"));
-    for (id, mut history) in histories.unwrap_or_else(|broken| panic!("{kind}: {broken}")) {
+    for (id, mut history) in histories.unwrap_or_else(|violation| panic!("{kind}: {violation}")) {
         history.crashed(Crash::PowerCut);
         let read = read_all(&mut history, &engine.client(), id);
-        read.unwrap_or_else(|broken| panic!("{kind}: {broken}"));
+        read.unwrap_or_else(|violation| panic!("{kind}: {violation}"));
     }
     engine.close_blocking().expect("nothing is wrong any more");
 }
 
 #[test]
-fn an_ext4_that_is_lost_ends_in_errors_and_comes_back_with_all_that_was_durable() {
+fn an_ext4_shutdown_causes_errors_but_loses_no_durable_data() {
     is_lost_and_comes_back("ext4", 128);
 }
 
 #[test]
-fn an_xfs_that_is_lost_ends_in_errors_and_comes_back_with_all_that_was_durable() {
+fn an_xfs_shutdown_causes_errors_but_loses_no_durable_data() {
     is_lost_and_comes_back("xfs", 320);
 }

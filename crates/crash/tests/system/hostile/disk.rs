@@ -14,20 +14,20 @@ use crate::mounted::mounted;
 const BLOCK: usize = 4096;
 
 /// Memory of whole blocks that O_DIRECT takes: the bytes, and where the blocks begin.
-fn blocks(count: usize, byte: u8) -> (Vec<u8>, usize) {
+fn aligned_buffer(count: usize, byte: u8) -> (Vec<u8>, usize) {
     let memory = vec![byte; (count + 1) * BLOCK];
     let start = memory.as_ptr().align_offset(BLOCK);
     (memory, start)
 }
 
-fn direct(path: &Path) -> File {
+fn open_direct(path: &Path) -> File {
     let mut how = OpenOptions::new();
     how.read(true).write(true).create(true).custom_flags(libc::O_DIRECT);
     how.open(path).expect("O_DIRECT is accepted")
 }
 
 #[test]
-fn what_no_rule_is_about_passes_through() {
+fn operations_without_a_rule_pass_through_to_the_backing_directory() {
     let mounted = mounted();
     let (point, backing) = (&mounted.point, &mounted.backing);
     fs::create_dir_all(point.join("a/b")).expect("directories can be made");
@@ -90,7 +90,7 @@ fn attempt(op: Op, point: &Path) -> io::Result<()> {
 }
 
 #[test]
-fn each_operation_is_answered_as_its_rule_says_and_works_again() {
+fn each_operation_fails_with_the_injected_errno_and_then_works_again() {
     let errors = [
         libc::EIO,
         libc::ENOSPC,
@@ -144,7 +144,7 @@ fn each_operation_is_answered_as_its_rule_says_and_works_again() {
 }
 
 #[test]
-fn transfers_are_cut_short_by_blocks_and_inside_of_them() {
+fn short_transfers_end_at_a_block_boundary_and_ragged_ones_inside_a_block() {
     let mounted = mounted();
     let file = direct(&mounted.point.join("0.log"));
     let (mut memory, start) = blocks(8, 9);
@@ -163,7 +163,7 @@ fn transfers_are_cut_short_by_blocks_and_inside_of_them() {
 }
 
 #[test]
-fn what_is_held_or_slow_holds_up_nothing_else_and_ends_with_the_trouble() {
+fn held_and_slow_operations_block_no_others_and_finish_when_the_faults_end() {
     let mounted = mounted();
     let (held, free) = (direct(&mounted.point.join("0.log")), direct(&mounted.point.join("1.log")));
     mounted.disk.begin(&[

@@ -4,7 +4,7 @@ mod bounds;
 mod campaign;
 mod devices;
 mod disk;
-mod opening;
 mod purge;
 mod running;
+mod startup;
 mod support;

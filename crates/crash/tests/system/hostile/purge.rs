@@ -13,14 +13,14 @@ use crate::mounted::mounted;
 /// A purge whose directories the disk does not keep is an error, and from then on nobody sees what
 /// was stored before: neither messages nor offsets come back, now or after an opening.
 #[test]
-fn a_purge_that_fails_says_so_and_brings_nothing_back() {
+fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
     for op in [Op::SyncDir, Op::Rename, Op::MakeDir] {
         let mounted = mounted();
         let _watch = mounted.disk.watch(Duration::from_secs(100), format!("a purge, {op:?} fails"));
         let engine = builder(&mounted.point).open().expect("a healthy disk");
         let client = engine.client();
         create_topics(&client);
-        let (id, who) = (PartitionId::new(0, 0, 0), ConsumerKey::group(7));
+        let (id, consumer) = (PartitionId::new(0, 0, 0), ConsumerKey::group(7));
         let content = Content::new(7);
         let append = |client: &Client, nth| {
             let batch = content.batch(id, BatchKey::new(0, 0, nth));
@@ -29,7 +29,7 @@ fn a_purge_that_fails_says_so_and_brings_nothing_back() {
         let offsets: Vec<_> =
             (0..20).map(|nth| append(&client, nth).expect("it fits").base_offset).collect();
         let offset = offsets[19];
-        client.store_offset(id, who, offset, Ack::Durable).wait().expect("it is there");
+        client.store_offset(id, consumer, offset, Ack::Durable).wait().expect("it is there");
         mounted.disk.begin(&[Rule::any(op, Answer::Errno(libc::EIO))]);
         let failed = client.catalog().purge_topic(0, 0).wait();
         let text = failed.expect_err("its directories cannot be kept").to_string();
@@ -38,9 +38,9 @@ fn a_purge_that_fails_says_so_and_brings_nothing_back() {
             "{op:?}: {text}"
         );
         let forgotten = |client: &Client, what: &str| {
-            let stored = client.offset(id, who).wait();
+            let stored = client.offset(id, consumer).wait();
             assert!(!matches!(stored, Ok(Some(_))), "{op:?}, {what}: {stored:?}");
-            let served = client.poll_blocking(id, Poll::next(who));
+            let served = client.poll_blocking(id, Poll::next(consumer));
             assert!(served.is_err() || served.is_ok_and(|got| got.is_empty()), "{op:?}, {what}");
         };
         forgotten(&client, "in trouble");
@@ -55,7 +55,7 @@ fn a_purge_that_fails_says_so_and_brings_nothing_back() {
                 forgotten(&client, "opened again");
                 assert_eq!(append(&client, 90).expect("it is open").base_offset, 0, "{op:?}");
             }
-            let served = client.poll_blocking(id, Poll::next(who)).expect("it is open");
+            let served = client.poll_blocking(id, Poll::next(consumer)).expect("it is open");
             assert_eq!(served.first_offset(), Some(0), "{op:?}: nothing is jumped over");
             engine.close_blocking().expect("nothing is wrong");
         }

@@ -30,47 +30,47 @@ enum Effect {
 }
 use Effect::{Nothing, Poisoned, PollErrors, Refused, Waits};
 
-struct Row {
+struct Scenario {
     rules: Vec<Rule>,
     /// Of the partitions that a rule is about: in the topic without `enforce_fsync`, and with it.
-    plain: Effect,
-    fsync: Effect,
+    plain_effect: Effect,
+    fsync_effect: Effect,
 }
 
-fn row<const N: usize>(rules: [Rule; N], plain: Effect, fsync: Effect) -> Row {
+fn scenario<const N: usize>(rules: [Rule; N], plain: Effect, fsync: Effect) -> Row {
     Row { rules: rules.to_vec(), plain, fsync }
 }
 
-const fn errno(op: Op, kind: Kind, errno: i32) -> Rule {
+const fn errno_rule(op: Op, kind: Kind, errno: i32) -> Rule {
     Rule::new(op, kind, Answer::Errno(errno)).of(0)
 }
 
-const fn held(op: Op, kind: Kind) -> Rule {
+const fn hang_rule(op: Op, kind: Kind) -> Rule {
     Rule::new(op, kind, Answer::Held { then: None }).of(0)
 }
 
 /// Runs a row: calm, trouble, calm again, and everything is judged.
-fn run(row: &Row) {
-    let names: Vec<_> = row.rules.iter().map(Rule::to_string).collect();
+fn run(scenario: &Row) {
+    let names: Vec<_> = scenario.rules.iter().map(Rule::to_string).collect();
     let name = names.join(" + ");
     println!("{name}");
     let mounted = mounted();
     let _watch = mounted.disk.watch(Duration::from_secs(150), name.clone());
     let running = Running::start(&mounted.point, 1);
     let start = running.counts();
-    let calm = running.wait(&start, |_, new| unhurt(new, 4));
-    let outcome = calm.and_then(|()| trouble(row, &running, &mounted.disk));
+    let healthy = running.wait(&start, |_, new| unhurt(new, 4));
+    let outcome = healthy.and_then(|()| trouble(scenario, &running, &mounted.disk));
     // Nothing may be held any more, whatever was seen.
     mounted.disk.end();
     running.traffic.may_reopen(true);
     let ended = running.counts();
     let after = outcome.and_then(|()| running.wait(&ended, |_, new| unhurt(new, 4)));
-    if let Err(behind) = after {
-        let broken = running.traffic.stop().err();
-        panic!("{name}:\n{behind}\n{broken:?}");
+    if let Err(stalled) = after {
+        let violation = running.traffic.stop().err();
+        panic!("{name}:\n{stalled}\n{violation:?}");
     }
     for ((id, seen), counts) in running.seen.iter().zip(running.counts()) {
-        let effect = effect(row, *id);
+        let effect = effect(scenario, *id);
         assert_eq!(counts.poisoned > 0, effect == Poisoned, "{name}: {id}: {counts:?}");
         assert_eq!(counts.reopened > 0, effect == Poisoned, "{name}: {id}: {counts:?}");
         assert_eq!(counts.refused > 0, effect == Refused, "{name}: {id}: {counts:?}");
@@ -78,32 +78,32 @@ fn run(row: &Row) {
             assert_eq!(counts.poll_errors, 0, "{name}: {id}: {:?}", seen.messages());
         }
         if matches!(effect, Poisoned | Refused | PollErrors) {
-            says(row, *id, &seen.messages());
+            says(scenario, *id, &seen.messages());
         }
     }
     running.end(&mounted.point, true);
 }
 
 /// What a partition is to see.
-fn effect(row: &Row, id: PartitionId) -> Effect {
+fn expected_effect(scenario: &Row, id: PartitionId) -> Effect {
     let about = |rule: &Rule| rule.partition.is_none_or(|number| number == id.partition);
-    match row.rules.iter().any(about) {
-        true if id.topic == FSYNC => row.fsync,
-        true => row.plain,
+    match scenario.rules.iter().any(about) {
+        true if id.topic == FSYNC => scenario.fsync,
+        true => scenario.plain,
         false => Nothing,
     }
 }
 
 /// Begins the trouble and waits until everyone has seen what they are to see of it.
-fn trouble(
-    row: &Row,
+fn inject_and_await_effects(
+    scenario: &Row,
     running: &Running,
     disk: &corelog_crash::hostile::Disk,
 ) -> Result<(), String> {
     running.traffic.may_reopen(false);
-    disk.begin(&row.rules);
+    disk.begin(&scenario.rules);
     let start = running.counts();
-    let seen = |id: PartitionId, new: &Counts| match effect(row, id) {
+    let seen = |id: PartitionId, new: &Counts| match effect(scenario, id) {
         Nothing => unhurt(new, 6),
         Refused => new.refused >= 3 && new.polls >= 3,
         Poisoned => new.poisoned >= 1,
@@ -113,7 +113,7 @@ fn trouble(
     running.wait(&start, |id, new| seen(id, new) && unmet(disk).is_empty())?;
     // And with all that in force: the others, and polls of what was written before.
     let then = running.counts();
-    running.wait(&then, |id, new| match effect(row, id) {
+    running.wait(&then, |id, new| match effect(scenario, id) {
         Nothing => unhurt(new, 3),
         Refused | Poisoned => new.polls >= 3,
         PollErrors => new.acked.iter().all(|acked| *acked >= 1),
@@ -122,9 +122,9 @@ fn trouble(
 }
 
 /// An error names the system's error, the operation's file, and what to do.
-fn says(row: &Row, id: PartitionId, messages: &[String]) {
-    let place = format!("topics/{}/partitions/{}", id.topic, id.partition);
-    let errors = row.rules.iter().filter_map(|rule| match rule.answer {
+fn assert_errors_are_actionable(scenario: &Row, id: PartitionId, messages: &[String]) {
+    let partition_path = format!("topics/{}/partitions/{}", id.topic, id.partition);
+    let errors = scenario.rules.iter().filter_map(|rule| match rule.answer {
         Answer::Errno(errno) | Answer::Held { then: Some(errno) } => {
             Some(std::io::Error::from_raw_os_error(errno).to_string())
         }
@@ -132,17 +132,17 @@ fn says(row: &Row, id: PartitionId, messages: &[String]) {
     });
     let actions = ["retry", "reopen", "poll again"];
     for error in errors {
-        let told = messages.iter().any(|text| {
+        let is_reported = messages.iter().any(|text| {
             text.contains(&error)
-                && text.contains(&place)
+                && text.contains(&partition_path)
                 && actions.iter().any(|action| text.contains(action))
         });
-        assert!(told, "{error} at {place}, and what to do: {messages:?}");
+        assert!(is_reported, "{error} at {partition_path}, and what to do: {messages:?}");
     }
 }
 
-fn run_all(rows: &[Row]) {
-    rows.iter().for_each(run);
+fn run_all(scenarios: &[Row]) {
+    scenarios.iter().for_each(run);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn failed_writes_and_syncs_poison_their_partition_and_no_other() {
 }
 
 #[test]
-fn what_says_nothing_about_the_disk_is_tried_again() {
+fn interrupted_and_short_io_is_retried_transparently() {
     run_all(&[
         row(
             [
@@ -176,7 +176,7 @@ fn what_says_nothing_about_the_disk_is_tried_again() {
 }
 
 #[test]
-fn no_space_and_no_descriptors_are_refusals_that_end_by_themselves() {
+fn lack_of_space_or_descriptors_rejects_appends_only_while_it_lasts() {
     run_all(&[
         row([errno(Op::Allocate, Kind::Log, libc::ENOSPC)], Refused, Refused),
         row([errno(Op::Allocate, Kind::Log, libc::EDQUOT)], Refused, Refused),
@@ -187,7 +187,7 @@ fn no_space_and_no_descriptors_are_refusals_that_end_by_themselves() {
 }
 
 #[test]
-fn what_is_no_log_hurts_no_append_and_no_poll() {
+fn index_and_manifest_write_errors_do_not_affect_appends_or_polls() {
     run_all(&[
         row(
             [
@@ -203,7 +203,7 @@ fn what_is_no_log_hurts_no_append_and_no_poll() {
 }
 
 #[test]
-fn failed_reads_are_answers_and_harm_nothing() {
+fn read_errors_fail_polls_but_do_not_affect_appends() {
     run_all(&[row([errno(Op::Read, Kind::Log, libc::EIO)], PollErrors, PollErrors)]);
 }
 
@@ -211,7 +211,7 @@ fn failed_reads_are_answers_and_harm_nothing() {
 /// io_uring waits for it with the next write, on the thread that submits. Other file systems refuse
 /// to wait there. What they do is tried on the simulated disk (`crates/storage/tests/storage/fault/faults_slow.rs`).
 #[test]
-fn what_hangs_holds_up_its_own_partition_only() {
+fn a_hung_operation_blocks_only_its_own_partition() {
     run_all(&[
         row([held(Op::Write, Kind::Log)], Waits, Waits),
         row([held(Op::Read, Kind::Log)], Waits, Waits),

@@ -10,7 +10,7 @@ use corelog_testkit::wait::{LIMIT, within};
 pub(crate) use corelog_crash::hostile::{FSYNC, PLAIN, builder};
 
 /// Limits of which many fit on a machine.
-pub(crate) fn small() -> Limits {
+pub(crate) fn small_limits() -> Limits {
     corelog_crash::hostile::limits()
 }
 
@@ -25,10 +25,10 @@ pub(crate) fn create_topics(client: &Client) {
 }
 
 /// An engine on a healthy disk, and its traffic.
-pub(crate) struct Running {
+pub(crate) struct RunningEngine {
     pub(crate) engine: Engine,
     pub(crate) traffic: Traffic,
-    pub(crate) seen: Vec<(PartitionId, Arc<Seen>)>,
+    pub(crate) counters: Vec<(PartitionId, Arc<Seen>)>,
 }
 
 impl Running {
@@ -37,12 +37,12 @@ impl Running {
         let client = engine.client();
         create_topics(&client);
         let traffic = Traffic::start(&client, 0, histories(seed));
-        let seen = traffic.seen();
-        Running { engine, traffic, seen }
+        let counters = traffic.seen();
+        Running { engine, traffic, seen: counters }
     }
 
     pub(crate) fn counts(&self) -> Vec<Counts> {
-        self.seen.iter().map(|(_, seen)| seen.counts()).collect()
+        self.seen.iter().map(|(_, counters)| counters.counts()).collect()
     }
 
     /// Waits until `reached` says so of every pair, given its partition and what it has seen since
@@ -52,26 +52,26 @@ impl Running {
         since: &[Counts],
         reached: impl Fn(PartitionId, &Counts) -> bool,
     ) -> Result<(), String> {
-        let behind = || -> Vec<_> {
+        let stalled = || -> Vec<_> {
             let now = self.counts();
             let new = now.iter().zip(since).map(|(now, then)| now.since(then));
             self.seen
                 .iter()
                 .zip(new)
                 .filter(|((id, _), new)| !reached(*id, new))
-                .map(|((id, seen), new)| format!("{id}: {new:?} {:?}", seen.messages()))
+                .map(|((id, counters), new)| format!("{id}: {new:?} {:?}", counters.messages()))
                 .collect()
         };
-        let (Ok(behind) | Err(behind)) =
-            within(LIMIT, behind, |behind| behind.is_empty() || !self.traffic.goes_on());
-        if behind.is_empty() { Ok(()) } else { Err(behind.join("\n")) }
+        let (Ok(stalled) | Err(stalled)) =
+            within(LIMIT, stalled, |stalled| stalled.is_empty() || !self.traffic.goes_on());
+        if stalled.is_empty() { Ok(()) } else { Err(stalled.join("\n")) }
     }
 
     /// Ends the traffic, closes the engine, opens it again and reads everything. `clean`: the close
     /// is to be in order.
-    pub(crate) fn end(self, dir: &std::path::Path, clean: bool) {
+    pub(crate) fn stop_and_verify(self, dir: &std::path::Path, clean: bool) {
         let Running { engine, traffic, .. } = self;
-        let histories = traffic.stop().unwrap_or_else(|broken| panic!("{broken}"));
+        let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
         let stats = engine.client().stats_blocking().expect("shards answer");
         assert_eq!((stats.panics, stats.panic), (0, None));
         let closed = engine.close_blocking();
@@ -84,20 +84,20 @@ impl Running {
 }
 
 /// Reads everything and holds it against `histories`.
-pub(crate) fn serves_all(engine: &Engine, histories: Vec<(PartitionId, History)>) {
+pub(crate) fn assert_serves_all(engine: &Engine, histories: Vec<(PartitionId, History)>) {
     for (id, mut history) in histories {
         history.crashed(Crash::Kill);
         let read = read_all(&mut history, &engine.client(), id);
-        read.unwrap_or_else(|broken| panic!("{broken}"));
+        read.unwrap_or_else(|violation| panic!("{violation}"));
     }
 }
 
 /// Appends of all levels go on, and polls.
-pub(crate) fn unhurt(new: &Counts, times: u64) -> bool {
+pub(crate) fn has_progressed(new: &Counts, times: u64) -> bool {
     new.is_unhurt(times)
 }
 
 /// The rules that were never applied.
-pub(crate) fn unmet(disk: &Disk) -> Vec<Rule> {
+pub(crate) fn unused_rules(disk: &Disk) -> Vec<Rule> {
     disk.hits().into_iter().filter(|(_, hits)| *hits == 0).map(|(rule, _)| rule).collect()
 }

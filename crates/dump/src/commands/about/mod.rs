@@ -14,23 +14,23 @@ use crate::commands::args::Args;
 use crate::failure::Failure;
 use crate::session::Session;
 
-const JOURNAL: &str = include_str!("../../../schemas/journal.json");
+const JOURNAL_SCHEMA: &str = include_str!("../../../schemas/journal.json");
 
 /// The JSON Schema of an output.
 fn schema_of(output: Output) -> String {
     let text = match output {
         Output::Show => {
             let lists = [("batches", Output::ShowBatch), ("messages", Output::ShowMessage)];
-            return document("show --json", &lists);
+            return document_schema("show --json", &lists);
         }
         Output::IndexShow => {
-            return document("index show --json", &[("entries", Output::IndexEntry)]);
+            return document_schema("index show --json", &[("entries", Output::IndexEntry)]);
         }
         Output::Verify => {
             let verify = include_str!("../../../schemas/verify.json");
             return with_journal_defs(verify, &["u64", "extent", "journal"]);
         }
-        Output::Journal => JOURNAL,
+        Output::Journal => JOURNAL_SCHEMA,
         Output::Bucket => include_str!("../../../schemas/bucket.json"),
         Output::Repair => include_str!("../../../schemas/repair.json"),
         Output::Index => include_str!("../../../schemas/index.json"),
@@ -55,7 +55,7 @@ fn schema_of(output: Output) -> String {
 /// The schema `text` with the definitions `names` of the journal's schema added.
 fn with_journal_defs(text: &str, names: &[&str]) -> String {
     let parse = |text| serde_json::from_str::<Value>(text).expect("schemas are JSON");
-    let (mut schema, journal) = (parse(text), parse(JOURNAL));
+    let (mut schema, journal) = (parse(text), parse(JOURNAL_SCHEMA));
     for name in names {
         schema["$defs"][name] = journal["$defs"][name].clone();
     }
@@ -63,7 +63,7 @@ fn with_journal_defs(text: &str, names: &[&str]) -> String {
 }
 
 /// The schema of a document that has one of `lists`, whose items are the lines of another output.
-fn document(command: &str, lists: &[(&str, Output)]) -> String {
+fn document_schema(command: &str, lists: &[(&str, Output)]) -> String {
     let forms = lists.iter().map(|&(name, line)| {
         let mut items: Value = serde_json::from_str(&schema_of(line)).expect("schemas are JSON");
         // With an id of its own, the embedded schema's references still resolve.
@@ -102,7 +102,7 @@ pub(crate) fn man(session: &mut Session, words: &[String]) -> Result<(), Failure
             Some(found) => found.clone(),
             None => {
                 let why = "unknown command; see corelog-dump --help";
-                return Err(Failure::not_ours(Path::new(word), why));
+                return Err(Failure::unusable_path(Path::new(word), why));
             }
         };
     }

@@ -11,12 +11,12 @@ use corelog_io::store::{ObjectStore, found};
 use corelog_tier::Store;
 
 use super::args::BucketArgs;
-use super::report::{Fault, Kept, Report, Segment};
-use crate::commands::verify::partition_report::Offsets;
+use super::report::{Fault, KeptManifest, Report, Segment};
+use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::Failure;
 
 const RANGE_BYTES: u64 = 4 << 20;
-const RANGES_AT_ONCE: usize = 4;
+const CONCURRENT_RANGES: usize = 4;
 
 pub(super) async fn partition(
     store: &Store,
@@ -27,11 +27,11 @@ pub(super) async fn partition(
     let mut report = Report { stream, topic, partition, incarnation, ..Report::default() };
     let key = manifest_key(incarnation);
     // In this order, because an object is uploaded before it is listed.
-    let stored = manifest(store, incarnation).await?;
+    let stored = fetch_manifest(store, incarnation).await?;
     let mut objects: HashMap<String, u64> =
         store.list(&incarnation.to_string()).await?.into_iter().collect();
     let has_manifest = objects.remove(&key).is_some();
-    let kept = take_records(store, &mut objects, &mut report).await?;
+    let kept = take_gaps_and_kept_manifests(store, &mut objects, &mut report).await?;
     let listed = match stored {
         Some(Ok(listed)) => Ok(listed),
         Some(Err(why)) => Err(why.to_string()),
@@ -54,7 +54,7 @@ pub(super) async fn partition(
     }
     if !faults.is_empty() {
         // Retention or a deletion may have removed the objects since.
-        if let Some(Ok(now)) = manifest(store, incarnation).await? {
+        if let Some(Ok(now)) = fetch_manifest(store, incarnation).await? {
             faults.retain(|(segment, _)| now.holding(segment.base) == Some(*segment));
         }
         report.faults.extend(faults.into_iter().map(|(_, fault)| fault));
@@ -86,7 +86,7 @@ pub(super) async fn partition(
 
 /// Moves recorded gaps and kept manifests from `objects` to `report`. Returns the keys that those
 /// manifests list.
-async fn take_records(
+async fn take_gaps_and_kept_manifests(
     store: &Store,
     objects: &mut HashMap<String, u64>,
     report: &mut Report,
@@ -98,7 +98,7 @@ async fn take_records(
     let mut listed = Vec::new();
     for key in records.map(|(key, _)| key).collect::<BTreeSet<_>>() {
         if let Some(gap) = gap(&key) {
-            report.gaps.push(Offsets { from: gap.start, to: Some(gap.end) });
+            report.gaps.push(OffsetRange { from: gap.start, to: Some(gap.end) });
             continue;
         }
         let Some((bytes, _)) = found(store.get(&key).await)? else { continue };
@@ -108,7 +108,7 @@ async fn take_records(
                     listed.extend(kept.segments.iter().map(|it| it.key(kept.incarnation, kind)));
                 }
                 let first_offset = kept.segments.first().map_or(kept.start, |first| first.base);
-                report.kept.push(Kept { key, first_offset, next_offset: kept.end() });
+                report.kept.push(KeptManifest { key, first_offset, next_offset: kept.end() });
             }
             Err(why) => report.faults.push(Fault { key, detail: why.to_string() }),
         }
@@ -116,7 +116,7 @@ async fn take_records(
     Ok(listed)
 }
 
-async fn manifest(
+async fn fetch_manifest(
     store: &Store,
     incarnation: u64,
 ) -> Result<Option<Result<RemoteManifest, ObjectError>>, Failure> {
@@ -180,10 +180,10 @@ async fn check_segment(
 async fn download(store: &Store, key: &str, len: u64, into: &mut Summary) -> Result<(), Failure> {
     let starts = (0..len).step_by(RANGE_BYTES as usize);
     let mut requests = starts.map(|at| store.get_range(key, at..len.min(at + RANGE_BYTES)));
-    let mut flying: VecDeque<_> = requests.by_ref().take(RANGES_AT_ONCE).collect();
-    while let Some(request) = flying.pop_front() {
+    let mut in_flight: VecDeque<_> = requests.by_ref().take(CONCURRENT_RANGES).collect();
+    while let Some(request) = in_flight.pop_front() {
         let Some(bytes) = found(request.await)? else { break };
-        flying.extend(requests.next());
+        in_flight.extend(requests.next());
         into.feed(&bytes);
     }
     Ok(())

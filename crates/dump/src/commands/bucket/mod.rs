@@ -14,12 +14,12 @@ use corelog_tier::Store;
 use futures_lite::future::block_on;
 
 use self::args::BucketArgs;
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, List};
 use crate::session::Session;
 
 /// Partitions that are checked at a time.
-const AT_ONCE: usize = 4;
+const CONCURRENT_PARTITIONS: usize = 4;
 
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Failure {
@@ -34,33 +34,35 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
     let location = Path::new(store.location());
     let Some((catalog, _)) = found(block_on(store.get(CATALOG_KEY)))? else {
         let why = format!("no object `{CATALOG_KEY}` found; check the bucket's name and prefix");
-        return Err(Failure::not_ours(location, why));
+        return Err(Failure::unusable_path(location, why));
     };
     let mut catalog = match RemoteCatalog::decode(&catalog) {
         Ok(catalog) => catalog,
         Err(why @ ObjectError::Damaged(_)) => {
-            session.damage();
-            return session.say(format_args!("{}/{CATALOG_KEY} {why}", Shown(location)));
+            session.damage_found();
+            return session.report(format_args!("{}/{CATALOG_KEY} {why}", EscapedPath(location)));
         }
-        Err(why) => return Err(Failure::not_ours(&location.join(CATALOG_KEY), why.to_string())),
+        Err(why) => {
+            return Err(Failure::unusable_path(&location.join(CATALOG_KEY), why.to_string()));
+        }
     };
     if let Some(incarnation) = args.incarnation {
         catalog.partitions.retain(|partition| partition.incarnation == incarnation);
         if catalog.partitions.is_empty() {
             let why = format!("no partition has the incarnation {incarnation}");
-            return Err(Failure::not_ours(location, why));
+            return Err(Failure::unusable_path(location, why));
         }
     }
     let mut list = args.json.then(|| List::begin(&mut session.out, "partitions")).transpose()?;
     if list.is_none() {
         let RemoteCatalog { generation, partitions, ended, .. } = &catalog;
-        let (shown, live, ended) = (Shown(location), partitions.len(), ended.len());
+        let (shown, live, ended) = (EscapedPath(location), partitions.len(), ended.len());
         writeln!(
             session.out,
             "{shown}: generation {generation}, {live} partitions, {ended} being deleted"
         )?;
     }
-    for partitions in catalog.partitions.chunks(AT_ONCE) {
+    for partitions in catalog.partitions.chunks(CONCURRENT_PARTITIONS) {
         let check = |partition: &RemotePartition| check::partition(&store, *partition, args);
         for checked in block_on(join_all(partitions.iter().map(check))) {
             let report = match checked {
@@ -71,7 +73,7 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
                 }
             };
             if !report.faults.is_empty() {
-                session.damage();
+                session.damage_found();
             }
             match &mut list {
                 Some(list) => {

@@ -4,8 +4,8 @@ use std::fmt::{self, Display};
 
 use serde::Serialize;
 
-use crate::commands::verify::partition_report::Offsets;
-use crate::output::fold::Folded;
+use crate::commands::verify::partition_report::OffsetRange;
+use crate::output::fold::WrappedLine;
 use crate::output::units::Bytes;
 
 #[derive(Default, Serialize)]
@@ -28,14 +28,14 @@ pub(super) struct Report {
     pub(super) segments: Option<Vec<Segment>>,
     /// Offsets that a repair has recorded as lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) gaps: Vec<Offsets>,
+    pub(super) gaps: Vec<OffsetRange>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) kept: Vec<Kept>,
+    pub(super) kept: Vec<KeptManifest>,
 }
 
 /// The manifest of another history, which a take-over has set aside.
 #[derive(Serialize)]
-pub(super) struct Kept {
+pub(super) struct KeptManifest {
     pub(super) key: String,
     pub(super) first_offset: u64,
     pub(super) next_offset: u64,
@@ -71,7 +71,7 @@ impl Display for Report {
         if self.unlisted_objects > 0 {
             details += &format!(", {} unlisted objects", self.unlisted_objects);
         }
-        writeln!(f, "{}", Folded(subject, details))?;
+        writeln!(f, "{}", WrappedLine(subject, details))?;
         for Segment { key, first_offset, next_offset, bytes, .. } in self.segments.iter().flatten()
         {
             let (last, bytes) = (next_offset - 1, Bytes(*bytes));
@@ -84,7 +84,7 @@ impl Display for Report {
                 to.saturating_sub(1)
             )?;
         }
-        for Kept { key, first_offset, next_offset } in &self.kept {
+        for KeptManifest { key, first_offset, next_offset } in &self.kept {
             writeln!(
                 f,
                 "          {key} keeps another history: first offset {first_offset}, next offset {next_offset}"

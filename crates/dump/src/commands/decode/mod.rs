@@ -23,26 +23,30 @@ use crate::session::Session;
 const LINE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX as usize + 64;
 
 /// Decodes one value from the command line. A refusal is printed and is exit code 1.
-pub(crate) fn one(session: &mut Session, wire_type: WireType, hex: String) -> Result<(), Failure> {
-    if !answer(&mut session.out, wire_type, hex.as_bytes())? {
-        session.damage();
+pub(crate) fn decode_argument(
+    session: &mut Session,
+    wire_type: WireType,
+    hex: String,
+) -> Result<(), Failure> {
+    if !decode_line(&mut session.out, wire_type, hex.as_bytes())? {
+        session.damage_found();
     }
     Ok(())
 }
 
 /// Answers each line of standard input with one line, at once.
-pub(crate) fn lines(session: &mut Session, wire_type: WireType) -> Result<(), Failure> {
+pub(crate) fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result<(), Failure> {
     let mut input = io::stdin().lock();
     let mut line = Vec::new();
     loop {
-        match next_line(&mut input, &mut line, LINE_BYTES_MAX).map_err(Failure::Input)? {
-            Line::End => return Ok(()),
-            Line::Whole => {
-                answer(&mut session.out, wire_type, &line)?;
+        match next_line(&mut input, &mut line, LINE_BYTES_MAX).map_err(Failure::Stdin)? {
+            LineStatus::End => return Ok(()),
+            LineStatus::Complete => {
+                decode_line(&mut session.out, wire_type, &line)?;
             }
-            Line::TooLong => {
+            LineStatus::TooLong => {
                 let text = format!("the line is longer than {LINE_BYTES_MAX} bytes");
-                refusal(&mut session.out, text)?;
+                write_error(&mut session.out, text)?;
             }
         }
         session.out.flush()?;
@@ -50,10 +54,10 @@ pub(crate) fn lines(session: &mut Session, wire_type: WireType) -> Result<(), Fa
 }
 
 /// Prints the value of one line of hex, or why there is none. Says whether there was one.
-fn answer(out: Out<'_>, wire_type: WireType, line: &[u8]) -> io::Result<bool> {
-    let refused = match unhex::unhex(line) {
-        Err(place) => format!("invalid hex at character {place}"),
-        Ok(bytes) => match value(out, wire_type, &bytes) {
+fn decode_line(out: Out<'_>, wire_type: WireType, line: &[u8]) -> io::Result<bool> {
+    let error = match unhex::unhex(line) {
+        Err(position) => format!("invalid hex at character {position}"),
+        Ok(bytes) => match write_value(out, wire_type, &bytes) {
             Ok(written) => {
                 written?;
                 return out.write_all(b"\n").map(|()| true);
@@ -61,16 +65,20 @@ fn answer(out: Out<'_>, wire_type: WireType, line: &[u8]) -> io::Result<bool> {
             Err(why) => why.to_string(),
         },
     };
-    refusal(out, refused).map(|()| false)
+    write_error(out, error).map(|()| false)
 }
 
-fn refusal(out: Out<'_>, why: String) -> io::Result<()> {
+fn write_error(out: Out<'_>, why: String) -> io::Result<()> {
     json::line(out, &json!({"error": why}))
 }
 
 /// Writes the value of `bytes`: the outer result is the decoder's, the inner one the writer's.
 /// Nothing is written before it is known that there is a value.
-fn value(out: Out<'_>, wire_type: WireType, bytes: &[u8]) -> Result<io::Result<()>, FormatError> {
+fn write_value(
+    out: Out<'_>,
+    wire_type: WireType,
+    bytes: &[u8],
+) -> Result<io::Result<()>, FormatError> {
     let value = match wire_type {
         WireType::Name => json!({"name": Name::decode(bytes)?.as_str()}),
         WireType::Identifier => render::identifier(&Identifier::decode(bytes)?),
@@ -81,18 +89,18 @@ fn value(out: Out<'_>, wire_type: WireType, bytes: &[u8]) -> Result<io::Result<(
         WireType::UserHeaders => {
             return Ok(json::write(out, &render::stored_headers(UserHeaders::decode(bytes)?)));
         }
-        WireType::OptionsBlock => return Ok(options(out, OptionsBlock::decode(bytes)?)),
-        WireType::Batch => return Ok(batch(out, typed_batch(bytes)?)),
+        WireType::OptionsBlock => return Ok(write_options(out, OptionsBlock::decode(bytes)?)),
+        WireType::Batch => return Ok(write_batch(out, verify_batch(bytes)?)),
     };
     Ok(json::write(out, &value))
 }
 
-fn options(out: Out<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
+fn write_options(out: Out<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
     json::write(out, &Seq(|| block.iter().map(|(key, value)| render::header(key, value))))
 }
 
 /// A batch that verifies and whose user headers all have keys that are strings.
-fn typed_batch(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
+fn verify_batch(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
     let batch = UnverifiedBatch::new(bytes)?.verify()?;
     let mut end = BATCH_HEADER_LEN;
     for frame in batch.frames() {
@@ -103,7 +111,7 @@ fn typed_batch(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
     Ok(batch)
 }
 
-fn batch(out: Out<'_>, batch: Batch<'_>) -> io::Result<()> {
+fn write_batch(out: Out<'_>, batch: Batch<'_>) -> io::Result<()> {
     #[derive(Serialize)]
     struct Decoded<M> {
         #[serde(flatten)]
@@ -117,9 +125,9 @@ fn batch(out: Out<'_>, batch: Batch<'_>) -> io::Result<()> {
 
 /// What reading a line came to.
 #[derive(Debug, PartialEq, Eq)]
-enum Line {
+enum LineStatus {
     /// A line, without its end.
-    Whole,
+    Complete,
     /// A line that was passed over because it is longer than allowed.
     TooLong,
     /// The end of the input.
@@ -127,7 +135,7 @@ enum Line {
 }
 
 /// Reads the next line into `line`, of which it never keeps more than `max` bytes.
-fn next_line(input: &mut impl BufRead, line: &mut Vec<u8>, max: usize) -> io::Result<Line> {
+fn next_line(input: &mut impl BufRead, line: &mut Vec<u8>, max: usize) -> io::Result<LineStatus> {
     line.clear();
     let (mut any, mut too_long) = (false, false);
     loop {
@@ -147,9 +155,9 @@ fn next_line(input: &mut impl BufRead, line: &mut Vec<u8>, max: usize) -> io::Re
         input.consume(taken + usize::from(newline.is_some()));
         if newline.is_some() || at_end {
             return Ok(match (any, too_long) {
-                (false, _) => Line::End,
-                (true, false) => Line::Whole,
-                (true, true) => Line::TooLong,
+                (false, _) => LineStatus::End,
+                (true, false) => LineStatus::Complete,
+                (true, true) => LineStatus::TooLong,
             });
         }
     }
@@ -160,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_taken_whole_or_not_at_all() {
+    fn lines_are_read_whole_and_overlong_lines_are_skipped() {
         // A buffer of three bytes, so that every line crosses it.
         let mut input = io::BufReader::with_capacity(3, &b"abcd\n\n0123456789\nxyz"[..]);
         let mut line = Vec::new();
@@ -168,10 +176,10 @@ mod tests {
             let what = next_line(&mut input, &mut line, 5).expect("no error in memory");
             (what, String::from_utf8(line.clone()).expect("ASCII"))
         };
-        assert_eq!(next(), (Line::Whole, "abcd".to_string()));
-        assert_eq!(next(), (Line::Whole, String::new()));
-        assert_eq!(next().0, Line::TooLong);
-        assert_eq!(next(), (Line::Whole, "xyz".to_string()));
-        assert_eq!(next().0, Line::End);
+        assert_eq!(next(), (LineStatus::Complete, "abcd".to_string()));
+        assert_eq!(next(), (LineStatus::Complete, String::new()));
+        assert_eq!(next().0, LineStatus::TooLong);
+        assert_eq!(next(), (LineStatus::Complete, "xyz".to_string()));
+        assert_eq!(next().0, LineStatus::End);
     }
 }

@@ -7,39 +7,43 @@ pub(super) fn unhex(text: &[u8]) -> Result<Vec<u8>, usize> {
     let is_separator = |byte: &u8| byte.is_ascii_whitespace() || b",:".contains(byte);
     let mut next = 1;
     let words = text.split(is_separator).map(|word| {
-        let place = next;
+        let position = next;
         next += word.len() + 1;
-        (place, word)
+        (position, word)
     });
     let mut words = words.filter(|(_, word)| !word.is_empty());
     let mut bytes = Vec::with_capacity(text.len() / 2);
-    while let Some((place, word)) = words.next() {
+    while let Some((position, word)) = words.next() {
         match word {
             // `00 x 204` is 204 zeros.
             b"x" => {
-                let byte = bytes.pop().ok_or(place)?;
-                let (place, count) = words.next().ok_or(place)?;
+                let byte = bytes.pop().ok_or(position)?;
+                let (position, count) = words.next().ok_or(position)?;
                 let count = str::from_utf8(count).ok().and_then(|count| count.parse().ok());
                 let len = count.and_then(|count: usize| count.checked_add(bytes.len()));
                 let len =
                     len.filter(|len| (bytes.len() + 1..=BATCH_BYTES_MAX as usize).contains(len));
-                bytes.resize(len.ok_or(place)?, byte);
+                bytes.resize(len.ok_or(position)?, byte);
             }
-            [b'0', b'x' | b'X', one] => bytes.push(digit(*one).ok_or(place + 2)?),
+            [b'0', b'x' | b'X', one] => bytes.push(digit(*one).ok_or(position + 2)?),
             [b'0', b'x' | b'X', digits @ ..] if !digits.is_empty() => {
-                pairs(digits, place + 2, &mut bytes)?;
+                decode_digit_pairs(digits, position + 2, &mut bytes)?;
             }
-            digits => pairs(digits, place, &mut bytes)?,
+            digits => decode_digit_pairs(digits, position, &mut bytes)?,
         }
     }
     Ok(bytes)
 }
 
-fn pairs(digits: &[u8], first_place: usize, bytes: &mut Vec<u8>) -> Result<(), usize> {
-    for (pair, place) in digits.chunks(2).zip((first_place..).step_by(2)) {
-        let high = digit(pair[0]).ok_or(place)?;
+fn decode_digit_pairs(
+    digits: &[u8],
+    first_position: usize,
+    bytes: &mut Vec<u8>,
+) -> Result<(), usize> {
+    for (pair, position) in digits.chunks(2).zip((first_position..).step_by(2)) {
+        let high = digit(pair[0]).ok_or(position)?;
         // A digit without its partner is invalid itself.
-        let low = digit(*pair.get(1).ok_or(place)?).ok_or(place + 1)?;
+        let low = digit(*pair.get(1).ok_or(position)?).ok_or(position + 1)?;
         bytes.push(high << 4 | low);
     }
     Ok(())
@@ -52,7 +56,7 @@ fn digit(byte: u8) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn hex_and_what_is_not() {
+    fn valid_hex_is_decoded_and_errors_give_their_position() {
         let bytes = |text: &str| super::unhex(text.as_bytes());
         assert_eq!(bytes(""), Ok(vec![]));
         assert_eq!(bytes(" \t\r"), Ok(vec![]));

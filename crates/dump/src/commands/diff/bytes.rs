@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchHeader, first_nonzero};
 use serde_json::{Value, json};
 
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::annotate::{self, Part, Piece};
 use crate::output::json::Hex;
 use crate::output::style::Colour;
 use crate::scan::durable;
 use crate::scan::seek::Index;
-use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
+use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{Partition, Segment};
@@ -21,22 +21,24 @@ use crate::source::discover::{Partition, Segment};
 const SCHEMA: u64 = 1;
 
 /// Bytes compared at a time.
-const WINDOW: u64 = 1 << 20;
+const WINDOW_BYTES: u64 = 1 << 20;
 
 /// Bytes shown of each side from the first difference on.
 const SHOWN_BYTES: usize = 16;
 
 /// The number of identical bytes, and what follows them on each side if the logs differ.
-pub(super) type Compared = (u64, Option<(Side, Side)>);
+pub(super) type ByteComparison = (u64, Option<(Side, Side)>);
 
 /// Returns `None` if retention deletes a segment before it is read.
 pub(super) fn compare(
     session: &Session,
     a: &Partition,
     b: &Partition,
-) -> Result<Option<Compared>, Failure> {
+) -> Result<Option<ByteComparison>, Failure> {
     match first_difference(session, a, b) {
-        Err(failure) if a.segments.iter().chain(&b.segments).any(|it| it.vanished(&failure)) => {
+        Err(failure)
+            if a.segments.iter().chain(&b.segments).any(|it| it.has_vanished(&failure)) =>
+        {
             Ok(None)
         }
         compared => compared.map(Some),
@@ -44,15 +46,19 @@ pub(super) fn compare(
 }
 
 /// Whether the segments start at the same offset, so that their bytes line up.
-pub(super) fn start_together(a: &Partition, b: &Partition) -> bool {
+pub(super) fn have_same_first_offset(a: &Partition, b: &Partition) -> bool {
     let first_base = |it: &Partition| it.segments.first()?.named_offset;
     first_base(a) == first_base(b)
 }
 
-fn first_difference(session: &Session, a: &Partition, b: &Partition) -> Result<Compared, Failure> {
-    let (mut left, mut right) = (Log::new(a), Log::new(b));
+fn first_difference(
+    session: &Session,
+    a: &Partition,
+    b: &Partition,
+) -> Result<ByteComparison, Failure> {
+    let (mut left, mut right) = (LogReader::new(a), LogReader::new(b));
     let same = loop {
-        let (one, other) = match (left.bytes(session)?, right.bytes(session)?) {
+        let (one, other) = match (left.next_bytes(session)?, right.next_bytes(session)?) {
             (Some(one), Some(other)) => (one, other),
             (None, None) => break true,
             _ => break false,
@@ -70,18 +76,21 @@ fn first_difference(session: &Session, a: &Partition, b: &Partition) -> Result<C
             break false;
         }
         // After damage the end of the log is unknown. Holes on both sides need not be read.
-        let holes = left.hole().min(right.hole());
+        let holes = left.hole_len().min(right.hole_len());
         left.at += holes;
         right.at += holes;
     };
     if same {
-        return Ok((left.compared, None));
+        return Ok((left.matched_bytes, None));
     }
-    Ok((left.compared, Some((left.named(session)?, right.named(session)?))))
+    Ok((
+        left.matched_bytes,
+        Some((left.describe_position(session)?, right.describe_position(session)?)),
+    ))
 }
 
 /// What a partition's segments hold, one after the other, without zeros behind their last batches.
-struct Log<'a> {
+struct LogReader<'a> {
     partition: &'a Partition,
     segments: std::slice::Iter<'a, Segment>,
     open: Option<(&'a Segment, Source)>,
@@ -89,25 +98,25 @@ struct Log<'a> {
     /// Where the batch ends that `at` is in, or stands at; far away behind a header that is none.
     batch_end: u64,
     /// Bytes that were the same.
-    compared: u64,
+    matched_bytes: u64,
 }
 
-impl<'a> Log<'a> {
-    fn new(partition: &'a Partition) -> Log<'a> {
+impl<'a> LogReader<'a> {
+    fn new(partition: &'a Partition) -> LogReader<'a> {
         let segments = partition.segments.iter();
-        Log { partition, segments, open: None, at: 0, batch_end: 0, compared: 0 }
+        LogReader { partition, segments, open: None, at: 0, batch_end: 0, matched_bytes: 0 }
     }
 
     /// The next bytes, if any are left; never more than a batch.
-    fn bytes(&mut self, session: &Session) -> Result<Option<&[u8]>, Failure> {
+    fn next_bytes(&mut self, session: &Session) -> Result<Option<&[u8]>, Failure> {
         while !self.is_in_batch()? {
             let Some(segment) = self.segments.next() else { return Ok(None) };
             let source = segment.open(session.access)?;
             (self.open, self.at, self.batch_end) = (Some((segment, source)), 0, 0);
         }
         let Some((_, source)) = &mut self.open else { return Ok(None) };
-        let (at, len) = (self.at, WINDOW.min(self.batch_end - self.at));
-        source.again_if_cut(|source| source.window(at, len).map(|_| ()))?;
+        let (at, len) = (self.at, WINDOW_BYTES.min(self.batch_end - self.at));
+        source.retry_if_truncated(|source| source.window(at, len).map(|_| ()))?;
         let window = source.window(at, len)?;
         Ok(Some(&window[..window.len().min(len as usize)]))
     }
@@ -119,11 +128,11 @@ impl<'a> Log<'a> {
             return Ok(self.at < source.len());
         }
         let at = self.at;
-        let end = source.again_if_cut(|source| {
+        let end = source.retry_if_truncated(|source| {
             let window = source.window(at, BATCH_HEADER_LEN as u64)?;
             let header = &window[..window.len().min(BATCH_HEADER_LEN)];
             let length = BatchHeader::parse(header).map(|header| header.batch_length);
-            if first_nonzero(header).is_none() && source.zeros_to_end(at)? {
+            if first_nonzero(header).is_none() && source.is_zero_to_end(at)? {
                 return Ok(None);
             }
             Ok(Some(length.map_or(u64::MAX, |length| at + length)))
@@ -133,7 +142,7 @@ impl<'a> Log<'a> {
     }
 
     /// How much of nothing is here, behind damage.
-    fn hole(&self) -> u64 {
+    fn hole_len(&self) -> u64 {
         match &self.open {
             Some((_, source)) if self.batch_end == u64::MAX => source.next_data(self.at) - self.at,
             _ => 0,
@@ -142,66 +151,73 @@ impl<'a> Log<'a> {
 
     fn advance(&mut self, len: usize) {
         self.at += len as u64;
-        self.compared += len as u64;
+        self.matched_bytes += len as u64;
     }
 
     /// What stands here.
-    fn named(&mut self, session: &Session) -> Result<Side, Failure> {
+    fn describe_position(&mut self, session: &Session) -> Result<Side, Failure> {
         let dir = self.partition.dir.clone();
-        if self.bytes(session)?.is_none() {
-            return Ok(Side { path: dir, place: None });
+        if self.next_bytes(session)?.is_none() {
+            return Ok(Side { path: dir, location: None });
         }
         let (partition, at) = (self.partition, self.at);
         let Some((segment, source)) = &mut self.open else {
-            return Ok(Side { path: dir, place: None });
+            return Ok(Side { path: dir, location: None });
         };
-        let durable = durable::Durable::nothing();
-        let known = durable::known(partition, segment, &durable);
+        let durable = durable::DurableState::unknown();
+        let known = durable::segment_facts(partition, segment, &durable);
         let index = Index::open(&segment.path, segment.links, session.access);
         let start = match index {
-            Some(mut index) => index.at_most(source, known, at, u64::MAX)?,
+            Some(mut index) => index.seek_at_or_before(source, known, at, u64::MAX)?,
             None => None,
         };
-        let start = start.unwrap_or(Start::first(known));
-        let place = source.again_if_cut(|source| place(source, known, start, at))?;
-        Ok(Side { path: segment.path.clone(), place: Some(place) })
+        let start = start.unwrap_or(BatchBoundary::segment_start(known));
+        let place = source.retry_if_truncated(|source| location(source, known, start, at))?;
+        Ok(Side { path: segment.path.clone(), location: Some(place) })
     }
 }
 
 /// The byte at `at`, and what it is part of.
-fn place(source: &mut Source, known: Known, start: Start, at: u64) -> Result<Place, Failure> {
-    let mut place = Place::nowhere(at);
+fn location(
+    source: &mut Source,
+    known: SegmentFacts,
+    start: BatchBoundary,
+    at: u64,
+) -> Result<ByteLocation, Failure> {
+    let mut location = ByteLocation::outside_batch(at);
     walk_from(source, known, start, &mut |event| {
-        let Event::Batch { at: begins, batch, .. } = event else { return Ok(Flow::Continue) };
-        if begins + batch.header().batch_length <= at {
+        let WalkEvent::Batch { at: batch_start, batch, .. } = event else {
+            return Ok(Flow::Continue);
+        };
+        if batch_start + batch.header().batch_length <= at {
             return Ok(Flow::Continue);
         }
-        if begins <= at {
-            place.inside(&batch, begins);
+        if batch_start <= at {
+            location.locate_in_batch(&batch, batch_start);
         }
         Ok(Flow::Stop)
     })?;
     let window = source.window(at, SHOWN_BYTES as u64)?;
-    place.bytes = window[..window.len().min(SHOWN_BYTES)].to_vec();
-    source.intact()?;
-    Ok(place)
+    location.bytes = window[..window.len().min(SHOWN_BYTES)].to_vec();
+    source.check_not_truncated()?;
+    Ok(location)
 }
 
 /// One side of a difference.
 pub(super) struct Side {
     path: PathBuf,
     /// Nothing where this side has ended.
-    place: Option<Place>,
+    location: Option<ByteLocation>,
 }
 
 impl Side {
     pub(super) fn has_ended(&self) -> bool {
-        self.place.is_none()
+        self.location.is_none()
     }
 }
 
 /// A byte and what it is part of.
-struct Place {
+struct ByteLocation {
     position: u64,
     /// Offset of the message, or of the first one of the batch in whose header it is.
     offset: Option<u64>,
@@ -213,15 +229,15 @@ struct Place {
     bytes: Vec<u8>,
 }
 
-impl Place {
-    fn nowhere(position: u64) -> Place {
+impl ByteLocation {
+    fn outside_batch(position: u64) -> ByteLocation {
         let (value, bytes) = ("not in a valid batch".to_string(), Vec::new());
-        Place { position, offset: None, field: None, value, bytes }
+        ByteLocation { position, offset: None, field: None, value, bytes }
     }
 
     /// The place is in this batch, which begins at `begins`.
-    fn inside(&mut self, batch: &Batch<'_>, begins: u64) {
-        let at = (self.position - begins) as usize;
+    fn locate_in_batch(&mut self, batch: &Batch<'_>, batch_start: u64) {
+        let at = (self.position - batch_start) as usize;
         let holds = |piece: &Piece| piece.at <= at && at < piece.at + piece.len;
         let base = batch.header().base_offset;
         self.offset = Some(base);
@@ -242,30 +258,30 @@ impl Place {
     }
 }
 
-pub(super) fn as_text(
+pub(super) fn print_difference(
     session: &mut Session,
     compared: u64,
     a: &Side,
     b: &Side,
 ) -> Result<(), Failure> {
     let style = session.style;
-    let named = [a, b].into_iter().filter_map(|side| side.place.as_ref());
-    let what = named.clone().find_map(|place| place.field.zip(place.offset));
+    let named = [a, b].into_iter().filter_map(|side| side.location.as_ref());
+    let what = named.clone().find_map(|location| location.field.zip(location.offset));
     let what = match what {
         Some((field, offset)) => format!("logs differ in {field} at offset {offset}"),
         None => "logs differ".to_string(),
     };
     let out = &mut session.out;
-    writeln!(out, "{}, after {compared} identical bytes", style.paint(Colour::Bad, what))?;
+    writeln!(out, "{}, after {compared} identical bytes", style.paint(Colour::Error, what))?;
     for (name, side) in [("A", a), ("B", b)] {
-        let path = Shown(&side.path);
-        match &side.place {
+        let path = EscapedPath(&side.path);
+        match &side.location {
             None => writeln!(out, "  {name} {path}: end of log")?,
-            Some(place) => {
-                let hex: Vec<String> = place.bytes.iter().map(|b| format!("{b:02x}")).collect();
-                let (position, hex) = (place.position, hex.join(" "));
-                let field = place.field.map_or(String::new(), |field| format!("{field} "));
-                writeln!(out, "  {name} {path} at {position}: {field}{}", place.value)?;
+            Some(location) => {
+                let hex: Vec<String> = location.bytes.iter().map(|b| format!("{b:02x}")).collect();
+                let (position, hex) = (location.position, hex.join(" "));
+                let field = location.field.map_or(String::new(), |field| format!("{field} "));
+                writeln!(out, "  {name} {path} at {position}: {field}{}", location.value)?;
                 writeln!(out, "    {hex}")?;
             }
         }
@@ -273,7 +289,7 @@ pub(super) fn as_text(
     Ok(())
 }
 
-pub(super) fn document((compared, sides): &Compared) -> Value {
+pub(super) fn json_document((compared, sides): &ByteComparison) -> Value {
     let sides = sides.as_ref();
     json!({
         "schema": SCHEMA,
@@ -285,14 +301,14 @@ pub(super) fn document((compared, sides): &Compared) -> Value {
 }
 
 fn side_json(side: &Side) -> Value {
-    let place = side.place.as_ref();
+    let location = side.location.as_ref();
     json!({
         "path": side.path.to_string_lossy(),
-        "ended": place.is_none(),
-        "position": place.map(|place| place.position),
-        "offset": place.and_then(|place| place.offset),
-        "field": place.and_then(|place| place.field),
-        "value": place.map_or("", |place| &place.value),
-        "hex": Hex(place.map_or(&[], |place| &place.bytes)),
+        "ended": location.is_none(),
+        "position": location.map(|location| location.position),
+        "offset": location.and_then(|location| location.offset),
+        "field": location.and_then(|location| location.field),
+        "value": location.map_or("", |location| &location.value),
+        "hex": Hex(location.map_or(&[], |location| &location.bytes)),
     })
 }

@@ -15,9 +15,9 @@ use std::path::Path;
 use serde_json::json;
 
 use self::args::DiffArgs;
-use self::bytes::Compared;
-use self::unread::{Evicted, compare_gaps};
-use crate::commands::job::announced;
+use self::bytes::ByteComparison;
+use self::unread::{EvictedRange, compare_gaps};
+use crate::commands::job::report_discovery;
 use crate::commands::topic_args::{CATALOG_FILE, TopicArgs};
 use crate::failure::Failure;
 use crate::output::json;
@@ -26,32 +26,34 @@ use crate::scan::headers::each_header;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::watch::{Outcome, Snapshot, Watch};
+use crate::scan::watch::{Outcome, PartitionWatcher, Snapshot};
 use crate::session::Session;
-use crate::source::discover::{Accept, Partition};
+use crate::source::discover::{AcceptedInputs, Partition};
 
 /// Runs the comparison. A difference makes the exit code 1.
 pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure> {
-    let find = |path| TopicArgs::default().discover(std::slice::from_ref(path), Accept::Streams);
-    let (a, b) = (announced(session, find(&args.a))?, announced(session, find(&args.b))?);
+    let find =
+        |path| TopicArgs::default().discover(std::slice::from_ref(path), AcceptedInputs::Streams);
+    let (a, b) =
+        (report_discovery(session, find(&args.a))?, report_discovery(session, find(&args.b))?);
     if session.has_failed() && (a.is_empty() || b.is_empty()) {
         return Ok(());
     }
-    let watch = &mut Watch::new(a.iter().chain(&b));
+    let watch = &mut PartitionWatcher::new(a.iter().chain(&b));
     match (&a[..], &b[..], tree::pair([(&args.a, &a), (&args.b, &b)])) {
         (.., Some(pairs)) if pairs.len() == 1 || !is_one_log_each(&a, &b, args) => {
             tree::run(session, watch, &pairs, args)?
         }
-        ([a], [b], _) => two_logs(session, watch, a, b, args)?,
+        ([a], [b], _) => compare_two_logs(session, watch, a, b, args)?,
         _ => {
             let why = "does not correspond to the other path; pass two directories of the same \
                        level or, to compare single logs, one on each side";
-            return Err(Failure::not_ours(&args.b, why));
+            return Err(Failure::unusable_path(&args.b, why));
         }
     }
     if args.a.is_dir() && args.b.is_dir() {
         session
-            .say("not compared: names, settings, users, consumer groups and consumer offsets")?;
+            .report("not compared: names, settings, users, consumer groups and consumer offsets")?;
     }
     Ok(())
 }
@@ -63,9 +65,9 @@ fn is_one_log_each(a: &[Partition], b: &[Partition], args: &DiffArgs) -> bool {
     a.len() == 1 && b.len() == 1 && !(args.shared && has_catalog(&args.a) && has_catalog(&args.b))
 }
 
-fn two_logs(
+fn compare_two_logs(
     session: &mut Session,
-    watch: &mut Watch<'_>,
+    watch: &mut PartitionWatcher<'_>,
     a: &Partition,
     b: &Partition,
     args: &DiffArgs,
@@ -73,14 +75,14 @@ fn two_logs(
     let pair = [Some(a), Some(b)];
     let outcome = match watch.replacement(a, b) {
         Some(_) => Outcome::Read(None),
-        None => watch.read(session, pair, |session, pair| by_bytes(session, pair, args))?,
+        None => watch.read(session, pair, |session, pair| compare_by_bytes(session, pair, args))?,
     };
     let Outcome::Read(Some((compared, not_compared))) = outcome else {
         return tree::run(session, watch, &[(Path::new(""), pair)].into(), args);
     };
     let is_equal = session.is_clean() && not_compared.is_empty();
     if args.json {
-        let mut document = bytes::document(&compared);
+        let mut document = bytes::json_document(&compared);
         document["equal"] = json!(is_equal);
         if !not_compared.is_empty() {
             document["not_compared"] = json!(not_compared);
@@ -96,18 +98,18 @@ fn two_logs(
             writeln!(session.out, "all {bytes} compared bytes match")?
         }
         (bytes, None) => writeln!(session.out, "incomplete comparison; {bytes} bytes match")?,
-        (bytes, Some((a, b))) => bytes::as_text(session, *bytes, a, b)?,
+        (bytes, Some((a, b))) => bytes::print_difference(session, *bytes, a, b)?,
     }
     Ok(not_compared.iter().try_for_each(|it| writeln!(session.out, "{it}"))?)
 }
 
 /// Compares the bytes of two logs. Returns `None` if they must be compared by offset instead.
-fn by_bytes(
+fn compare_by_bytes(
     session: &mut Session,
     pair: [Option<&Snapshot>; 2],
     args: &DiffArgs,
-) -> Result<Option<(Compared, Vec<Evicted>)>, Failure> {
-    let is_engines = pair.iter().flatten().all(|it| it.manifest.is_some());
+) -> Result<Option<(ByteComparison, Vec<EvictedRange>)>, Failure> {
+    let both_have_manifests = pair.iter().flatten().all(|it| it.manifest.is_some());
     let pair = pair.map(|side| Some(&side?.partition));
     let [Some(a), Some(b)] = pair else { return Ok(None) };
     let Some(compared) = bytes::compare(session, a, b)? else { return Ok(None) };
@@ -117,27 +119,30 @@ fn by_bytes(
         let has_ended = left.has_ended() || right.has_ended();
         if a.has_export() || b.has_export() {
             if args.shared {
-                session.say("warning: --shared has no effect on an export; compare its sources")?;
+                session
+                    .report("warning: --shared has no effect on an export; compare its sources")?;
             }
-        } else if args.shared || is_engines && (has_ended || !bytes::start_together(a, b)) {
+        } else if args.shared
+            || both_have_manifests && (has_ended || !bytes::have_same_first_offset(a, b))
+        {
             return Ok(None);
         }
-        session.damage();
+        session.damage_found();
     }
     session.gaps = Some(Default::default());
     report_omissions(session, a)?;
     report_omissions(session, b)?;
     compare_gaps(session, pair);
-    Ok(Some((compared, Evicted::of(pair))))
+    Ok(Some((compared, EvictedRange::of_pair(pair))))
 }
 
 /// Reports the offsets of a partition that are not in its segments.
 fn report_omissions(session: &mut Session, partition: &Partition) -> Result<(), Failure> {
-    if !partition.whole {
+    if !partition.is_whole_dir {
         return Ok(());
     }
     let backlog = Backlog::of(session, partition)?;
-    backlog.tell_left_out(session, partition, "diff")?;
+    backlog.report_omitted(session, partition, "diff")?;
     let mut coverage =
         Coverage::new(partition, &backlog, &Selection::everything(), Order::Forwards);
     for segment in &partition.segments {
@@ -145,8 +150,8 @@ fn report_omissions(session: &mut Session, partition: &Partition) -> Result<(), 
         let walked = segment.open(session.access).and_then(|mut source| {
             each_header(&mut source, |_, header| messages += u64::from(header.message_count))
         });
-        let is_counted = walked.is_ok_and(|it| it.broken.is_none());
-        coverage.segment(session, segment, is_counted.then_some(messages))?;
+        let is_counted = walked.is_ok_and(|it| it.format_error.is_none());
+        coverage.record_segment(session, segment, is_counted.then_some(messages))?;
     }
     coverage.finish(session)
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use serde::Serialize;
 
-use super::unread::{Evicted, compare_gaps, starts};
+use super::unread::{EvictedRange, compare_gaps, start_offsets};
 use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::Failure;
 use crate::scan::cursor::{Cursor, Entry};
@@ -23,7 +23,7 @@ const LISTED_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Kind {
+pub(super) enum DifferenceKind {
     OnlyInA,
     OnlyInB,
     Different,
@@ -31,7 +31,7 @@ pub(super) enum Kind {
 
 /// Why the other side lacks some offsets although it has lost nothing.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outside {
+pub(super) enum OutOfRange {
     BeforeStart,
     AfterEnd,
     /// The search for partitions reports a directory that the catalog requires.
@@ -40,11 +40,11 @@ pub(super) enum Outside {
 
 #[derive(Serialize)]
 pub(super) struct Difference {
-    pub(super) kind: Kind,
+    pub(super) kind: DifferenceKind,
     pub(super) from: u64,
     pub(super) to: u64,
     #[serde(skip)]
-    pub(super) outside: Option<Outside>,
+    pub(super) outside: Option<OutOfRange>,
 }
 
 #[derive(Default, Serialize)]
@@ -53,7 +53,7 @@ pub(super) struct Comparison {
     pub(super) identical_bytes: u64,
     pub(super) differences: Vec<Difference>,
     pub(super) more_differences: bool,
-    pub(super) not_compared: Vec<Evicted>,
+    pub(super) not_compared: Vec<EvictedRange>,
     /// Whether the logs differ at an offset that both should have.
     #[serde(skip)]
     pub(super) has_conflict: bool,
@@ -66,7 +66,7 @@ struct Side<'a> {
     /// The next batch.
     head: Option<Entry>,
     /// The offset that the log must reach at least.
-    end: u64,
+    min_end: u64,
     /// The start of the log, if neither a manifest nor a file name can move it.
     fixed_start: Option<u64>,
     /// The result of [`starts`], if it was taken after `head` was read.
@@ -83,16 +83,16 @@ impl<'a> Side<'a> {
     ) -> Result<Side<'a>, Failure> {
         if let Some(export) = partition.segments.iter().find(|it| it.is_export) {
             let why = "an export may repeat offsets, so it can only be compared with another file";
-            return Err(Failure::not_ours(&export.path, why));
+            return Err(Failure::unusable_path(&export.path, why));
         }
         let mut cursor = Cursor::new(partition, everything, Order::Forwards, 2);
         let head = cursor.next(session)?;
         let has_catalog =
             || data_dir(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists());
-        let (fixed_start, end) = match (manifest, partition.segments.first()) {
+        let (fixed_start, min_end) = match (manifest, partition.segments.first()) {
             (Some(manifest), _) => (None, manifest.local.mark.next_offset),
             // An engine's log has lost its manifest, so nothing shows where it should start and end.
-            (None, Some(_)) if partition.whole && has_catalog() => (Some(0), u64::MAX),
+            (None, Some(_)) if partition.is_whole_dir && has_catalog() => (Some(0), u64::MAX),
             (None, Some(file)) if file.named_offset.is_none() => {
                 (head.as_ref().map(|it| it.offsets().start), 0)
             }
@@ -102,7 +102,7 @@ impl<'a> Side<'a> {
             partition,
             cursor,
             head,
-            end,
+            min_end,
             fixed_start,
             starts: None,
             first_skipped: u64::MAX,
@@ -115,34 +115,34 @@ impl<'a> Side<'a> {
     }
 
     /// Shortens `offsets`, which this side lacks, to those that it lacks for the same reason.
-    fn explain(&mut self, offsets: &mut Range<u64>) -> Absence {
+    fn explain_absence(&mut self, offsets: &mut Range<u64>) -> AbsenceReason {
         let starts = self.starts.get_or_insert_with(|| match self.fixed_start {
             Some(start) => start..start,
-            None => starts(self.partition),
+            None => start_offsets(self.partition),
         });
         if offsets.start < starts.start {
             offsets.end = offsets.end.min(starts.start);
-            Absence::Outside(Outside::BeforeStart)
+            AbsenceReason::OutOfRange(OutOfRange::BeforeStart)
         } else if offsets.start < starts.end {
             offsets.end = offsets.end.min(starts.end);
             self.first_skipped = self.first_skipped.min(offsets.start);
-            Absence::InBucket
-        } else if self.head.is_none() && offsets.start >= self.end {
-            Absence::Outside(Outside::AfterEnd)
+            AbsenceReason::InBucket
+        } else if self.head.is_none() && offsets.start >= self.min_end {
+            AbsenceReason::OutOfRange(OutOfRange::AfterEnd)
         } else {
-            Absence::Unexplained
+            AbsenceReason::Unexplained
         }
     }
 
     /// The offsets that are only in the bucket, or were when they should have been compared.
     fn evicted(&self) -> Range<u64> {
-        let now = starts(self.partition);
+        let now = start_offsets(self.partition);
         now.start.min(self.first_skipped)..now.end
     }
 }
 
-enum Absence {
-    Outside(Outside),
+enum AbsenceReason {
+    OutOfRange(OutOfRange),
     InBucket,
     Unexplained,
 }
@@ -171,23 +171,23 @@ pub(super) fn compare(
             offsets.start.max(done)..offsets.end
         });
         let (kind, mut offsets) = match a.start.cmp(&b.start) {
-            Ordering::Less => (Kind::OnlyInA, a.start..a.end.min(b.start)),
-            Ordering::Greater => (Kind::OnlyInB, b.start..b.end.min(a.start)),
-            Ordering::Equal => (Kind::Different, a.start..a.end.min(b.end)),
+            Ordering::Less => (DifferenceKind::OnlyInA, a.start..a.end.min(b.start)),
+            Ordering::Greater => (DifferenceKind::OnlyInB, b.start..b.end.min(a.start)),
+            Ordering::Equal => (DifferenceKind::Different, a.start..a.end.min(b.end)),
         };
         if let Some(header) = identical {
             result.identical_messages += u64::from(header.message_count);
             result.identical_bytes += header.batch_length;
         } else if !offsets.is_empty() {
-            let absence = match &mut sides[usize::from(kind == Kind::OnlyInA)] {
-                _ if kind == Kind::Different => Absence::Unexplained,
-                Some(other) => other.explain(&mut offsets),
-                None => Absence::Outside(Outside::NoPartition),
+            let absence = match &mut sides[usize::from(kind == DifferenceKind::OnlyInA)] {
+                _ if kind == DifferenceKind::Different => AbsenceReason::Unexplained,
+                Some(other) => other.explain_absence(&mut offsets),
+                None => AbsenceReason::OutOfRange(OutOfRange::NoPartition),
             };
             match absence {
-                Absence::Outside(outside) => result.add(kind, &offsets, Some(outside)),
-                Absence::Unexplained => result.add(kind, &offsets, None),
-                Absence::InBucket => {}
+                AbsenceReason::OutOfRange(outside) => result.add(kind, &offsets, Some(outside)),
+                AbsenceReason::Unexplained => result.add(kind, &offsets, None),
+                AbsenceReason::InBucket => {}
             }
         }
         done = done.max(offsets.end);
@@ -198,17 +198,18 @@ pub(super) fn compare(
         }
     }
     if result.has_conflict {
-        session.damage();
+        session.damage_found();
     }
     compare_gaps(session, pair.map(|side| Some(&side?.partition)));
     let named = sides.iter().zip(['A', 'B']);
-    result.not_compared =
-        named.filter_map(|(side, name)| Evicted::new(name, side.as_ref()?.evicted())).collect();
+    result.not_compared = named
+        .filter_map(|(side, name)| EvictedRange::new(name, side.as_ref()?.evicted()))
+        .collect();
     Ok(result)
 }
 
 impl Comparison {
-    fn add(&mut self, kind: Kind, offsets: &Range<u64>, outside: Option<Outside>) {
+    fn add(&mut self, kind: DifferenceKind, offsets: &Range<u64>, outside: Option<OutOfRange>) {
         let Range { start: from, end: to } = *offsets;
         self.has_conflict |= outside.is_none();
         let is_full = self.differences.len() == LISTED_MAX;

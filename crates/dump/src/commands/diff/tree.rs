@@ -9,17 +9,17 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::args::DiffArgs;
-use super::bytes::{self, Compared};
-use super::offsets::{self, Comparison, Difference, Kind, Outside};
-use crate::failure::{Failure, Shown};
-use crate::output::fold::Folded;
+use super::bytes::{self, ByteComparison};
+use super::offsets::{self, Comparison, Difference, DifferenceKind, OutOfRange};
+use crate::failure::{EscapedPath, Failure};
+use crate::output::fold::WrappedLine;
 use crate::output::json;
 use crate::output::names::Names;
 use crate::output::style::{Colour, Style};
 use crate::output::units::Count;
 use crate::scan::identity::Replacement;
 use crate::scan::journal::set::Journals;
-use crate::scan::watch::{Outcome, Watch};
+use crate::scan::watch::{Outcome, PartitionWatcher};
 use crate::session::Session;
 use crate::source::discover::Partition;
 
@@ -32,7 +32,7 @@ pub(super) type Pairs<'a> = BTreeMap<&'a Path, Pair<'a>>;
 /// Why the messages of a pair were not compared with each other.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Skipped {
+enum SkipReason {
     DifferentTopics,
     DifferentPartitions,
     Purged,
@@ -49,7 +49,7 @@ struct Report<'a> {
     #[serde(flatten)]
     comparison: Comparison,
     #[serde(skip_serializing_if = "Option::is_none")]
-    skipped: Option<Skipped>,
+    skipped: Option<SkipReason>,
     #[serde(skip)]
     pair: Pair<'a>,
 }
@@ -70,7 +70,7 @@ pub(super) fn pair<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<Pairs<'a>
 
 pub(super) fn run(
     session: &mut Session,
-    watch: &mut Watch<'_>,
+    watch: &mut PartitionWatcher<'_>,
     pairs: &Pairs<'_>,
     args: &DiffArgs,
 ) -> Result<(), Failure> {
@@ -87,7 +87,7 @@ pub(super) fn run(
                 && report.comparison.has_conflict
                 && let Some((bytes, Some((a, b)))) = first_difference(session, watch, *pair, true)?
             {
-                bytes::as_text(session, bytes, &a, &b)?;
+                bytes::print_difference(session, bytes, &a, &b)?;
             }
             report.print(session)?;
         }
@@ -97,7 +97,7 @@ pub(super) fn run(
     let is_sound = session.is_clean();
     let unequal = comparisons().filter(|it| !it.differences.is_empty()).count();
     if unequal > 0 && !args.shared {
-        session.damage();
+        session.damage_found();
     }
     let is_equal = is_sound && unequal == 0 && all.iter().all(Report::is_complete);
     let differing = match args.shared {
@@ -106,7 +106,7 @@ pub(super) fn run(
     };
     let bytes = comparisons().map(|it| it.identical_bytes).sum();
     if args.json {
-        let mut document = bytes::document(&first.unwrap_or((bytes, None)));
+        let mut document = bytes::json_document(&first.unwrap_or((bytes, None)));
         document["equal"] = json!(is_equal);
         if let [only] = &all[..]
             && only.path.is_empty()
@@ -136,28 +136,29 @@ pub(super) fn run(
         verdict += &format!("; {} not compared", Count(skipped, "partition"));
     }
     let style = if is_sound { Style::default() } else { session.style };
-    writeln!(session.out, "{}", style.paint(Colour::Bad, verdict))?;
+    writeln!(session.out, "{}", style.paint(Colour::Error, verdict))?;
     if is_sound && !session.is_clean() {
-        session.say("the logs cover different offsets; with --shared, that is not a difference")?;
+        session
+            .report("the logs cover different offsets; with --shared, that is not a difference")?;
     }
     Ok(())
 }
 
 fn compare<'a>(
     session: &mut Session,
-    watch: &mut Watch<'_>,
+    watch: &mut PartitionWatcher<'_>,
     path: &Path,
     pair: Pair<'a>,
 ) -> Result<Report<'a>, Failure> {
     for partition in pair.into_iter().flatten() {
-        Journals::around(session, partition)?.tell_losses(session)?;
+        Journals::for_partition(session, partition)?.report_losses(session)?;
     }
     let replacement = pair[0].zip(pair[1]).and_then(|(a, b)| watch.replacement(a, b));
     let mut skipped = replacement.map(|it| match it {
-        Replacement::Topic => Skipped::DifferentTopics,
-        Replacement::Partition => Skipped::DifferentPartitions,
-        Replacement::Purge => Skipped::Purged,
-        Replacement::Unspecified => Skipped::DifferentIncarnations,
+        Replacement::Topic => SkipReason::DifferentTopics,
+        Replacement::Partition => SkipReason::DifferentPartitions,
+        Replacement::Purge => SkipReason::Purged,
+        Replacement::Unspecified => SkipReason::DifferentIncarnations,
     });
     // A side that is replaced meanwhile is dropped, and the other one is read alone.
     let mut remaining = pair;
@@ -171,7 +172,7 @@ fn compare<'a>(
         match outcome {
             Outcome::Read(comparison) => break comparison,
             Outcome::Replaced(side) => {
-                (remaining[side], skipped) = (None, Some(Skipped::ReplacedDuringRun))
+                (remaining[side], skipped) = (None, Some(SkipReason::ReplacedDuringRun))
             }
         }
     };
@@ -183,13 +184,13 @@ fn compare<'a>(
 /// `only_if_aligned`, they must also start at the same offset.
 fn first_difference(
     session: &mut Session,
-    watch: &mut Watch<'_>,
+    watch: &mut PartitionWatcher<'_>,
     pair: Pair<'_>,
     only_if_aligned: bool,
-) -> Result<Option<Compared>, Failure> {
+) -> Result<Option<ByteComparison>, Failure> {
     let outcome = watch.read(session, pair, |session, pair| match pair {
         [Some(a), Some(b)]
-            if !only_if_aligned || bytes::start_together(&a.partition, &b.partition) =>
+            if !only_if_aligned || bytes::have_same_first_offset(&a.partition, &b.partition) =>
         {
             bytes::compare(session, &a.partition, &b.partition)
         }
@@ -201,30 +202,31 @@ fn first_difference(
 impl Report<'_> {
     /// Whether every message of both sides was read.
     fn is_complete(&self) -> bool {
-        self.comparison.not_compared.is_empty() && self.skipped != Some(Skipped::ReplacedDuringRun)
+        self.comparison.not_compared.is_empty()
+            && self.skipped != Some(SkipReason::ReplacedDuringRun)
     }
 
     fn print(&self, session: &mut Session) -> Result<(), Failure> {
         let names = self.names.map(|names| format!(" ({names})")).unwrap_or_default();
-        let subject = format!("{}{names}", Shown(Path::new(&self.path)));
+        let subject = format!("{}{names}", EscapedPath(Path::new(&self.path)));
         let mut print = |details: String| match self.path.is_empty() {
             true => writeln!(session.out, "{details}"),
-            false => writeln!(session.out, "{}", Folded(subject.clone(), details)),
+            false => writeln!(session.out, "{}", WrappedLine(subject.clone(), details)),
         };
         if let Some(skipped) = self.skipped {
             print(format!("not compared: {}", self.describe(skipped)))?;
         }
         for Difference { kind, from, to, outside } in &self.comparison.differences {
             let (what, other) = match kind {
-                Kind::OnlyInA => ("are only in A", "B"),
-                Kind::OnlyInB => ("are only in B", "A"),
-                Kind::Different => ("differ", ""),
+                DifferenceKind::OnlyInA => ("are only in A", "B"),
+                DifferenceKind::OnlyInB => ("are only in B", "A"),
+                DifferenceKind::Different => ("differ", ""),
             };
             let why = match outside {
                 _ if self.skipped.is_some() => format!(" ({other} does not have this log)"),
-                Some(Outside::BeforeStart) => format!(" ({other} no longer retains them)"),
-                Some(Outside::AfterEnd) => format!(" ({other} ends before them)"),
-                Some(Outside::NoPartition) => format!(" ({other} has no such partition)"),
+                Some(OutOfRange::BeforeStart) => format!(" ({other} no longer retains them)"),
+                Some(OutOfRange::AfterEnd) => format!(" ({other} ends before them)"),
+                Some(OutOfRange::NoPartition) => format!(" ({other} has no such partition)"),
                 None => String::new(),
             };
             print(format!("offsets {from} to {} {what}{why}", to - 1))?;
@@ -238,22 +240,22 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn describe(&self, skipped: Skipped) -> String {
+    fn describe(&self, skipped: SkipReason) -> String {
         let text = match (skipped, self.pair.map(|side| side?.names.as_ref())) {
-            (Skipped::DifferentTopics, [Some(a), Some(b)]) if a.to_string() != b.to_string() => {
+            (SkipReason::DifferentTopics, [Some(a), Some(b)]) if a.to_string() != b.to_string() => {
                 return format!("different topics with the same id, {a} in A and {b} in B");
             }
-            (Skipped::DifferentTopics, _) => {
+            (SkipReason::DifferentTopics, _) => {
                 "different topics; one was deleted, and the other got its id"
             }
-            (Skipped::DifferentPartitions, _) => {
+            (SkipReason::DifferentPartitions, _) => {
                 "different partitions; one was removed, and the other got its id"
             }
-            (Skipped::Purged, _) => "the topic was purged on one side",
-            (Skipped::DifferentIncarnations, _) => {
+            (SkipReason::Purged, _) => "the topic was purged on one side",
+            (SkipReason::DifferentIncarnations, _) => {
                 "the partition was purged, or deleted and created again, on one side"
             }
-            (Skipped::ReplacedDuringRun, _) => {
+            (SkipReason::ReplacedDuringRun, _) => {
                 "the partition was created, purged or deleted during the comparison"
             }
         };

@@ -12,25 +12,27 @@ use crate::source::discover::{self, Partition};
 
 /// Offsets that one side has only in its bucket.
 #[derive(Serialize)]
-pub(super) struct Evicted {
+pub(super) struct EvictedRange {
     side: char,
     from: u64,
     to: u64,
 }
 
-impl Evicted {
-    pub(super) fn of(pair: [Option<&Partition>; 2]) -> Vec<Evicted> {
+impl EvictedRange {
+    pub(super) fn of_pair(pair: [Option<&Partition>; 2]) -> Vec<EvictedRange> {
         let sides = pair.into_iter().zip(['A', 'B']);
-        sides.filter_map(|(partition, side)| Evicted::new(side, starts(partition?))).collect()
+        sides
+            .filter_map(|(partition, side)| EvictedRange::new(side, start_offsets(partition?)))
+            .collect()
     }
 
     /// Returns `None` for an empty range.
-    pub(super) fn new(side: char, offsets: Range<u64>) -> Option<Evicted> {
-        (!offsets.is_empty()).then_some(Evicted { side, from: offsets.start, to: offsets.end })
+    pub(super) fn new(side: char, offsets: Range<u64>) -> Option<EvictedRange> {
+        (!offsets.is_empty()).then_some(EvictedRange { side, from: offsets.start, to: offsets.end })
     }
 }
 
-impl fmt::Display for Evicted {
+impl fmt::Display for EvictedRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (side, from, last) = (self.side, self.from, self.to - 1);
         write!(f, "offsets {from} to {last} were not compared: {side} has them only in its bucket")
@@ -40,11 +42,11 @@ impl fmt::Display for Evicted {
 /// The first retained and the first local offset of a log at this moment. The offsets between them are
 /// only in its bucket. An engine stores both before it deletes a segment, so after a read they explain
 /// every segment that retention or eviction took from it.
-pub(super) fn starts(partition: &Partition) -> Range<u64> {
+pub(super) fn start_offsets(partition: &Partition) -> Range<u64> {
     if let Some(manifest) = watch::manifest(partition) {
         return manifest.log_start..manifest.local.first_offset;
     }
-    let now = partition.whole.then(|| discover::relisted(&partition.dir)).flatten();
+    let now = partition.is_whole_dir.then(|| discover::relist(&partition.dir)).flatten();
     let first = now.as_ref().unwrap_or(partition).segments.first();
     let start = first.and_then(|it| it.named_offset).unwrap_or(0);
     start..start
@@ -57,8 +59,10 @@ pub(super) fn compare_gaps(session: &mut Session, pair: [Option<&Partition>; 2])
     let gaps = pair.map(|side| all.get(&side?.dir));
     for (own, other) in [(0, 1), (1, 0)] {
         let (Some(partition), Some(found)) = (pair[own], gaps[own]) else { continue };
-        let (start, other_start) =
-            (starts(partition).end, pair[other].map_or(u64::MAX, |it| starts(it).end));
+        let (start, other_start) = (
+            start_offsets(partition).end,
+            pair[other].map_or(u64::MAX, |it| start_offsets(it).end),
+        );
         let accepted = AcceptedLosses::read(&partition.dir);
         let is_explained = |gap: &Range<u64>| {
             // A gap without an end is what followed the mark in a segment that was deleted.
@@ -68,7 +72,7 @@ pub(super) fn compare_gaps(session: &mut Session, pair: [Option<&Partition>; 2])
             is_deleted || was_shared || gaps[other].is_some_and(|it| it.contains(gap))
         };
         if !found.iter().all(is_explained) {
-            session.damage();
+            session.damage_found();
         }
     }
 }

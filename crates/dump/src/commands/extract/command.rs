@@ -14,16 +14,16 @@ use crate::source::discover::Partition;
 
 /// Feeds the payloads of what is selected to `command`, whose output is ours. What it has not read
 /// yet waits in the pipe and in 64 KiB of ours, so a slow command slows us down, no more.
-pub(super) fn feed(
+pub(super) fn pipe_payloads(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
     command: &str,
     framing: Framing,
 ) -> Result<(), Failure> {
-    let failed = |doing: &str, error: io::Error| Failure::Command {
+    let failed = |operation: &str, error: io::Error| Failure::PipeCommand {
         command: command.to_string(),
-        why: format!("cannot {doing}: {error}"),
+        why: format!("cannot {operation}: {error}"),
     };
     session.out.flush()?;
     let mut child = Command::new("sh")
@@ -38,10 +38,12 @@ pub(super) fn feed(
     let walked = oldest_first(session, partitions, selection, &mut |_, _, batch, from| {
         for frame in selection.messages(&batch, from) {
             let Some(pipe) = &mut feeder else { return Ok(Flow::Stop) };
-            match put(pipe, frame.payload(), framing) {
+            match write_payload(pipe, frame.payload(), framing) {
                 Ok(()) => {}
                 // It has seen enough.
-                Err(error) if error.kind() == ErrorKind::BrokenPipe => close(&mut feeder),
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => {
+                    close_broken_pipe(&mut feeder)
+                }
                 Err(error) => return Err(failed("write to the command", error)),
             }
         }
@@ -57,13 +59,13 @@ pub(super) fn feed(
     let status = child.wait().map_err(|error| failed("wait for the command", error))?;
     walked?;
     fed?;
-    match said(status) {
+    match describe_failure(status) {
         None => Ok(()),
-        Some(why) => session.fail(Failure::Command { command: command.to_string(), why }),
+        Some(why) => session.fail(Failure::PipeCommand { command: command.to_string(), why }),
     }
 }
 
-fn put(pipe: &mut impl Write, payload: &[u8], framing: Framing) -> io::Result<()> {
+fn write_payload(pipe: &mut impl Write, payload: &[u8], framing: Framing) -> io::Result<()> {
     match framing {
         Framing::Length => {
             // A payload's length is a u32 in its frame.
@@ -79,14 +81,14 @@ fn put(pipe: &mut impl Write, payload: &[u8], framing: Framing) -> io::Result<()
 }
 
 /// Lets go of a pipe that nobody reads, with what is left in its buffer.
-fn close(feeder: &mut Option<BufWriter<ChildStdin>>) {
+fn close_broken_pipe(feeder: &mut Option<BufWriter<ChildStdin>>) {
     if let Some(pipe) = feeder.take() {
         drop(pipe.into_parts());
     }
 }
 
 /// What is wrong with how a command ended.
-fn said(status: ExitStatus) -> Option<String> {
+fn describe_failure(status: ExitStatus) -> Option<String> {
     match (status.code(), status.signal()) {
         (Some(0), _) => None,
         (Some(code), _) => Some(format!("failed with exit code {code}")),

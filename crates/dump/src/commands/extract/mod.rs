@@ -12,8 +12,8 @@ use corelog_format::segment_file_name;
 
 use crate::commands::extract::args::{Format, Framing};
 use crate::commands::show::last::oldest_first;
-use crate::failure::{Failure, Shown};
-use crate::output::rows::{self, Payload, Shape};
+use crate::failure::{EscapedPath, Failure};
+use crate::output::rows::{self, Payload, RowFormat};
 use crate::output::style::Style;
 use crate::output::target;
 use crate::output::units::Count;
@@ -41,24 +41,24 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match target {
         Target::Pipe { command, framing } => {
-            command::feed(session, partitions, selection, &command, framing)
+            command::pipe_payloads(session, partitions, selection, &command, framing)
         }
         Target::Copy { format: Format::Raw, output: None, .. } if io::stdout().is_terminal() => {
             let why =
                 "refusing to write binary batches to a terminal; use --output or --format ndjson";
-            Err(Failure::not_ours(Path::new("standard output"), why))
+            Err(Failure::unusable_path(Path::new("standard output"), why))
         }
         Target::Copy { format: Format::Raw, output, .. } => {
-            batches(session, partitions, selection, Output::to(output))
+            copy_batches(session, partitions, selection, Output::new(output))
         }
         Target::Copy { format: Format::Ndjson, payload, output } => {
-            messages(session, partitions, selection, payload, Output::to(output))
+            copy_messages(session, partitions, selection, payload, Output::new(output))
         }
     }
 }
 
 /// Copies whole batches, and reports how the result differs from a segment of the selected messages.
-fn batches(
+fn copy_batches(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
@@ -81,23 +81,23 @@ fn batches(
         Ok(Flow::Continue)
     })?;
     if unselected > 0 {
-        session.say(format_args!(
+        session.report(format_args!(
             "warning: whole batches are copied, so the output includes {} outside the selection; \
              use --format ndjson for an exact one",
             Count(unselected, "message")
         ))?;
     }
     if gaps > 0 {
-        session.say(format_args!(
+        session.report(format_args!(
             "{gaps} of the batches do not follow the previous one, so the output is not a valid \
              segment; corelog-dump can read it, but a broker cannot"
         ))?;
     }
-    output.end(session)
+    output.finish(session)
 }
 
 /// A line for each message.
-fn messages(
+fn copy_messages(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
@@ -107,9 +107,9 @@ fn messages(
     let mut line = Vec::new();
     oldest_first(session, partitions, selection, &mut |session, at, batch, from| {
         let (header, journal, names) = (batch.header(), at.journal, at.names);
-        let shape = Shape {
+        let shape = RowFormat {
             messages: true,
-            partition: false,
+            show_partition: false,
             ndjson: true,
             in_list: false,
             payload,
@@ -121,24 +121,24 @@ fn messages(
             let row =
                 rows::message(&mut line, at.position, header, &frame, shape, Style::default())?;
             output.write(session, header.base_offset, &line)?;
-            session.note_row(row)?;
+            session.warn_if_lossy(row)?;
         }
         Ok(Flow::Continue)
     })?;
-    output.end(session)
+    output.finish(session)
 }
 
 /// Where the copy goes. A file is created with the first byte, so that nothing selected leaves
 /// nothing behind.
 enum Output {
     Stdout,
-    Named(PathBuf),
+    Unopened(PathBuf),
     Open(PathBuf, BufWriter<File>),
 }
 
 impl Output {
-    fn to(path: Option<PathBuf>) -> Output {
-        path.map_or(Output::Stdout, Output::Named)
+    fn new(path: Option<PathBuf>) -> Output {
+        path.map_or(Output::Stdout, Output::Unopened)
     }
 
     /// Appends bytes. `base_offset`: of the first batch, which names a segment in a directory.
@@ -148,7 +148,7 @@ impl Output {
         base_offset: u64,
         bytes: &[u8],
     ) -> Result<(), Failure> {
-        if let Output::Named(path) = self {
+        if let Output::Unopened(path) = self {
             let path = match path.is_dir() {
                 true => path.join(segment_file_name(base_offset)),
                 false => path.clone(),
@@ -160,7 +160,7 @@ impl Output {
             Output::Open(path, file) => {
                 file.write_all(bytes).map_err(|error| Failure::io(path, "write")(error))
             }
-            Output::Stdout | Output::Named(_) => Ok(session.out.write_all(bytes)?),
+            Output::Stdout | Output::Unopened(_) => Ok(session.out.write_all(bytes)?),
         }
     }
 
@@ -173,16 +173,16 @@ impl Output {
         }
     }
 
-    fn end(self, session: &mut Session) -> Result<(), Failure> {
+    fn finish(self, session: &mut Session) -> Result<(), Failure> {
         match self {
             Output::Stdout => Ok(()),
-            Output::Named(path) => session.say(format_args!(
+            Output::Unopened(path) => session.report(format_args!(
                 "{}: not written because nothing matched the selection",
-                Shown(&path)
+                EscapedPath(&path)
             )),
             Output::Open(path, mut file) => {
                 file.flush().map_err(|error| Failure::io(&path, "write")(error))?;
-                session.say(format_args!("{}: written", Shown(&path)))
+                session.report(format_args!("{}: written", EscapedPath(&path)))
             }
         }
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::commands::follow::From;
+use crate::commands::follow::StartFrom;
 use crate::commands::select_args::SelectArgs;
 use crate::commands::show::args::RowArgs;
 use crate::commands::topic_args::TopicArgs;
@@ -24,8 +24,8 @@ pub(crate) struct FollowArgs {
     #[arg(required = true, value_name = "PATH")]
     pub(crate) path: PathBuf,
     /// Where to start in each partition: start, end or an offset.
-    #[arg(long, value_name = "WHERE", default_value = "end", value_parser = From::parse)]
-    pub(crate) from: From,
+    #[arg(long, value_name = "WHERE", default_value = "end", value_parser = StartFrom::parse)]
+    pub(crate) from: StartFrom,
     #[command(flatten)]
     pub(crate) topics: TopicArgs,
     #[command(flatten)]

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::JOURNAL_DIR;
 
-use super::segment::reading;
+use super::segment::unmapped_access;
 use super::tail::Tail;
-use crate::commands::show::Rows;
+use crate::commands::show::RowPrinter;
 use crate::failure::Failure;
-use crate::scan::journal::feed::{Feed, Record};
+use crate::scan::journal::feed::{JournalFeed, Record};
 use crate::scan::journal::set::files_in;
 use crate::scan::records::data_dir;
 use crate::session::Session;
@@ -30,17 +30,17 @@ pub(super) type Tails<'a> = HashMap<u64, &'a mut Tail>;
 #[derive(Default)]
 pub(super) struct Journals {
     dirs: BTreeSet<PathBuf>,
-    readers: BTreeMap<PathBuf, Reader>,
+    readers: BTreeMap<PathBuf, JournalReader>,
 }
 
-struct Reader {
-    feed: Feed,
+struct JournalReader {
+    feed: JournalFeed,
     /// By incarnation.
-    deferred: HashMap<u64, Deferred>,
+    deferred: HashMap<u64, DeferredRecords>,
 }
 
 /// The records of one partition that were passed over.
-struct Deferred {
+struct DeferredRecords {
     first_group: u64,
     last_group: u64,
     offsets: Range<u64>,
@@ -53,8 +53,8 @@ impl Journals {
     }
 
     /// Finds where each journal ends now, for [`Journals::skip_to`].
-    pub(super) fn ends(&mut self, session: &mut Session) -> Result<Vec<u64>, Failure> {
-        self.relist(session)?;
+    pub(super) fn end_positions(&mut self, session: &mut Session) -> Result<Vec<u64>, Failure> {
+        self.refresh_readers(session)?;
         self.readers.values_mut().map(|it| it.feed.end(session)).collect()
     }
 
@@ -65,9 +65,9 @@ impl Journals {
         ends: &[u64],
         mut tails: Tails<'_>,
     ) -> Result<(), Failure> {
-        for (Reader { feed, deferred }, end) in self.readers.values_mut().zip(ends) {
+        for (JournalReader { feed, deferred }, end) in self.readers.values_mut().zip(ends) {
             let mut skip = |_: &mut Session, record: Record<'_>| {
-                match tails.get_mut(&record.incarnation).filter(|tail| tail.is_whole()) {
+                match tails.get_mut(&record.incarnation).filter(|tail| tail.is_whole_partition()) {
                     Some(tail) => tail.start_at(offsets(&record).end),
                     None => defer(deferred, &record),
                 }
@@ -83,13 +83,13 @@ impl Journals {
         &mut self,
         session: &mut Session,
         mut tails: Tails<'_>,
-        rows: &mut Rows,
+        rows: &mut RowPrinter,
     ) -> Result<bool, Failure> {
-        self.relist(session)?;
+        self.refresh_readers(session)?;
         let mut has_more = false;
         for reader in self.readers.values_mut() {
-            reader.resume(&mut tails);
-            let Reader { feed, deferred } = reader;
+            reader.resume_deferred(&mut tails);
+            let JournalReader { feed, deferred } = reader;
             let limit = feed.position() + BYTES_PER_POLL;
             has_more |= feed.read_to(session, limit, &mut |session, record| {
                 match tails.get_mut(&record.incarnation) {
@@ -105,14 +105,16 @@ impl Journals {
     }
 
     /// Opens the journals that an engine has created, and closes those that it has removed.
-    fn relist(&mut self, session: &Session) -> Result<(), Failure> {
+    fn refresh_readers(&mut self, session: &Session) -> Result<(), Failure> {
         self.readers.retain(|_, reader| reader.feed.is_current());
         for dir in &self.dirs {
             for file in files_in(dir)? {
                 let Entry::Vacant(entry) = self.readers.entry(file.path.clone()) else { continue };
-                match Feed::open(file, reading(session)) {
+                match JournalFeed::open(file, unmapped_access(session)) {
                     Err(failure) if failure.is_not_found() => {}
-                    feed => _ = entry.insert(Reader { feed: feed?, deferred: HashMap::new() }),
+                    feed => {
+                        _ = entry.insert(JournalReader { feed: feed?, deferred: HashMap::new() })
+                    }
                 }
             }
         }
@@ -120,9 +122,9 @@ impl Journals {
     }
 }
 
-impl Reader {
+impl JournalReader {
     /// Goes back to the deferred records that can be printed now, and forgets those that were drained.
-    fn resume(&mut self, tails: &mut Tails<'_>) {
+    fn resume_deferred(&mut self, tails: &mut Tails<'_>) {
         self.deferred.retain(|incarnation, deferred| match tails.get_mut(incarnation) {
             _ if deferred.last_group < self.feed.start() => false,
             None => true,
@@ -145,9 +147,9 @@ fn offsets(record: &Record<'_>) -> Range<u64> {
     header.base_offset..header.end_offset().unwrap_or(u64::MAX)
 }
 
-fn defer(deferred: &mut HashMap<u64, Deferred>, record: &Record<'_>) {
+fn defer(deferred: &mut HashMap<u64, DeferredRecords>, record: &Record<'_>) {
     let (group, offsets) = (record.group, offsets(record));
-    let first = Deferred { first_group: group, last_group: group, offsets: offsets.clone() };
+    let first = DeferredRecords { first_group: group, last_group: group, offsets: offsets.clone() };
     let all = deferred.entry(record.incarnation).or_insert(first);
     all.last_group = all.last_group.max(group);
     all.offsets.end = all.offsets.end.max(offsets.end);

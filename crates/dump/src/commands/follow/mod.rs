@@ -20,27 +20,27 @@ use signal_hook::flag;
 
 use self::journals::{Journals, Tails};
 use self::tail::Tail;
-use crate::commands::job::announced;
-use crate::commands::show::Rows;
+use crate::commands::job::report_discovery;
+use crate::commands::show::RowPrinter;
 use crate::commands::show::last::oldest_first;
 use crate::commands::topic_args::TopicArgs;
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::scan::ranges;
 use crate::scan::select::Selection;
 use crate::session::Session;
-use crate::source::discover::{Accept, Partition};
+use crate::source::discover::{AcceptedInputs, Partition};
 
 /// The shortest intervals between polls of idle partitions, and between searches for new ones.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(400);
 /// With many partitions, an interval is this multiple of the time that the work took.
-const BACKOFF: u32 = 4;
+const BACKOFF_FACTOR: u32 = 4;
 /// The longest interval between polls. A message may need two polls, and should appear within a second.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
 
 /// Where to begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum From {
+pub(crate) enum StartFrom {
     /// With the first message that is there.
     Start,
     /// Behind the last one.
@@ -49,14 +49,14 @@ pub(crate) enum From {
     Offset(u64),
 }
 
-impl From {
+impl StartFrom {
     /// `start`, `end` or an offset.
-    pub(crate) fn parse(text: &str) -> Result<From, String> {
+    pub(crate) fn parse(text: &str) -> Result<StartFrom, String> {
         match text {
-            "start" => Ok(From::Start),
-            "end" => Ok(From::End),
+            "start" => Ok(StartFrom::Start),
+            "end" => Ok(StartFrom::End),
             text => ranges::offset(text)
-                .map(From::Offset)
+                .map(StartFrom::Offset)
                 .map_err(|_| format!("expected start, end or an offset, found \"{text}\"")),
         }
     }
@@ -67,27 +67,28 @@ pub(crate) fn run(
     session: &mut Session,
     dir: &Path,
     topics: &TopicArgs,
-    from: From,
-    mut rows: Rows,
+    from: StartFrom,
+    mut rows: RowPrinter,
 ) -> Result<(), Failure> {
     let stop = stop_on_signal();
-    rows.shape.messages |= rows.selection.last.is_some();
-    let search = || topics.discover(&[dir.to_owned()], Accept::InPlace);
-    let partitions = announced(session, search())?;
+    rows.format.messages |= rows.selection.last.is_some();
+    let search = || topics.discover(&[dir.to_owned()], AcceptedInputs::InPlace);
+    let partitions = report_discovery(session, search())?;
     if session.has_failed() {
         return Ok(());
     }
     if partitions.iter().any(Partition::has_export) {
-        session.say("warning: follow reads only the consecutive batches of an export; use show")?;
+        session
+            .report("warning: follow reads only the consecutive batches of an export; use show")?;
     }
     // A new data directory or topic may have no partition directories yet.
     if partitions.is_empty() && !topics.selects_topics() && !topics.selects_all() {
-        return Err(Failure::not_ours(dir, "no partition to follow"));
+        return Err(Failure::unusable_path(dir, "no partition to follow"));
     }
-    rows.shape.partition = partitions.len() > 1;
+    rows.format.show_partition = partitions.len() > 1;
     // A search would only read a copy or an export again, to identify it.
     let is_copy =
-        |it: &Partition| !it.whole && it.segments.iter().all(|it| it.named_offset.is_none());
+        |it: &Partition| !it.is_whole_dir && it.segments.iter().all(|it| it.named_offset.is_none());
     let is_searching = !partitions.first().is_some_and(is_copy);
     // Each partition needs an open file. If the limit stays too low, opening one reports that.
     let limit = getrlimit(Resource::Nofile);
@@ -95,17 +96,19 @@ pub(crate) fn run(
     let (mut tails, mut journals) = (BTreeMap::new(), Journals::default());
     partitions.iter().for_each(|partition| journals.watch(&partition.dir));
     // The ends are found first, so that nothing written during the slower steps is skipped.
-    let ends = if from == From::End { journals.ends(session)? } else { Vec::new() };
-    add(session, &mut tails, &mut journals, partitions.clone(), Some(from), &rows)?;
+    let ends = if from == StartFrom::End { journals.end_positions(session)? } else { Vec::new() };
+    add_partitions(session, &mut tails, &mut journals, partitions.clone(), Some(from), &rows)?;
     journals.skip_to(session, &ends, by_incarnation(tails.values_mut()))?;
     if rows.selection.last.is_some() {
-        print_last(session, partitions, &tails, &mut rows)?;
+        print_last_messages(session, partitions, &tails, &mut rows)?;
     }
     if tails.is_empty() {
-        session
-            .say(format_args!("{}: no selected partition has segments yet; waiting", Shown(dir)))?;
+        session.report(format_args!(
+            "{}: no selected partition has segments yet; waiting",
+            EscapedPath(dir)
+        ))?;
     }
-    let is_done = |rows: &Rows| rows.limit == 0 || stop.load(Ordering::Relaxed);
+    let is_done = |rows: &RowPrinter| rows.limit == 0 || stop.load(Ordering::Relaxed);
     // The directory of a replaced partition may now belong to a topic that is not selected.
     let is_selected = |tail: &&mut Tail| !(tail.is_replaced && topics.selects_topics());
     let mut next_search = Instant::now() + SEARCH_INTERVAL;
@@ -126,7 +129,7 @@ pub(crate) fn run(
         has_advanced |= journals.poll(session, selected, &mut rows)?;
         session.out.flush()?;
         if !has_advanced && !is_done(&rows) {
-            wait((began.elapsed() * BACKOFF).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX))?;
+            wait((began.elapsed() * BACKOFF_FACTOR).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX))?;
         }
         let began = Instant::now();
         if is_searching && began >= next_search {
@@ -134,9 +137,9 @@ pub(crate) fn run(
             // One search that waited for a busy disk must not delay the next.
             search_times = [search_times[1], search_times[2], began.elapsed()];
             let usual = search_times.into_iter().fold(Duration::MAX, Duration::min);
-            next_search = Instant::now() + SEARCH_INTERVAL.max(usual * BACKOFF);
-            add(session, &mut tails, &mut journals, found, None, &rows)?;
-            rows.shape.partition |= tails.len() > 1;
+            next_search = Instant::now() + SEARCH_INTERVAL.max(usual * BACKOFF_FACTOR);
+            add_partitions(session, &mut tails, &mut journals, found, None, &rows)?;
+            rows.format.show_partition |= tails.len() > 1;
         }
     }
     Ok(())
@@ -144,24 +147,24 @@ pub(crate) fn run(
 
 /// Opens the partitions that are not followed yet, and updates the names of the others. `from` is
 /// `None` for partitions that have appeared since the command began.
-fn add(
+fn add_partitions(
     session: &mut Session,
     tails: &mut BTreeMap<PathBuf, Tail>,
     journals: &mut Journals,
     partitions: Vec<Partition>,
-    from: Option<From>,
-    rows: &Rows,
+    from: Option<StartFrom>,
+    rows: &RowPrinter,
 ) -> Result<(), Failure> {
     for partition in partitions {
         let dir = partition.dir.clone();
         match tails.get_mut(&dir) {
-            Some(tail) => tail.identify(partition),
+            Some(tail) => tail.update_names(partition),
             None => {
                 journals.watch(&dir);
-                let start = from.unwrap_or(From::Start);
+                let start = from.unwrap_or(StartFrom::Start);
                 if let Some(mut tail) = Tail::open(session, partition, start, &rows.selection)? {
                     if from.is_none() {
-                        tail.expect_all();
+                        tail.expect_all_offsets();
                     }
                     tails.insert(dir, tail);
                 }
@@ -176,14 +179,14 @@ fn by_incarnation<'a>(tails: impl Iterator<Item = &'a mut Tail>) -> Tails<'a> {
 }
 
 /// Prints the last messages before the offsets at which `tails` begin.
-fn print_last(
+fn print_last_messages(
     session: &mut Session,
     mut partitions: Vec<Partition>,
     tails: &BTreeMap<PathBuf, Tail>,
-    rows: &mut Rows,
+    rows: &mut RowPrinter,
 ) -> Result<(), Failure> {
-    for partition in partitions.iter_mut().filter(|it| it.whole) {
-        if let Some(now) = tails.get(&partition.dir).and_then(Tail::relisted) {
+    for partition in partitions.iter_mut().filter(|it| it.is_whole_dir) {
+        if let Some(now) = tails.get(&partition.dir).and_then(Tail::relist) {
             *partition = now;
         }
     }
@@ -217,7 +220,7 @@ fn wait(interval: Duration) -> Result<(), Failure> {
     let mut watched = [PollFd::new(&out, PollFlags::empty())];
     match poll(&mut watched, Some(&Timespec::try_from(interval).unwrap_or_default())) {
         Ok(0) | Err(Errno::INTR) => Ok(()),
-        Ok(_) => Err(Failure::Stream(ErrorKind::BrokenPipe.into())),
-        Err(errno) => Err(Failure::Stream(errno.into())),
+        Ok(_) => Err(Failure::Stdout(ErrorKind::BrokenPipe.into())),
+        Err(errno) => Err(Failure::Stdout(errno.into())),
     }
 }

@@ -2,25 +2,25 @@
 
 use corelog_format::{Anchor, BATCH_HEADER_LEN, Batch, Expect, Scan, Step, first_nonzero};
 
-use super::From;
-use crate::failure::{Failure, Shown};
-use crate::scan::durable::{self, Durable};
-use crate::scan::resync::{self, Effort, Next};
+use super::StartFrom;
+use crate::failure::{EscapedPath, Failure};
+use crate::scan::durable::{self, DurableState};
+use crate::scan::resync::{self, ResyncBudget, ResyncResult};
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
-use crate::scan::visit::At;
-use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
+use crate::scan::visit::BatchLocation;
+use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
 use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
-use crate::source::{Access, Source};
+use crate::source::{AccessOptions, Source};
 
 /// A position in an open segment.
 pub(super) struct SegmentReader {
     pub(super) segment: Segment,
     pub(super) source: Source,
-    pub(super) here: Start,
+    pub(super) position: BatchBoundary,
     /// Why the bytes at `here` did not verify at the last attempt. It is empty if there were none.
-    why: String,
+    invalid_reason: String,
 }
 
 impl SegmentReader {
@@ -29,55 +29,69 @@ impl SegmentReader {
         session: &Session,
         partition: &Partition,
         segment: &Segment,
-        from: From,
+        from: StartFrom,
         selection: &Selection,
     ) -> Result<SegmentReader, Failure> {
         // Looking up a file's lock can take milliseconds, and only the search for the end needs it.
-        let access = Access { ours: from != From::End, ..reading(session) };
+        let access =
+            AccessOptions { ignore_locks: from != StartFrom::End, ..unmapped_access(session) };
         let mut source = Source::open(&segment.path, segment.links, access)?;
         // Its engine may lock it only a moment later.
-        source.around_cache();
-        let known = durable::known(partition, segment, &Durable::nothing());
-        let mut here = Start::first(known);
-        let mut index = Index::open(&segment.path, segment.links, Access { ours: true, ..access });
+        source.bypass_page_cache();
+        let known = durable::segment_facts(partition, segment, &DurableState::unknown());
+        let mut position = BatchBoundary::segment_start(known);
+        let mut index = Index::open(
+            &segment.path,
+            segment.links,
+            AccessOptions { ignore_locks: true, ..access },
+        );
         match (from, &mut index) {
-            (From::Start, _) => {}
-            (From::Offset(_), None) => {}
-            (From::Offset(_), Some(index)) => {
-                here = index.before(&mut source, known, selection, false)?.unwrap_or(here);
+            (StartFrom::Start, _) => {}
+            (StartFrom::Offset(_), None) => {}
+            (StartFrom::Offset(_), Some(index)) => {
+                position = index
+                    .seek_to_selection(&mut source, known, selection, false)?
+                    .unwrap_or(position);
             }
-            (From::End, index) => {
+            (StartFrom::End, index) => {
                 if let Some(index) = index {
                     let end = source.len();
-                    here = index.at_most(&mut source, known, end, u64::MAX)?.unwrap_or(here);
+                    position = index
+                        .seek_at_or_before(&mut source, known, end, u64::MAX)?
+                        .unwrap_or(position);
                 }
-                here = source.again_if_cut(|source| end_of(source, known, here))?;
+                position = source.retry_if_truncated(|source| find_end(source, known, position))?;
             }
         }
         source.refresh()?;
-        Ok(SegmentReader { segment: segment.clone(), source, here, why: String::new() })
+        Ok(SegmentReader {
+            segment: segment.clone(),
+            source,
+            position,
+            invalid_reason: String::new(),
+        })
     }
 
     /// Whether the last attempt found a write in flight, or damage.
     pub(super) fn is_at_invalid_bytes(&self) -> bool {
-        !self.why.is_empty()
+        !self.invalid_reason.is_empty()
     }
 
     /// False if the file was deleted or replaced, or has lost batches that were read.
     pub(super) fn is_current(&self) -> bool {
-        self.source.is_at(&self.segment.path) && self.here.at <= self.source.len()
+        self.source.is_at(&self.segment.path) && self.position.at <= self.source.len()
     }
 
     /// Calls `on` with the next batch and moves past it. Returns false if there is none yet.
     pub(super) fn next_batch(
         &mut self,
-        on: impl FnOnce(At<'_>, &Batch<'_>) -> Result<(), Failure>,
+        on: impl FnOnce(BatchLocation<'_>, &Batch<'_>) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
-        self.why.clear();
-        let (at, len) = (self.here.at, self.source.len());
+        self.invalid_reason.clear();
+        let (at, len) = (self.position.at, self.source.len());
         let expect = Expect {
-            partition_id: self.here.partition_id,
-            next_offset: self.here.next_offset,
+            partition_id: self.position.partition_id,
+            next_offset: self.position.next_offset,
             after_timestamp: None,
             time_may_go_back: true,
         };
@@ -92,15 +106,15 @@ impl SegmentReader {
             match Scan::new(at, len, 0, expect).next(window) {
                 Step::NeedBytes { len } => need = len,
                 Step::Batch { batch, .. } => {
-                    on(At::in_segment(&self.segment, at), &batch)?;
-                    self.here = Start::behind(at, batch.header());
+                    on(BatchLocation::in_segment(&self.segment, at), &batch)?;
+                    self.position = BatchBoundary::after_batch(at, batch.header());
                     return Ok(true);
                 }
                 Step::Torn { why, .. } if why.is_newer_format() => {
-                    return Err(Failure::not_ours(self.source.path(), why.to_string()));
+                    return Err(Failure::unusable_path(self.source.path(), why.to_string()));
                 }
                 Step::Torn { why, .. } | Step::Corrupt { why, .. } => {
-                    self.why = why.to_string();
+                    self.invalid_reason = why.to_string();
                     return Ok(false);
                 }
                 Step::End { .. } => return Ok(false),
@@ -110,58 +124,65 @@ impl SegmentReader {
     }
 
     /// Reports the invalid bytes at this position and moves to the next batch, if there is one.
-    pub(super) fn step_over(&mut self, session: &mut Session) -> Result<bool, Failure> {
-        let at = self.here.at;
-        if self.why.is_empty() {
+    pub(super) fn skip_damage(&mut self, session: &mut Session) -> Result<bool, Failure> {
+        let at = self.position.at;
+        if self.invalid_reason.is_empty() {
             return Ok(false);
         }
-        let anchor = match (self.here.partition_id, self.here.next_offset) {
+        let anchor = match (self.position.partition_id, self.position.next_offset) {
             (Some(partition_id), Some(next_offset)) => Some(Anchor { partition_id, next_offset }),
             _ => None,
         };
-        let mut effort = Effort::of_file(self.source.len());
-        let Next::At(next) = resync::find(&mut self.source, at, anchor, &mut effort)? else {
+        let mut effort = ResyncBudget::of_file(self.source.len());
+        let ResyncResult::FoundAt(next) =
+            resync::find_next_batch(&mut self.source, at, anchor, &mut effort)?
+        else {
             return Ok(false);
         };
-        self.report(session, &format!("resuming at {next}"))?;
-        self.here = Start { at: next, next_offset: None, ..self.here };
-        self.why.clear();
+        self.report_damage(session, &format!("resuming at {next}"))?;
+        self.position = BatchBoundary { at: next, next_offset: None, ..self.position };
+        self.invalid_reason.clear();
         Ok(true)
     }
 
     /// Like [`SegmentReader::step_over`] for a sealed segment, in which only zeros may follow the last
     /// batch. Other bytes are reported even if no batch comes after them.
-    pub(super) fn step_over_sealed(&mut self, session: &mut Session) -> Result<bool, Failure> {
-        if self.source.zeros_to_end(self.here.at)? {
+    pub(super) fn skip_damage_in_sealed(&mut self, session: &mut Session) -> Result<bool, Failure> {
+        if self.source.is_zero_to_end(self.position.at)? {
             return Ok(false);
         }
-        if self.why.is_empty() {
-            self.why.push_str("no batch header");
+        if self.invalid_reason.is_empty() {
+            self.invalid_reason.push_str("no batch header");
         }
-        if self.step_over(session)? {
+        if self.skip_damage(session)? {
             return Ok(true);
         }
-        self.report(session, "nothing readable follows in this file").map(|()| false)
+        self.report_damage(session, "nothing readable follows in this file").map(|()| false)
     }
 
-    fn report(&self, session: &mut Session, outcome: &str) -> Result<(), Failure> {
-        session.damage();
-        let (path, at, why) = (Shown(&self.segment.path), self.here.at, &self.why);
-        session.say(format_args!("{path}: damage at {at}: {why}; {outcome}"))
+    fn report_damage(&self, session: &mut Session, outcome: &str) -> Result<(), Failure> {
+        session.damage_found();
+        let (path, at, why) =
+            (EscapedPath(&self.segment.path), self.position.at, &self.invalid_reason);
+        session.report(format_args!("{path}: damage at {at}: {why}; {outcome}"))
     }
 }
 
 /// Files that grow are read, never mapped.
-pub(super) fn reading(session: &Session) -> Access {
-    Access { map: false, progress: false, ..session.access }
+pub(super) fn unmapped_access(session: &Session) -> AccessOptions {
+    AccessOptions { map: false, progress: false, ..session.access }
 }
 
 /// Finds the end of the last batch that is readable now.
-fn end_of(source: &mut Source, known: Known, from: Start) -> Result<Start, Failure> {
+fn find_end(
+    source: &mut Source,
+    known: SegmentFacts,
+    from: BatchBoundary,
+) -> Result<BatchBoundary, Failure> {
     let mut here = from;
     walk_from(source, known, from, &mut |event| {
-        if let Event::Batch { at, batch, .. } = event {
-            here = Start::behind(at, batch.header());
+        if let WalkEvent::Batch { at, batch, .. } = event {
+            here = BatchBoundary::after_batch(at, batch.header());
         }
         Ok(Flow::Continue)
     })?;

@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use corelog_format::Batch;
 
-use super::From;
+use super::StartFrom;
 use super::segment::SegmentReader;
-use crate::commands::show::Rows;
-use crate::failure::{Failure, Shown};
+use crate::commands::show::RowPrinter;
+use crate::failure::{EscapedPath, Failure};
 use crate::scan::coverage::{Coverage, listed_offsets};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
-use crate::scan::visit::{At, Order};
+use crate::scan::visit::{BatchLocation, Order};
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
 use crate::source::map::Pattern;
@@ -33,7 +33,7 @@ const READ_AHEAD_AFTER: usize = 8;
 
 /// A partition that is followed.
 pub(super) struct Tail {
-    output: Output,
+    output: PrintProgress,
     /// It is `None` until the partition has a segment.
     reader: Option<SegmentReader>,
     idle_since: Option<Instant>,
@@ -45,41 +45,41 @@ pub(super) struct Tail {
 }
 
 /// How far a partition was printed.
-struct Output {
+struct PrintProgress {
     partition: Partition,
     /// Every offset below this one was printed, reported as missing or not requested.
-    next: u64,
+    next_offset: u64,
     coverage: Coverage,
 }
 
-impl Output {
-    fn new(partition: Partition, selection: &Selection) -> Output {
+impl PrintProgress {
+    fn new(partition: Partition, selection: &Selection) -> PrintProgress {
         let mut coverage =
             Coverage::new(&partition, &Backlog::default(), selection, Order::Forwards);
         let offsets = listed_offsets(&partition).unwrap_or_else(|| {
             let start = local_manifest(&partition.dir).map_or(0, |it| it.local.first_offset);
             start..start
         });
-        let next = offsets.start;
-        coverage.expect(offsets);
-        Output { partition, next, coverage }
+        let next_offset = offsets.start;
+        coverage.expect_offsets(offsets);
+        PrintProgress { partition, next_offset, coverage }
     }
 
     fn print(
         &mut self,
         session: &mut Session,
-        rows: &mut Rows,
-        at: At<'_>,
+        rows: &mut RowPrinter,
+        at: BatchLocation<'_>,
         batch: &Batch<'_>,
     ) -> Result<(), Failure> {
         let header = batch.header();
         let end = header.end_offset().unwrap_or(u64::MAX);
-        self.coverage.batch(session, header)?;
-        if self.next < end && rows.selection.may_be_in(header) {
-            let at = At { names: self.partition.names.as_deref(), ..at };
-            rows.print(session, at, batch, self.next)?;
+        self.coverage.record_batch(session, header)?;
+        if self.next_offset < end && rows.selection.may_match_batch(header) {
+            let at = BatchLocation { names: self.partition.names.as_deref(), ..at };
+            rows.print(session, at, batch, self.next_offset)?;
         }
-        self.next = self.next.max(end);
+        self.next_offset = self.next_offset.max(end);
         Ok(())
     }
 
@@ -91,12 +91,15 @@ impl Output {
         offset: u64,
     ) -> Result<(), Failure> {
         // A file that was named is not checked for gaps, but the rest of its partition is.
-        if !self.partition.whole {
-            let whole = Partition { whole: true, ..self.partition.clone() };
-            *self = Output { next: self.next, ..Output::new(whole, selection) };
-            self.coverage.skip_before(self.next);
+        if !self.partition.is_whole_dir {
+            let whole = Partition { is_whole_dir: true, ..self.partition.clone() };
+            *self = PrintProgress {
+                next_offset: self.next_offset,
+                ..PrintProgress::new(whole, selection)
+            };
+            self.coverage.skip_before(self.next_offset);
         }
-        self.next = self.next.max(offset);
+        self.next_offset = self.next_offset.max(offset);
         self.coverage.resume_at(session, offset)
     }
 }
@@ -106,28 +109,30 @@ impl Tail {
     pub(super) fn open(
         session: &mut Session,
         partition: Partition,
-        from: From,
+        from: StartFrom,
         selection: &Selection,
     ) -> Result<Option<Tail>, Failure> {
         let mut selection = selection.clone();
-        if let From::Offset(offset) = from {
+        if let StartFrom::Offset(offset) = from {
             selection.offsets.start = selection.offsets.start.max(offset);
             selection.is_range_explicit = true;
         }
         let mut tail = Tail::new(partition, &selection);
         let partition = &tail.output.partition;
         let segments = &partition.segments;
-        let begins = |s: &Segment| s.named_offset.is_none_or(|at| at <= selection.offsets.start);
+        let starts_at = |s: &Segment| s.named_offset.is_none_or(|at| at <= selection.offsets.start);
         let segment = match from {
-            From::Start => segments.first(),
-            From::End => segments.last(),
-            From::Offset(_) => segments.iter().rev().find(|s| begins(s)).or(segments.first()),
+            StartFrom::Start => segments.first(),
+            StartFrom::End => segments.last(),
+            StartFrom::Offset(_) => {
+                segments.iter().rev().find(|s| starts_at(s)).or(segments.first())
+            }
         };
         match segment {
             Some(segment) => {
                 match SegmentReader::open(session, partition, segment, from, &selection) {
-                    Err(failure) if segment.vanished(&failure) => {
-                        let Some(now) = tail.relisted() else { return Ok(None) };
+                    Err(failure) if segment.has_vanished(&failure) => {
+                        let Some(now) = tail.relist() else { return Ok(None) };
                         return Tail::open(session, now, from, &selection);
                     }
                     reader => tail.reader = Some(reader?),
@@ -136,16 +141,16 @@ impl Tail {
             None => tail.output.coverage.finish(session)?,
         }
         match from {
-            From::Start => {}
-            From::End => tail.start_at(tail.segments_end().unwrap_or(0)),
-            From::Offset(offset) => tail.start_at(offset),
+            StartFrom::Start => {}
+            StartFrom::End => tail.start_at(tail.segments_end().unwrap_or(0)),
+            StartFrom::Offset(offset) => tail.start_at(offset),
         }
         Ok(Some(tail))
     }
 
     fn new(partition: Partition, selection: &Selection) -> Tail {
         Tail {
-            output: Output::new(partition, selection),
+            output: PrintProgress::new(partition, selection),
             reader: None,
             idle_since: None,
             journal_offset: 0,
@@ -155,7 +160,7 @@ impl Tail {
     }
 
     /// Takes the names from a new listing of the partition.
-    pub(super) fn identify(&mut self, listed: Partition) {
+    pub(super) fn update_names(&mut self, listed: Partition) {
         (self.output.partition.names, self.is_replaced) = (listed.names, false);
     }
 
@@ -165,26 +170,26 @@ impl Tail {
     }
 
     /// False if a file was named instead of the partition.
-    pub(super) fn is_whole(&self) -> bool {
-        self.output.partition.whole
+    pub(super) fn is_whole_partition(&self) -> bool {
+        self.output.partition.is_whole_dir
     }
 
     pub(super) fn next_offset(&self) -> u64 {
-        self.output.next
+        self.output.next_offset
     }
 
     /// Leaves out the offsets before `offset`, which the user did not request.
     pub(super) fn start_at(&mut self, offset: u64) {
-        self.output.next = self.output.next.max(offset);
+        self.output.next_offset = self.output.next_offset.max(offset);
         self.output.coverage.skip_before(offset);
     }
 
     /// Notes that the partition was created or purged after `follow` began. All of its messages were
     /// then requested, including those that were deleted before it was found.
-    pub(super) fn expect_all(&mut self) {
+    pub(super) fn expect_all_offsets(&mut self) {
         // Files without a manifest may be an extract, which can begin at any offset.
         if self.incarnation().is_some() {
-            self.output.coverage.expect(0..0);
+            self.output.coverage.expect_offsets(0..0);
         }
     }
 
@@ -198,8 +203,8 @@ impl Tail {
     pub(super) fn print(
         &mut self,
         session: &mut Session,
-        rows: &mut Rows,
-        at: At<'_>,
+        rows: &mut RowPrinter,
+        at: BatchLocation<'_>,
         batch: &Batch<'_>,
     ) -> Result<(), Failure> {
         self.output.print(session, rows, at, batch)
@@ -209,14 +214,14 @@ impl Tail {
     pub(super) fn poll(
         &mut self,
         session: &mut Session,
-        rows: &mut Rows,
-        is_done: &dyn Fn(&Rows) -> bool,
+        rows: &mut RowPrinter,
+        is_done: &dyn Fn(&RowPrinter) -> bool,
     ) -> Result<bool, Failure> {
         // The listing comes first: a segment that has a successor is complete when it is read.
-        let listed = self.relisted();
-        let polled = self
-            .read(session, rows, is_done)
-            .and_then(|has_more| Ok(has_more || self.move_on(session, listed, &rows.selection)?));
+        let listed = self.relist();
+        let polled = self.read(session, rows, is_done).and_then(|has_more| {
+            Ok(has_more || self.try_advance(session, listed, &rows.selection)?)
+        });
         if let Some(reader) = &mut self.reader {
             // This frees the read buffer.
             reader.source.refresh()?;
@@ -229,26 +234,26 @@ impl Tail {
     }
 
     /// The partition with the segments that it has now; `None` if it was deleted.
-    pub(super) fn relisted(&self) -> Option<Partition> {
+    pub(super) fn relist(&self) -> Option<Partition> {
         let Partition { dir, names, .. } = &self.output.partition;
-        Some(Partition { names: names.clone(), ..discover::relisted(dir)? })
+        Some(Partition { names: names.clone(), ..discover::relist(dir)? })
     }
 
     /// The offset after the last batch that was read from a segment.
     fn segments_end(&self) -> Option<u64> {
-        self.reader.as_ref()?.here.next_offset
+        self.reader.as_ref()?.position.next_offset
     }
 
     /// Prints batches of the open segment, and returns whether it stopped before the last one.
     fn read(
         &mut self,
         session: &mut Session,
-        rows: &mut Rows,
-        is_done: &dyn Fn(&Rows) -> bool,
+        rows: &mut RowPrinter,
+        is_done: &dyn Fn(&RowPrinter) -> bool,
     ) -> Result<bool, Failure> {
         let Some(reader) = &mut self.reader else { return Ok(false) };
         reader.source.refresh()?;
-        reader.source.expect(Pattern::Sparse);
+        reader.source.set_pattern(Pattern::Sparse);
         let (mut count, was_invalid) = (0, reader.is_at_invalid_bytes());
         while count < BATCHES_PER_POLL
             && !is_done(rows)
@@ -257,20 +262,20 @@ impl Tail {
             count += 1;
             self.idle_since = None;
             if count == READ_AHEAD_AFTER {
-                reader.source.expect(Pattern::Sequential);
+                reader.source.set_pattern(Pattern::Sequential);
             }
         }
         // A write that has just begun gets the whole timeout.
         if reader.is_at_invalid_bytes() && !was_invalid {
             self.idle_since = None;
         }
-        reader.source.expect(Pattern::Sequential);
+        reader.source.set_pattern(Pattern::Sequential);
         Ok(count == BATCHES_PER_POLL || is_done(rows))
     }
 
     /// No batch is readable here. Continues after lasting damage, in another segment or in the journal,
     /// and returns whether it did.
-    fn move_on(
+    fn try_advance(
         &mut self,
         session: &mut Session,
         listed: Option<Partition>,
@@ -283,20 +288,20 @@ impl Tail {
         }
         if let Some(reader) = &mut self.reader
             && is_overdue
-            && reader.step_over(session)?
+            && reader.skip_damage(session)?
         {
             return Ok(true);
         }
         let has_moved = match (&mut self.reader, listed) {
             (Some(reader), Some(listed)) if reader.is_current() => {
                 match successor(&listed, &reader.segment) {
-                    Some(_) if is_overdue && reader.step_over_sealed(session)? => true,
+                    Some(_) if is_overdue && reader.skip_damage_in_sealed(session)? => true,
                     Some(next)
                         if is_overdue
-                            || next.named_offset == reader.here.next_offset
-                                && reader.source.zeros_to_end(reader.here.at)? =>
+                            || next.named_offset == reader.position.next_offset
+                                && reader.source.is_zero_to_end(reader.position.at)? =>
                     {
-                        self.roll(session, &listed, next, selection)?
+                        self.roll_to(session, &listed, next, selection)?
                     }
                     _ => false,
                 }
@@ -306,7 +311,7 @@ impl Tail {
         if has_moved || !is_overdue {
             return Ok(has_moved);
         }
-        if self.output.next < self.journal_offset {
+        if self.output.next_offset < self.journal_offset {
             self.output.resume_at(session, selection, self.journal_offset)?;
             return Ok(true);
         }
@@ -320,20 +325,22 @@ impl Tail {
         selection: &Selection,
         is_overdue: bool,
     ) -> Result<bool, Failure> {
-        let (listed, dir) = (self.relisted(), &self.output.partition.dir);
+        let (listed, dir) = (self.relist(), &self.output.partition.dir);
         let (was, now) = (self.incarnation(), local_manifest(dir).map(|it| it.local.incarnation));
         let Some(listed) = listed.filter(|_| now.is_some() || was.is_none()) else {
             if is_overdue && !std::mem::replace(&mut self.was_deletion_reported, true) {
-                session
-                    .say(format_args!("{}: deleted; waiting for a new partition", Shown(dir)))?;
+                session.report(format_args!(
+                    "{}: deleted; waiting for a new partition",
+                    EscapedPath(dir)
+                ))?;
             }
             return Ok(false);
         };
         if now != was {
             // The first listing may be from before the purge.
-            let Some(listed) = self.relisted() else { return Ok(false) };
+            let Some(listed) = self.relist() else { return Ok(false) };
             self.restart(session, listed, selection)?;
-            self.expect_all();
+            self.expect_all_offsets();
             self.is_replaced = true;
             return Ok(true);
         }
@@ -342,28 +349,28 @@ impl Tail {
             Some(reader) => successor(&listed, &reader.segment).or(listed.segments.last()),
             None => listed.segments.first(),
         };
-        next.map_or(Ok(false), |next| self.roll(session, &listed, next, selection))
+        next.map_or(Ok(false), |next| self.roll_to(session, &listed, next, selection))
     }
 
     /// Continues with `next`, unless it was deleted since it was listed. Returns whether to poll again.
-    fn roll(
+    fn roll_to(
         &mut self,
         session: &mut Session,
         listed: &Partition,
         next: &Segment,
         selection: &Selection,
     ) -> Result<bool, Failure> {
-        let reader = match SegmentReader::open(session, listed, next, From::Start, selection) {
+        let reader = match SegmentReader::open(session, listed, next, StartFrom::Start, selection) {
             Err(failure) if failure.is_not_found() => return Ok(true),
             reader => reader?,
         };
-        let begins = next.named_offset.unwrap_or(0);
-        if self.segments_end() > Some(begins) {
+        let starts_at = next.named_offset.unwrap_or(0);
+        if self.segments_end() > Some(starts_at) {
             let rest = Partition { segments: vec![next.clone()], ..listed.clone() };
             self.restart(session, rest, selection)?;
-            self.start_at(begins);
+            self.start_at(starts_at);
         }
-        self.output.resume_at(session, selection, begins)?;
+        self.output.resume_at(session, selection, starts_at)?;
         (self.reader, self.idle_since) = (Some(reader), None);
         Ok(true)
     }
@@ -378,8 +385,9 @@ impl Tail {
         let was_created = self.reader.is_some() || self.incarnation().is_some();
         *self = Tail::new(listed, selection);
         if was_created {
-            let (dir, next) = (Shown(&self.output.partition.dir), self.output.next);
-            session.say(format_args!("{dir}: purged or replaced; restarting at offset {next}"))?;
+            let (dir, next) = (EscapedPath(&self.output.partition.dir), self.output.next_offset);
+            session
+                .report(format_args!("{dir}: purged or replaced; restarting at offset {next}"))?;
         }
         Ok(())
     }

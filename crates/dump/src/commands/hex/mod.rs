@@ -10,18 +10,18 @@ use std::path::Path;
 use corelog_format::layout::{Field, batch_header, index_entry, manifest};
 use corelog_format::{BATCH_BYTES_MAX, BatchHeader, FormatError};
 
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::annotate::{self, BATCH_BYTES_MIN};
 use crate::scan::durable;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
-use crate::scan::visit::wanted;
-use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
+use crate::scan::visit::selected_segments;
+use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
 use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
-use crate::source::{Access, Links, Source, input, kind};
+use crate::source::{AccessOptions, Source, SymlinkPolicy, input, kind};
 
-use print::{Printer, Wanted};
+use print::{FrameSelection, Printer};
 
 /// What is looked for.
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +34,7 @@ pub(crate) enum Target {
 
 /// How it is shown.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Look {
+pub(crate) struct HexOptions {
     /// Every frame, and payloads to their end.
     pub(crate) all: bool,
     /// As one JSON document.
@@ -46,7 +46,7 @@ pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
     target: Target,
-    look: Look,
+    options: HexOptions,
 ) -> Result<(), Failure> {
     let selection = match target {
         Target::Offset(offset) => {
@@ -56,30 +56,30 @@ pub(crate) fn run(
     };
     for partition in partitions {
         let durable = durable::load(session, &partition.dir)?;
-        let segments = wanted(partition, &selection);
+        let segments = selected_segments(partition, &selection);
         if let (Target::Position(_), [_, _, ..]) = (target, &segments[..]) {
             let why = "contains several segments; --at needs a single segment file";
-            return Err(Failure::not_ours(&partition.dir, why));
+            return Err(Failure::unusable_path(&partition.dir, why));
         }
         for segment in segments {
             let mut source = match segment.open(session.access) {
                 Ok(source) => source,
-                Err(failure) if segment.vanished(&failure) => {
-                    session.fail_of(segment, failure)?;
+                Err(failure) if segment.has_vanished(&failure) => {
+                    session.fail_segment(segment, failure)?;
                     continue;
                 }
                 Err(failure) => return Err(failure),
             };
-            let known = durable::known(partition, segment, &durable);
-            let hex = Hex { access: session.access, segment, target };
-            let found = source.again_if_cut(|source| hex.find(source, known, &selection))?;
+            let known = durable::segment_facts(partition, segment, &durable);
+            let hex = BatchFinder { access: session.access, segment, target };
+            let found = source.retry_if_truncated(|source| hex.find(source, known, &selection))?;
             if let Some(found) = found {
-                return found.show(session, &segment.path, target, look);
+                return found.show(session, &segment.path, target, options);
             }
         }
     }
     let path = partitions.first().map_or(Path::new(""), |first| &first.dir);
-    Err(Failure::not_ours(
+    Err(Failure::unusable_path(
         path,
         match target {
             Target::Offset(offset) => {
@@ -94,54 +94,54 @@ pub(crate) fn run(
 }
 
 /// Shows the record of an index or a manifest that holds byte `at`.
-pub(crate) fn record(
+pub(crate) fn show_record(
     session: &mut Session,
     path: &Path,
     at: u64,
-    look: Look,
+    options: HexOptions,
 ) -> Result<(), Failure> {
     let is_index = kind::has_index_name(path);
     let (fields, len): (&[Field], usize) = match is_index {
         true => (&index_entry::FIELDS, index_entry::LEN),
         false => (&manifest::FIELDS, manifest::LEN),
     };
-    let access = Access { map: false, ..session.access };
+    let access = AccessOptions { map: false, ..session.access };
     let input = input::open(path, false)?;
-    if let Some(failure) = input.cut_short {
+    if let Some(failure) = input.read_error {
         session.fail(failure)?;
     }
     let mut source = match input.spool {
         Some(spool) => spool.open(path, access)?,
-        None => Source::open(path, Links::Follow, access)?,
+        None => Source::open(path, SymlinkPolicy::Follow, access)?,
     };
     if at >= source.len() {
         let why = format!("byte {at} is past the end of the file ({} bytes)", source.len());
-        return Err(Failure::not_ours(path, why));
+        return Err(Failure::unusable_path(path, why));
     }
-    let begins = at - at % len as u64;
-    let window = source.window(begins, len as u64)?;
+    let record_start = at - at % len as u64;
+    let window = source.window(record_start, len as u64)?;
     let bytes = &window[..window.len().min(len)];
-    let mut printer = Printer::new(session, path, begins, None, look, None)?;
-    annotate::records(bytes, fields, len, &mut |piece| printer.piece(bytes, piece));
+    let mut printer = Printer::new(session, path, record_start, None, options, None)?;
+    annotate::records(bytes, fields, len, &mut |piece| printer.add_piece(bytes, piece));
     printer.end()
 }
 
 /// A target, looked for in one segment.
-struct Hex<'a> {
-    access: Access,
+struct BatchFinder<'a> {
+    access: AccessOptions,
     segment: &'a Segment,
     target: Target,
 }
 
 /// What the target names. Its bytes are a copy: a file may be cut while they are printed.
-struct Found {
+struct FoundBatch {
     at: u64,
     bytes: Vec<u8>,
-    is: Is,
+    state: BatchState,
 }
 
 /// A batch, or what stands where one should be.
-enum Is {
+enum BatchState {
     Batch {
         base_offset: u64,
     },
@@ -153,7 +153,7 @@ enum Is {
 }
 
 /// Bytes that are no batch where one should be.
-struct Damaged {
+struct DamagedRange {
     at: u64,
     offset: Option<u64>,
     why: FormatError,
@@ -161,78 +161,83 @@ struct Damaged {
     end: u64,
 }
 
-impl Hex<'_> {
+impl BatchFinder<'_> {
     /// The target, if this segment has it.
     fn find(
         &self,
         source: &mut Source,
-        known: Known,
+        known: SegmentFacts,
         selection: &Selection,
-    ) -> Result<Option<Found>, Failure> {
-        let start = self.start(source, known, selection)?;
+    ) -> Result<Option<FoundBatch>, Failure> {
+        let start = self.scan_start(source, known, selection)?;
         let len = source.len();
         let (mut found, mut damaged) = (None, None);
         walk_from(source, known, start, &mut |event| match event {
-            Event::Damage { at, offset, why } => {
-                damaged = Some(Damaged { at, offset, why, end: len });
+            WalkEvent::Damage { at, offset, why } => {
+                damaged = Some(DamagedRange { at, offset, why, end: len });
                 Ok(Flow::Continue)
             }
-            Event::Batch { at, batch, .. } => {
+            WalkEvent::Batch { at, batch, .. } => {
                 let header = batch.header();
-                let behind = match self.target {
+                let is_past_target = match self.target {
                     Target::Offset(offset) => !known.is_export && header.base_offset > offset,
                     Target::Position(position) => at > position,
                 };
-                if behind {
+                if is_past_target {
                     if let Some(damaged) = &mut damaged {
                         damaged.end = at;
                     }
                     return Ok(Flow::Stop);
                 }
                 damaged = None;
-                if self.is_in(at, header.base_offset, header.end_offset(), header.batch_length) {
-                    let is = Is::Batch { base_offset: header.base_offset };
-                    found = Some(Found { at, bytes: batch.bytes().to_vec(), is });
+                if self.is_target_in(
+                    at,
+                    header.base_offset,
+                    header.end_offset(),
+                    header.batch_length,
+                ) {
+                    let state = BatchState::Batch { base_offset: header.base_offset };
+                    found = Some(FoundBatch { at, bytes: batch.bytes().to_vec(), state });
                     return Ok(Flow::Stop);
                 }
                 Ok(Flow::Continue)
             }
         })?;
-        if let Some(damaged) = damaged.filter(|damaged| self.may_hold(damaged)) {
-            found = Some(damaged.found(source, self.target)?);
+        if let Some(damaged) = damaged.filter(|damaged| self.may_contain_target(damaged)) {
+            found = Some(damaged.read_target_batch(source, self.target)?);
         }
         // What was copied stood in the file, if the file is still as long.
-        source.intact()?;
+        source.check_not_truncated()?;
         Ok(found)
     }
 
-    fn start(
+    fn scan_start(
         &self,
         source: &mut Source,
-        known: Known,
+        known: SegmentFacts,
         selection: &Selection,
-    ) -> Result<Start, Failure> {
+    ) -> Result<BatchBoundary, Failure> {
         let index = Index::open(&self.segment.path, self.segment.links, self.access);
         let start = match (index, self.target) {
             (None, _) => None,
             (Some(mut index), Target::Offset(_)) => {
-                index.before(source, known, selection, false)?
+                index.seek_to_selection(source, known, selection, false)?
             }
             (Some(mut index), Target::Position(at)) => {
-                index.at_most(source, known, at, u64::MAX)?
+                index.seek_at_or_before(source, known, at, u64::MAX)?
             }
         };
-        Ok(start.unwrap_or(Start::first(known)))
+        Ok(start.unwrap_or(BatchBoundary::segment_start(known)))
     }
 
-    fn is_in(&self, at: u64, base: u64, end: Option<u64>, len: u64) -> bool {
+    fn is_target_in(&self, at: u64, base: u64, end: Option<u64>, len: u64) -> bool {
         match self.target {
             Target::Offset(offset) => base <= offset && end.is_none_or(|end| offset < end),
             Target::Position(position) => at <= position && position < at + len,
         }
     }
 
-    fn may_hold(&self, damaged: &Damaged) -> bool {
+    fn may_contain_target(&self, damaged: &DamagedRange) -> bool {
         match self.target {
             Target::Offset(offset) => damaged.offset.is_none_or(|first| first <= offset),
             Target::Position(position) => damaged.at <= position && position < damaged.end,
@@ -240,32 +245,37 @@ impl Hex<'_> {
     }
 }
 
-impl Damaged {
+impl DamagedRange {
     /// What stands where a batch should be, as far as it can be read as one: of several the one that
     /// the target is in, as long as each states its length.
-    fn found(self, source: &mut Source, target: Target) -> Result<Found, Failure> {
+    fn read_target_batch(self, source: &mut Source, target: Target) -> Result<FoundBatch, Failure> {
         let mut at = self.at;
-        while let Some(next) = self.behind(source, at, target)? {
+        while let Some(next) = self.next_batch_start(source, at, target)? {
             at = next;
         }
         let have = (self.end - at).min(BATCH_BYTES_MAX);
         let length = self.stated_length(source, at)?.unwrap_or(have);
         let window = source.window(at, length)?;
         let bytes = window[..window.len().min(length as usize)].to_vec();
-        Ok(Found { at, bytes, is: Is::Damage { from: self.at, why: self.why } })
+        Ok(FoundBatch { at, bytes, state: BatchState::Damage { from: self.at, why: self.why } })
     }
 
     /// Where the next one begins, if the target is not in the one at `at`.
-    fn behind(&self, source: &mut Source, at: u64, target: Target) -> Result<Option<u64>, Failure> {
+    fn next_batch_start(
+        &self,
+        source: &mut Source,
+        at: u64,
+        target: Target,
+    ) -> Result<Option<u64>, Failure> {
         let Some(length) = self.stated_length(source, at)? else { return Ok(None) };
         let header = BatchHeader::parse(source.window(at, batch_header::LEN as u64)?).ok();
-        let is_behind = match target {
+        let is_target_after = match target {
             Target::Position(position) => position >= at + length,
             Target::Offset(offset) => {
                 header.and_then(|header| header.end_offset()).is_some_and(|end| end <= offset)
             }
         };
-        Ok(Some(at + length).filter(|next| is_behind && *next < self.end))
+        Ok(Some(at + length).filter(|next| is_target_after && *next < self.end))
     }
 
     /// The length that the header at `at` states, where it can be true. Otherwise all up to the next
@@ -281,31 +291,35 @@ impl Damaged {
     }
 }
 
-impl Found {
+impl FoundBatch {
     fn show(
         &self,
         session: &mut Session,
         path: &Path,
         target: Target,
-        look: Look,
+        options: HexOptions,
     ) -> Result<(), Failure> {
-        let Found { at, bytes, is } = self;
-        let (wanted, why) = match (target, is) {
-            (Target::Offset(offset), Is::Batch { base_offset }) => {
-                (Wanted::Delta(offset - base_offset), None)
+        let FoundBatch { at, bytes, state } = self;
+        let (wanted, why) = match (target, state) {
+            (Target::Offset(offset), BatchState::Batch { base_offset }) => {
+                (FrameSelection::Delta(offset - base_offset), None)
             }
-            (Target::Position(position), Is::Batch { .. }) => (Wanted::Byte(position - at), None),
-            (Target::Offset(_), Is::Damage { why, .. }) => (Wanted::Nothing, Some(*why)),
-            (Target::Position(position), Is::Damage { why, .. }) => {
-                (Wanted::Byte(position - at), Some(*why))
+            (Target::Position(position), BatchState::Batch { .. }) => {
+                (FrameSelection::Byte(position - at), None)
+            }
+            (Target::Offset(_), BatchState::Damage { why, .. }) => {
+                (FrameSelection::Nothing, Some(*why))
+            }
+            (Target::Position(position), BatchState::Damage { why, .. }) => {
+                (FrameSelection::Byte(position - at), Some(*why))
             }
         };
-        if let Is::Damage { from, why } = is {
-            session.damage();
-            session.say(format_args!("{}: damage at {from}: {why}", Shown(path)))?;
+        if let BatchState::Damage { from, why } = state {
+            session.damage_found();
+            session.report(format_args!("{}: damage at {from}: {why}", EscapedPath(path)))?;
         }
-        let mut printer = Printer::new(session, path, *at, Some(wanted), look, why)?;
-        annotate::batch(bytes, &mut |piece| printer.piece(bytes, piece));
+        let mut printer = Printer::new(session, path, *at, Some(wanted), options, why)?;
+        annotate::batch(bytes, &mut |piece| printer.add_piece(bytes, piece));
         printer.end()
     }
 }

@@ -7,8 +7,8 @@ use std::path::Path;
 use corelog_format::FormatError;
 use serde::Serialize;
 
-use super::Look;
-use crate::failure::{Failure, Shown};
+use super::HexOptions;
+use crate::failure::{EscapedPath, Failure};
 use crate::output::annotate::{Part, Piece};
 use crate::output::fold;
 use crate::output::json::{self, Hex};
@@ -28,7 +28,7 @@ const PIECE_BYTES_MAX: usize = 256;
 
 /// Which frame was asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum FrameSelection {
     /// The one with this `offset_delta`.
     Delta(u64),
     /// The one that holds this byte, counted from the batch's first.
@@ -40,15 +40,15 @@ pub(crate) enum Wanted {
 /// Prints pieces.
 pub(crate) struct Printer<'s> {
     session: &'s mut Session,
-    look: Look,
-    wanted: Option<Wanted>,
+    options: HexOptions,
+    wanted: Option<FrameSelection>,
     /// File position of the first byte.
     base: u64,
     /// What the place demands and the bytes alone do not show.
-    why: Option<FormatError>,
+    scan_error: Option<FormatError>,
     frame: Option<Frame>,
-    hidden: Option<Hidden>,
-    printed: Option<Part>,
+    hidden: Option<HiddenFrames>,
+    current_part: Option<Part>,
     separator: &'static str,
     result: io::Result<()>,
 }
@@ -62,7 +62,7 @@ struct Frame {
 }
 
 /// Frames that were passed over.
-struct Hidden {
+struct HiddenFrames {
     first: u32,
     last: u32,
     bytes: usize,
@@ -74,39 +74,52 @@ impl<'s> Printer<'s> {
         session: &'s mut Session,
         path: &Path,
         base: u64,
-        wanted: Option<Wanted>,
-        look: Look,
-        why: Option<FormatError>,
+        wanted: Option<FrameSelection>,
+        options: HexOptions,
+        scan_error: Option<FormatError>,
     ) -> Result<Printer<'s>, Failure> {
         let out = &mut session.out;
-        if look.json {
+        if options.json {
             write!(out, "{{\"schema\":{SCHEMA},\"path\":")?;
             json::write(out, &path.to_string_lossy())?;
             write!(out, ",\"position\":{base},\"fields\":[")?;
         } else {
             let what = if wanted.is_some() { "batch" } else { "record" };
-            let title = format!("{what} at {base} of {}", Shown(path));
+            let title = format!("{what} at {base} of {}", EscapedPath(path));
             writeln!(out, "{}", session.style.paint(Colour::Title, title))?;
         }
-        let (frame, hidden, printed) = (None, None, None);
+        let (frame, hidden, current_part) = (None, None, None);
         let (separator, result) = ("\n", Ok(()));
-        Ok(Printer { session, look, wanted, base, why, frame, hidden, printed, separator, result })
+        Ok(Printer {
+            session,
+            options,
+            wanted,
+            base,
+            scan_error,
+            frame,
+            hidden,
+            current_part,
+            separator,
+            result,
+        })
     }
 
     /// The next piece of `bytes`.
-    pub(crate) fn piece(&mut self, bytes: &[u8], mut piece: Piece) {
+    pub(crate) fn add_piece(&mut self, bytes: &[u8], mut piece: Piece) {
         if self.result.is_err() {
             return;
         }
         let at = self.base + piece.at as u64;
-        if let Some(why) = self.why.filter(|why| at <= why.at && why.at < at + piece.len as u64) {
-            piece.wrong.get_or_insert_with(|| why.to_string());
+        if let Some(why) =
+            self.scan_error.filter(|why| at <= why.at && why.at < at + piece.len as u64)
+        {
+            piece.error.get_or_insert_with(|| why.to_string());
         }
         self.result = match piece.part {
-            Part::Frame(index) => self.of_frame(bytes, index, piece),
+            Part::Frame(index) => self.add_frame_piece(bytes, index, piece),
             _ => {
                 self.frame = None;
-                self.passed_over().and_then(|()| self.print(bytes, &piece))
+                self.summarise_hidden().and_then(|()| self.print(bytes, &piece))
             }
         };
     }
@@ -115,17 +128,17 @@ impl<'s> Printer<'s> {
     pub(crate) fn end(mut self) -> Result<(), Failure> {
         self.result?;
         self.result = Ok(());
-        self.passed_over()?;
-        if self.look.json {
+        self.summarise_hidden()?;
+        if self.options.json {
             writeln!(self.session.out, "\n]}}")?;
         }
         Ok(())
     }
 
-    fn of_frame(&mut self, bytes: &[u8], index: u32, piece: Piece) -> io::Result<()> {
+    fn add_frame_piece(&mut self, bytes: &[u8], index: u32, piece: Piece) -> io::Result<()> {
         let mut frame = match self.frame.take() {
             Some(frame) if frame.index == index => frame,
-            _ => Frame { index, pending: Vec::new(), shown: self.look.all.then_some(true) },
+            _ => Frame { index, pending: Vec::new(), shown: self.options.all.then_some(true) },
         };
         if frame.shown != Some(true) {
             let decided = self.is_shown(bytes, &frame, &piece);
@@ -134,7 +147,7 @@ impl<'s> Printer<'s> {
         match frame.shown {
             None => frame.pending.push(piece),
             Some(true) => {
-                self.passed_over()?;
+                self.summarise_hidden()?;
                 for earlier in frame.pending.drain(..) {
                     self.print(bytes, &earlier)?;
                 }
@@ -142,7 +155,7 @@ impl<'s> Printer<'s> {
             }
             Some(false) => {
                 let len = piece.len + frame.pending.drain(..).map(|piece| piece.len).sum::<usize>();
-                let first = Hidden { first: index, last: index, bytes: 0 };
+                let first = HiddenFrames { first: index, last: index, bytes: 0 };
                 let hidden = self.hidden.get_or_insert(first);
                 hidden.last = index;
                 hidden.bytes += len;
@@ -155,28 +168,28 @@ impl<'s> Printer<'s> {
     /// Whether the frame is shown, as soon as that is known: with the field that says its place.
     /// Something wrong in a frame that is passed over shows that piece and what follows.
     fn is_shown(&self, bytes: &[u8], frame: &Frame, piece: &Piece) -> Option<bool> {
-        if piece.wrong.is_some() {
+        if piece.error.is_some() {
             return Some(true);
         }
         if frame.shown.is_some() || piece.name != "offset_delta" {
             return None;
         }
-        let begins = frame.pending.first().map_or(piece.at, |first| first.at);
+        let frame_start = frame.pending.first().map_or(piece.at, |first| first.at);
         Some(match self.wanted {
-            Some(Wanted::Delta(delta)) => piece.value == delta.to_string(),
-            Some(Wanted::Byte(byte)) => {
-                let end =
-                    crate::output::annotate::frame_end(&bytes[begins..]).map(|len| begins + len);
-                begins as u64 <= byte && end.is_some_and(|end| byte < end as u64)
+            Some(FrameSelection::Delta(delta)) => piece.value == delta.to_string(),
+            Some(FrameSelection::Byte(byte)) => {
+                let end = crate::output::annotate::frame_len(&bytes[frame_start..])
+                    .map(|len| frame_start + len);
+                frame_start as u64 <= byte && end.is_some_and(|end| byte < end as u64)
             }
-            Some(Wanted::Nothing) | None => false,
+            Some(FrameSelection::Nothing) | None => false,
         })
     }
 
     /// Says which frames were passed over.
-    fn passed_over(&mut self) -> io::Result<()> {
-        let Some(Hidden { first, last, bytes }) = self.hidden.take() else { return Ok(()) };
-        if self.look.json {
+    fn summarise_hidden(&mut self) -> io::Result<()> {
+        let Some(HiddenFrames { first, last, bytes }) = self.hidden.take() else { return Ok(()) };
+        if self.options.json {
             return Ok(());
         }
         let frames = match first == last {
@@ -189,15 +202,15 @@ impl<'s> Printer<'s> {
 
     fn print(&mut self, bytes: &[u8], piece: &Piece) -> io::Result<()> {
         let all = &bytes[piece.at..piece.at + piece.len];
-        let max = if self.look.all { usize::MAX } else { PIECE_BYTES_MAX };
+        let max = if self.options.all { usize::MAX } else { PIECE_BYTES_MAX };
         let some = &all[..all.len().min(max)];
-        if self.look.json {
-            return self.json(piece, some);
+        if self.options.json {
+            return self.print_json(piece, some);
         }
-        self.heading(bytes, piece)?;
+        self.print_heading(bytes, piece)?;
         let style = self.session.style;
-        let colour = if piece.wrong.is_some() { Colour::Bad } else { piece.colour };
-        let is_text = piece.name == "payload" || piece.part == Part::Rest;
+        let colour = if piece.error.is_some() { Colour::Error } else { piece.colour };
+        let is_text = piece.name == "payload" || piece.part == Part::Unparsed;
         let zeros = piece.value == "zero" && all.len() > ROW_BYTES;
         let rows: Vec<&[u8]> = if zeros { vec![&[]] } else { some.chunks(ROW_BYTES).collect() };
         let out = &mut self.session.out;
@@ -223,34 +236,34 @@ impl<'s> Printer<'s> {
         if some.len() < all.len() && !zeros {
             writeln!(out, "{:>10}  {} more bytes (use --all to show)", "", all.len() - some.len())?;
         }
-        if let Some(why) = &piece.wrong {
+        if let Some(why) = &piece.error {
             let mark = "^^ ".repeat(all.len().min(ROW_BYTES));
             let line = format!("{}  invalid: {why}", mark.trim_end());
-            writeln!(out, "{:>10}  {}", "", style.paint(Colour::Bad, line))?;
+            writeln!(out, "{:>10}  {}", "", style.paint(Colour::Error, line))?;
         }
         Ok(())
     }
 
     /// A line above the first piece of a part.
-    fn heading(&mut self, bytes: &[u8], piece: &Piece) -> io::Result<()> {
-        if self.printed == Some(piece.part) {
+    fn print_heading(&mut self, bytes: &[u8], piece: &Piece) -> io::Result<()> {
+        if self.current_part == Some(piece.part) {
             return Ok(());
         }
-        self.printed = Some(piece.part);
+        self.current_part = Some(piece.part);
         let title = match piece.part {
             Part::Frame(index) => {
-                let len = crate::output::annotate::frame_end(&bytes[piece.at..]);
+                let len = crate::output::annotate::frame_len(&bytes[piece.at..]);
                 let bytes = len.map_or(String::new(), |len| format!(", {len} bytes"));
                 format!("frame {index}{bytes}")
             }
             Part::Batch => "header".to_string(),
             Part::Record(_) => return Ok(()),
-            Part::Rest => "unparsed bytes".to_string(),
+            Part::Unparsed => "unparsed bytes".to_string(),
         };
         writeln!(self.session.out, "{}", self.session.style.paint(Colour::Title, title))
     }
 
-    fn json(&mut self, piece: &Piece, some: &[u8]) -> io::Result<()> {
+    fn print_json(&mut self, piece: &Piece, some: &[u8]) -> io::Result<()> {
         let out = &mut self.session.out;
         write!(out, "{}", self.separator)?;
         self.separator = ",\n";
@@ -258,7 +271,7 @@ impl<'s> Printer<'s> {
             Part::Batch => ("batch", None),
             Part::Frame(index) => ("frame", Some(u64::from(index))),
             Part::Record(_) => ("record", None),
-            Part::Rest => ("rest", None),
+            Part::Unparsed => ("rest", None),
         };
         let field = Field {
             position: self.base + piece.at as u64,
@@ -268,7 +281,7 @@ impl<'s> Printer<'s> {
             field: piece.name,
             value: &piece.value,
             hex: Hex(some),
-            wrong: piece.wrong.as_deref(),
+            wrong: piece.error.as_deref(),
         };
         json::write(out, &field)
     }

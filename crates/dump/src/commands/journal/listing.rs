@@ -11,22 +11,25 @@ use serde_json::{Value, json};
 use super::args::JournalArgs;
 use super::report;
 use crate::commands::topic_args::add_names;
-use crate::failure::{Failure, Shown};
-use crate::output::fold::Folded;
+use crate::failure::{EscapedPath, Failure};
+use crate::output::fold::WrappedLine;
 use crate::output::json::Seq;
 use crate::output::time::Utc;
-use crate::scan::durable::{self, Durable};
-use crate::scan::journal::backlog::{Extent, Replay, State, end_offset};
+use crate::scan::durable::{self, DurableState};
+use crate::scan::journal::backlog::{Extent, RecordState, Replay, end_offset};
 use crate::scan::journal::file::Journal;
 use crate::session::Session;
 use crate::source::discover::{self, Partition};
 
 /// The partitions of a data directory, by the incarnation in their manifests.
-pub(super) struct Directories(HashMap<u64, (Partition, Durable)>);
+pub(super) struct PartitionsByIncarnation(HashMap<u64, (Partition, DurableState)>);
 
-impl Directories {
-    pub(super) fn read(session: &mut Session, home: &Path) -> Result<Directories, Failure> {
-        let mut found = discover::discover(&[home.to_path_buf()]);
+impl PartitionsByIncarnation {
+    pub(super) fn read(
+        session: &mut Session,
+        data_dir: &Path,
+    ) -> Result<PartitionsByIncarnation, Failure> {
+        let mut found = discover::discover(&[data_dir.to_path_buf()]);
         add_names(&mut found);
         // A running engine may delete a partition during the listing.
         for failure in found.failures.into_iter().filter(|failure| !failure.is_not_found()) {
@@ -39,16 +42,16 @@ impl Directories {
                 directories.insert(incarnation, (partition, durable));
             }
         }
-        Ok(Directories(directories))
+        Ok(PartitionsByIncarnation(directories))
     }
 }
 
 /// The records of one partition.
-pub(super) struct Part<'a> {
+pub(super) struct PartitionRecords<'a> {
     /// At least one.
     pub(super) records: &'a [JournalRecord],
     /// Of each record.
-    states: Vec<State>,
+    states: Vec<RecordState>,
     pub(super) partition: Option<&'a Partition>,
 }
 
@@ -56,7 +59,7 @@ pub(super) struct Part<'a> {
 pub(super) struct Listing<'a> {
     pub(super) journal: &'a Journal,
     /// By incarnation.
-    pub(super) parts: Vec<Part<'a>>,
+    pub(super) partitions: Vec<PartitionRecords<'a>>,
     with_records: bool,
 }
 
@@ -64,33 +67,34 @@ impl<'a> Listing<'a> {
     pub(super) fn new(
         session: &mut Session,
         journal: &'a Journal,
-        directories: Option<&'a Directories>,
+        directories: Option<&'a PartitionsByIncarnation>,
         args: &JournalArgs,
     ) -> Result<Listing<'a>, Failure> {
         let wanted = args.incarnation.map_or(&journal.ring.records[..], |n| journal.records_of(n));
-        let mut parts = Vec::new();
+        let mut partitions = Vec::new();
         for records in wanted.chunk_by(|a, b| a.incarnation == b.incarnation) {
-            let place = directories.map(|all| all.0.get(&records[0].incarnation));
-            let states = match place {
-                None => vec![State::Unknown; records.len()],
-                Some(None) => vec![State::NoPartition; records.len()],
+            let directory = directories.map(|all| all.0.get(&records[0].incarnation));
+            let states = match directory {
+                None => vec![RecordState::Unknown; records.len()],
+                Some(None) => vec![RecordState::NoPartition; records.len()],
                 Some(Some((Partition { dir, .. }, durable))) => {
                     let mut replay = Replay::begin(session, dir, durable, records)?;
                     records.iter().map(|record| replay.step(journal, record)).collect()
                 }
             };
-            parts.push(Part {
+            partitions.push(PartitionRecords {
                 records,
                 states,
-                partition: place.flatten().map(|(partition, _)| partition),
+                partition: directory.flatten().map(|(partition, _)| partition),
             });
         }
-        Ok(Listing { journal, parts, with_records: args.records })
+        Ok(Listing { journal, partitions, with_records: args.records })
     }
 
     /// The records in the order in which they were written.
-    fn records(&self) -> Vec<(&JournalRecord, State)> {
-        let mut records: Vec<_> = self.parts.iter().flat_map(Part::each).collect();
+    fn records(&self) -> Vec<(&JournalRecord, RecordState)> {
+        let mut records: Vec<_> =
+            self.partitions.iter().flat_map(PartitionRecords::records_with_states).collect();
         records.sort_unstable_by_key(|(record, _)| record.position);
         records
     }
@@ -105,7 +109,7 @@ impl<'a> Listing<'a> {
             #[serde(skip_serializing_if = "Option::is_none")]
             records: Option<R>,
         }
-        let record = move |(record, state): (&JournalRecord, State)| {
+        let record = move |(record, state): (&JournalRecord, RecordState)| {
             json!({
                 "position": record.position,
                 "byte": self.journal.byte_of(record.position),
@@ -116,12 +120,12 @@ impl<'a> Listing<'a> {
                 "batch_length": record.batch.len(),
                 "intact": record.is_intact,
                 "synced": record.position < self.journal.ring.synced,
-                "state": state.word(),
+                "state": state.as_str(),
             })
         };
         Element {
             report: report::json(self.journal),
-            partitions: Seq(move || self.parts.iter().map(Part::json)),
+            partitions: Seq(move || self.partitions.iter().map(PartitionRecords::json)),
             records: self
                 .with_records
                 .then_some(Seq(move || self.records().into_iter().map(record))),
@@ -138,12 +142,12 @@ impl Display for Listing<'_> {
                 "sequence {}, shards {}, start {}, synced {}; ring: synced {}, end {}",
                 head.sequence, head.shards, head.start, head.synced, ring.synced, ring.end
             );
-            writeln!(f, "{}", Folded("          head".to_owned(), details))?;
+            writeln!(f, "{}", WrappedLine("          head".to_owned(), details))?;
         }
-        for part in &self.parts {
+        for part in &self.partitions {
             writeln!(f, "{}", part.summary("          "))?;
         }
-        if self.with_records && !self.parts.is_empty() {
+        if self.with_records && !self.partitions.is_empty() {
             writeln!(
                 f,
                 "{:<10} {:>12} {:>16} {:>22} {:<27} {:>6} STATE",
@@ -165,24 +169,28 @@ impl Display for Listing<'_> {
                 record.incarnation,
                 Utc(record.base_timestamp),
                 record.batch.len(),
-                state.word(),
+                state.as_str(),
             )?;
         }
         Ok(())
     }
 }
 
-impl Part<'_> {
+impl PartitionRecords<'_> {
     pub(super) fn incarnation(&self) -> u64 {
         self.records[0].incarnation
     }
 
-    fn each(&self) -> impl Iterator<Item = (&JournalRecord, State)> {
+    fn records_with_states(&self) -> impl Iterator<Item = (&JournalRecord, RecordState)> {
         self.records.iter().zip(self.states.iter().copied())
     }
 
-    fn extent(&self, wanted: State) -> Option<Extent> {
-        Extent::of(self.each().filter(|(_, state)| *state == wanted).map(|(record, _)| record))
+    fn extent(&self, wanted: RecordState) -> Option<Extent> {
+        Extent::of(
+            self.records_with_states()
+                .filter(|(_, state)| *state == wanted)
+                .map(|(record, _)| record),
+        )
     }
 
     fn json(&self) -> Value {
@@ -191,26 +199,34 @@ impl Part<'_> {
             "path": self.partition.map(|partition| partition.dir.to_string_lossy()),
             "all": Extent::of(self.records.iter()),
         });
-        for state in [State::InSegment, State::JournalOnly, State::Lost, State::NotReplayed] {
-            object[state.word()] = json!(self.extent(state));
+        for state in [
+            RecordState::InSegment,
+            RecordState::JournalOnly,
+            RecordState::Lost,
+            RecordState::NotReplayed,
+        ] {
+            object[state.as_str()] = json!(self.extent(state));
         }
         object
     }
 
     /// Describes the partition and how many of its records are in each state.
-    pub(super) fn summary(&self, indent: &str) -> Folded {
-        let dir = self.partition.map(|it| format!(" {}", Shown(&it.dir))).unwrap_or_default();
+    pub(super) fn summary(&self, indent: &str) -> WrappedLine {
+        let dir = self.partition.map(|it| format!(" {}", EscapedPath(&it.dir))).unwrap_or_default();
         let mut details = Vec::new();
         for (state, label) in [
-            (State::InSegment, " also in the segment"),
-            (State::JournalOnly, " only in the journal"),
-            (State::Lost, " lost"),
-            (State::NotReplayed, " torn, after a torn batch, or superseded"),
-            (State::NoPartition, " of a partition that is deleted, purged or without a manifest"),
-            (State::Unknown, ""),
+            (RecordState::InSegment, " also in the segment"),
+            (RecordState::JournalOnly, " only in the journal"),
+            (RecordState::Lost, " lost"),
+            (RecordState::NotReplayed, " torn, after a torn batch, or superseded"),
+            (
+                RecordState::NoPartition,
+                " of a partition that is deleted, purged or without a manifest",
+            ),
+            (RecordState::Unknown, ""),
         ] {
             details.extend(self.extent(state).map(|extent| format!("{extent}{label}")));
         }
-        Folded(format!("{indent}incarnation {}{dir}", self.incarnation()), details.join("; "))
+        WrappedLine(format!("{indent}incarnation {}{dir}", self.incarnation()), details.join("; "))
     }
 }

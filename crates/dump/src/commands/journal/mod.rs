@@ -11,22 +11,22 @@ use std::rc::Rc;
 use corelog_format::JOURNAL_DIR;
 
 use self::args::JournalArgs;
-use self::listing::{Directories, Listing};
-use crate::failure::{Failure, Shown};
+use self::listing::{Listing, PartitionsByIncarnation};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, List};
-use crate::output::rows::{self, Payload, Shape};
+use crate::output::rows::{self, Payload, RowFormat};
 use crate::scan::journal::file::Journal;
-use crate::scan::journal::set::{Journals, home_of};
+use crate::scan::journal::set::{Journals, data_dir_of_journals};
 use crate::scan::records;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
-use crate::source::Links;
+use crate::source::SymlinkPolicy;
 use crate::source::discover::{self, Segment};
 use crate::source::input::{self, Input};
 use crate::source::kind::{self, Kind};
 
 /// The journals behind one path, and the data directory whose partitions they belong to.
-type Named = (Vec<Rc<Journal>>, Option<PathBuf>);
+type FoundJournals = (Vec<Rc<Journal>>, Option<PathBuf>);
 
 /// Reports on the journals behind each path.
 pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failure> {
@@ -34,10 +34,10 @@ pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failu
     let mut list = args.json.then(|| List::begin(&mut session.out, name)).transpose()?;
     for path in &args.paths {
         let named = match !input::is_stdin(path) && path.is_dir() {
-            true => in_directory(session, path),
-            false => in_file(session, path),
+            true => read_directory(session, path),
+            false => read_file(session, path),
         };
-        let (journals, home) = match named {
+        let (journals, data_dir) = match named {
             Ok(named) => named,
             Err(failure) => {
                 session.fail(failure)?;
@@ -45,16 +45,18 @@ pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failu
             }
         };
         let has_records = journals.iter().any(|journal| !journal.ring.records.is_empty());
-        let home = home.filter(|_| has_records);
-        let directories = home.map(|home| Directories::read(session, &home)).transpose()?;
+        let data_dir = data_dir.filter(|_| has_records);
+        let directories = data_dir
+            .map(|data_dir| PartitionsByIncarnation::read(session, &data_dir))
+            .transpose()?;
         for journal in &journals {
-            report::tell_unreadable(session, journal)?;
+            report::report_unreadable(session, journal)?;
             if journal.verdict() != Verdict::Clean {
-                session.damage();
+                session.damage_found();
             }
             let listing = Listing::new(session, journal, directories.as_ref(), args)?;
             if args.prints_messages() {
-                messages(session, &listing, args, &mut list)?;
+                print_messages(session, &listing, args, &mut list)?;
             } else if let Some(list) = &mut list {
                 list.before_item(&mut session.out)?;
                 json::write(&mut session.out, &listing.json())?;
@@ -66,31 +68,37 @@ pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failu
     Ok(list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }
 
-fn in_directory(session: &mut Session, path: &Path) -> Result<Named, Failure> {
-    let (dir, home) = match discover::is_data_dir(path) {
+fn read_directory(session: &mut Session, path: &Path) -> Result<FoundJournals, Failure> {
+    let (dir, data_dir) = match discover::is_data_dir(path) {
         true => (path.join(JOURNAL_DIR), Some(path.to_path_buf())),
-        false => (path.to_path_buf(), home_of(path)),
+        false => (path.to_path_buf(), data_dir_of_journals(path)),
     };
     let found = Journals::in_dir(session, &dir)?;
-    let expected = home.as_deref().and_then(records::home).map_or(0, |home| home.catalog.journals);
-    let journals = found.expecting(expected);
+    let expected = data_dir
+        .as_deref()
+        .and_then(records::read_data_dir_files)
+        .map_or(0, |data_dir| data_dir.catalog.journal_count);
+    let journals = found.including_missing(expected);
     let is_empty = journals.is_empty() && !found.has_failed;
-    if is_empty && home.is_none() {
+    if is_empty && data_dir.is_none() {
         let why = "no journal files (a shard number plus .journal) found; pass a data directory, \
                    its journal directory or a journal file";
-        return Err(Failure::not_ours(path, why));
+        return Err(Failure::unusable_path(path, why));
     }
     for line in &found.ignored {
-        session.say(line)?;
+        session.report(line)?;
     }
     if is_empty {
-        session.say(format_args!("{}: no journals; all batches are in segments", Shown(path)))?;
+        session.report(format_args!(
+            "{}: no journals; all batches are in segments",
+            EscapedPath(path)
+        ))?;
     }
-    Ok((journals, home))
+    Ok((journals, data_dir))
 }
 
-fn in_file(session: &mut Session, path: &Path) -> Result<Named, Failure> {
-    let Input { kind, spool, cut_short } = input::open(path, false)?;
+fn read_file(session: &mut Session, path: &Path) -> Result<FoundJournals, Failure> {
+    let Input { kind, spool, read_error } = input::open(path, false)?;
     let refusal = match kind {
         Kind::Journal => None,
         Kind::Segment => Some("it is a segment or holds no data; use show or verify"),
@@ -100,34 +108,34 @@ fn in_file(session: &mut Session, path: &Path) -> Result<Named, Failure> {
         Kind::Other(what) => Some(what),
     };
     if let Some(why) = refusal {
-        return Err(Failure::not_ours(path, format!("not a journal: {why}")));
+        return Err(Failure::unusable_path(path, format!("not a journal: {why}")));
     }
-    if let Some(failure) = cut_short {
+    if let Some(failure) = read_error {
         session.fail(failure)?;
     }
     let dir = std::path::absolute(path).ok().filter(|_| !input::is_stdin(path));
-    let home = dir.and_then(|path| home_of(path.parent()?));
-    let file = Segment { spool, ..Segment::unnamed(path.to_path_buf(), Links::Follow) };
-    Ok((vec![Rc::new(Journal::read(&file, session.access)?)], home))
+    let data_dir = dir.and_then(|path| data_dir_of_journals(path.parent()?));
+    let file = Segment { spool, ..Segment::unnamed(path.to_path_buf(), SymlinkPolicy::Follow) };
+    Ok((vec![Rc::new(Journal::read(&file, session.access)?)], data_dir))
 }
 
 /// Prints the messages of the intact records; damage goes to standard error.
-fn messages(
+fn print_messages(
     session: &mut Session,
     listing: &Listing<'_>,
     args: &JournalArgs,
     list: &mut Option<List>,
 ) -> Result<(), Failure> {
     let (journal, style) = (listing.journal, session.style);
-    let path = Shown(&journal.file.path);
+    let path = EscapedPath(&journal.file.path);
     for fault in report::faults(journal).take(report::LISTED_MAX) {
-        session.say(format_args!("{path}: {fault}"))?;
+        session.report(format_args!("{path}: {fault}"))?;
     }
     let mut reused = 0;
-    for part in &listing.parts {
-        let shape = Shape {
+    for part in &listing.partitions {
+        let shape = RowFormat {
             messages: true,
-            partition: listing.parts.len() > 1,
+            show_partition: listing.partitions.len() > 1,
             ndjson: args.json || args.ndjson,
             in_list: args.json,
             payload: args.payload.unwrap_or(Payload::None),
@@ -145,7 +153,7 @@ fn messages(
                     }
                     let row =
                         rows::message(&mut session.out, at, batch.header(), &frame, shape, style)?;
-                    session.note_row(row)?;
+                    session.warn_if_lossy(row)?;
                 }
                 Ok(())
             })?;
@@ -153,7 +161,7 @@ fn messages(
         }
     }
     if reused > 0 {
-        session.say(format_args!(
+        session.report(format_args!(
             "{path}: {reused} batches are left out because the engine has moved them to their \
              segments meanwhile; use corelog-dump show"
         ))?;

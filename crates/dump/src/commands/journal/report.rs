@@ -8,8 +8,8 @@ use corelog_format::layout::journal_record;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::failure::{Failure, Shown};
-use crate::output::fold::Folded;
+use crate::failure::{EscapedPath, Failure};
+use crate::output::fold::WrappedLine;
 use crate::scan::journal::backlog::end_offset;
 use crate::scan::journal::file::{Head, Journal};
 use crate::scan::journal::set::Journals;
@@ -117,10 +117,10 @@ fn used_bytes(journal: &Journal) -> u64 {
 }
 
 /// Reports read errors, which give exit code 2 as they do in a segment.
-pub(crate) fn tell_unreadable(session: &mut Session, journal: &Journal) -> Result<(), Failure> {
+pub(crate) fn report_unreadable(session: &mut Session, journal: &Journal) -> Result<(), Failure> {
     match journal.unreadable_bytes {
         0 => Ok(()),
-        bytes => session.fail(Failure::not_ours(
+        bytes => session.fail(Failure::unusable_path(
             &journal.file.path,
             format!("{bytes} bytes could not be read"),
         )),
@@ -142,7 +142,7 @@ pub(crate) fn json(journal: &Journal) -> Value {
     let findings = findings(journal).map(|(what, why)| json!({"finding": what, "detail": why}));
     json!({
         "path": journal.file.path.to_string_lossy(),
-        "verdict": journal.verdict().word(),
+        "verdict": journal.verdict().as_str(),
         "state": state(journal),
         "bytes": journal.bytes,
         "head": head,
@@ -159,14 +159,14 @@ pub(crate) fn json(journal: &Journal) -> Value {
 /// The report as text: a line, and one for each fault.
 impl Display for Journal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (verdict, path) = (self.verdict().word(), Shown(&self.file.path));
+        let (verdict, path) = (self.verdict().as_str(), EscapedPath(&self.file.path));
         let mut details = format!("journal, {}", state(self).replace('_', " "));
         if let Some(head) = self.valid_head() {
             let (records, used, size) = (self.ring.records.len(), used_bytes(self), head.size);
             let percent = 100 * used / size;
             details += &format!(", {records} records, {used} of {size} bytes used ({percent}%)");
         }
-        writeln!(f, "{}", Folded(format!("{verdict:<9} {path}"), details))?;
+        writeln!(f, "{}", WrappedLine(format!("{verdict:<9} {path}"), details))?;
         for fault in faults(self).take(LISTED_MAX) {
             writeln!(f, "          {fault}")?;
         }

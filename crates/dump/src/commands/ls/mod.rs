@@ -14,31 +14,31 @@ use serde_json::{Value, json};
 use self::args::LsArgs;
 use self::summary::Summary;
 use self::table::Table;
-use crate::commands::job::announced;
-use crate::failure::{Failure, Shown};
+use crate::commands::job::report_discovery;
+use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, Out};
 use crate::scan::coverage::Coverage;
-use crate::scan::durable::Durable;
-use crate::scan::headers::{Hopped, each_header};
+use crate::scan::durable::DurableState;
+use crate::scan::headers::{HeaderScanEnd, each_header};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::set::Journals;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::watch::{Outcome, Snapshot, Watch};
+use crate::scan::watch::{Outcome, PartitionWatcher, Snapshot};
 use crate::session::Session;
 use crate::source::Source;
-use crate::source::discover::{Accept, Partition, Segment};
+use crate::source::discover::{AcceptedInputs, Partition, Segment};
 
 /// The version of the document.
 const SCHEMA: u64 = 1;
 
 /// What the headers of one segment add up to.
 #[derive(Debug)]
-struct Listed {
+struct SegmentSummary {
     segment: Segment,
     sealed: bool,
-    held: bool,
+    is_locked: bool,
     bytes: u64,
     batches: u64,
     messages: u64,
@@ -47,22 +47,22 @@ struct Listed {
     index: IndexState,
     /// Where the headers end.
     end: u64,
-    broken: Option<FormatError>,
+    format_error: Option<FormatError>,
 }
 
 /// The content of one partition.
 #[derive(Default)]
 struct Listing {
-    segments: Vec<Listed>,
+    segments: Vec<SegmentSummary>,
     backlog: Backlog,
 }
 
 /// Lists the selected partitions.
 pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<(), Failure> {
-    let found = args.topics.discover(&args.paths, Accept::Streams);
-    let homes = found.homes.clone();
-    let partitions = announced(session, found)?;
-    let mut watch = Watch::new(&partitions);
+    let found = args.topics.discover(&args.paths, AcceptedInputs::Streams);
+    let data_dirs = found.data_dirs.clone();
+    let partitions = report_discovery(session, found)?;
+    let mut watch = PartitionWatcher::new(&partitions);
     let mut summary = args.summary.then(Summary::default);
     let mut output = match args.json {
         true => Output::Json { is_empty: true, backlogs: Vec::new() },
@@ -71,26 +71,27 @@ pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<()
     };
     output.begin(&mut session.out, &partitions)?;
     for partition in &partitions {
-        Journals::around(session, partition)?.tell_losses(session)?;
+        Journals::for_partition(session, partition)?.report_losses(session)?;
         let outcome = watch.read(session, [Some(partition)], |session, [snapshot]| {
-            snapshot.map_or(Ok(Listing::default()), |it| read(session, it))
+            snapshot.map_or(Ok(Listing::default()), |it| read_partition(session, it))
         })?;
         let Outcome::Read(listing) = outcome else {
-            let dir = Shown(&partition.dir);
-            session
-                .say(format_args!("{dir}: not listed; it was just created, purged or deleted"))?;
+            let dir = EscapedPath(&partition.dir);
+            session.report(format_args!(
+                "{dir}: not listed; it was just created, purged or deleted"
+            ))?;
             continue;
         };
-        output.partition(&mut session.out, partition, &listing)?;
+        output.print_partition(&mut session.out, partition, &listing)?;
         if let Some(summary) = &mut summary {
             summary.add(session, partition, &listing)?;
         }
     }
     if let Some(summary) = &mut summary {
-        for partition in args.topics.unused(&args.paths, &partitions) {
+        for partition in args.topics.unused_partitions(&args.paths, &partitions) {
             summary.add(session, &partition, &Listing::default())?;
         }
-        summary.finish(session, &homes)?;
+        summary.finish(session, &data_dirs)?;
     }
     Ok(output.end(session, summary, wide)?)
 }
@@ -107,13 +108,13 @@ impl Output {
         match self {
             Output::Json { .. } => write!(out, "{{\"schema\":{SCHEMA},\"segments\":["),
             Output::Table(table) if partitions.iter().any(|it| !it.segments.is_empty()) => {
-                table.title(out)
+                table.print_titles(out)
             }
             _ => Ok(()),
         }
     }
 
-    fn partition(
+    fn print_partition(
         &mut self,
         out: Out<'_>,
         partition: &Partition,
@@ -121,9 +122,12 @@ impl Output {
     ) -> io::Result<()> {
         match self {
             Output::Table(table) => {
-                listing.segments.iter().try_for_each(|it| table.segment(out, partition, it))?;
+                listing
+                    .segments
+                    .iter()
+                    .try_for_each(|it| table.print_segment(out, partition, it))?;
                 if let Some((journal, extent)) = listing.backlog.extent() {
-                    table.backlog(out, partition, journal, extent)?;
+                    table.print_backlog(out, partition, journal, extent)?;
                 }
             }
             Output::Json { is_empty, backlogs } => {
@@ -173,70 +177,70 @@ fn with_names(mut object: Value, partition: &Partition) -> Value {
 }
 
 /// Reads the headers of all segments, and reports the offsets that are missing.
-fn read(session: &mut Session, snapshot: &Snapshot) -> Result<Listing, Failure> {
+fn read_partition(session: &mut Session, snapshot: &Snapshot) -> Result<Listing, Failure> {
     let partition = &snapshot.partition;
-    let mut backlog = Backlog::checked(session, partition, &(0..u64::MAX))?;
+    let mut backlog = Backlog::read_and_report_damage(session, partition, &(0..u64::MAX))?;
     let mut coverage =
         Coverage::new(partition, &backlog, &Selection::everything(), Order::Forwards);
-    let durable = Durable::read(&partition.dir).map_or(Durable::nothing(), |(it, _)| it);
+    let durable = DurableState::read(&partition.dir).map_or(DurableState::unknown(), |(it, _)| it);
     let mut segments = Vec::new();
     for segment in &partition.segments {
-        let listed = look(session, partition, segment, &durable);
-        let counted = listed.as_ref().ok().filter(|it| it.broken.is_none());
-        coverage.segment(session, segment, counted.map(|it| it.messages))?;
-        if let Ok(Listed { broken: Some(why), end, .. }) = &listed {
-            session.damage();
-            session.say(format_args!(
+        let listed = read_segment(session, partition, segment, &durable);
+        let counted = listed.as_ref().ok().filter(|it| it.format_error.is_none());
+        coverage.record_segment(session, segment, counted.map(|it| it.messages))?;
+        if let Ok(SegmentSummary { format_error: Some(why), end, .. }) = &listed {
+            session.damage_found();
+            session.report(format_args!(
                 "{}: invalid batch at {end}: {why}; run corelog-dump verify for details",
-                Shown(&segment.path)
+                EscapedPath(&segment.path)
             ))?;
         }
         match listed {
             Ok(listed) => segments.push(listed),
-            Err(failure) => session.fail_of(segment, failure)?,
+            Err(failure) => session.fail_segment(segment, failure)?,
         }
     }
     coverage.finish(session)?;
     // Batches that an engine has copied to a segment meanwhile are counted only there.
     if backlog.is_live {
-        let last = segments.iter().rev().find_map(Listed::last_offset);
+        let last = segments.iter().rev().find_map(SegmentSummary::last_offset);
         backlog.records.retain(|(_, record)| Some(record.base_offset) > last);
     }
     Ok(Listing { segments, backlog })
 }
 
 /// Reads the headers of one segment.
-fn look(
+fn read_segment(
     session: &mut Session,
     partition: &Partition,
     segment: &Segment,
-    durable: &Durable,
-) -> Result<Listed, Failure> {
+    durable: &DurableState,
+) -> Result<SegmentSummary, Failure> {
     let access = session.access;
     // The index is read first, so that it is not ahead of a growing log.
     let mut index = Some(IndexCheck::open(segment, durable, access));
     let mut source = segment.open(access)?;
-    let (listed, unreadable) = source.again_if_cut(|source| {
+    let (listed, unreadable) = source.retry_if_truncated(|source| {
         let again = || IndexCheck::open(segment, durable, access);
-        count(source, partition, segment, index.take().unwrap_or_else(again))
+        summarise_headers(source, partition, segment, index.take().unwrap_or_else(again))
     })?;
     if let Some(failure) = unreadable {
-        session.say(failure)?;
+        session.report(failure)?;
     }
     Ok(listed)
 }
 
 /// Sums up the headers of a segment. Also returns the error if its index is unreadable.
-fn count(
+fn summarise_headers(
     source: &mut Source,
     partition: &Partition,
     segment: &Segment,
     mut index: IndexCheck<'_>,
-) -> Result<(Listed, Option<Failure>), Failure> {
-    let mut listed = Listed {
+) -> Result<(SegmentSummary, Option<Failure>), Failure> {
+    let mut listed = SegmentSummary {
         segment: segment.clone(),
         sealed: is_sealed(partition, segment),
-        held: source.is_live(),
+        is_locked: source.is_live(),
         bytes: 0,
         batches: 0,
         messages: 0,
@@ -244,19 +248,19 @@ fn count(
         last: None,
         index: IndexState::Missing,
         end: 0,
-        broken: None,
+        format_error: None,
     };
-    let Hopped { end, broken } = each_header(source, |at, header| {
-        index.batch(at, header);
+    let HeaderScanEnd { end, format_error } = each_header(source, |at, header| {
+        index.check_batch(at, header);
         listed.batches += 1;
         listed.messages += u64::from(header.message_count);
         listed.first.get_or_insert(*header);
         listed.last = Some(*header);
     })?;
-    source.intact()?;
+    source.check_not_truncated()?;
     let (index, unreadable) = index.finish(end);
     listed.bytes = source.len();
-    (listed.index, listed.end, listed.broken) = (index, end, broken);
+    (listed.index, listed.end, listed.format_error) = (index, end, format_error);
     Ok((listed, unreadable))
 }
 
@@ -268,11 +272,11 @@ fn is_sealed(partition: &Partition, segment: &Segment) -> bool {
     if partition.segments.iter().any(|other| later(other.named_offset)) {
         return true;
     }
-    !partition.whole && names(&partition.dir).any(|name| later(Some(name)))
+    !partition.is_whole_dir && segment_base_offsets(&partition.dir).any(|name| later(Some(name)))
 }
 
 /// The first offsets that the names of segments in `dir` state.
-fn names(dir: &Path) -> impl Iterator<Item = u64> {
+fn segment_base_offsets(dir: &Path) -> impl Iterator<Item = u64> {
     std::fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| {
         match entry.file_name().to_str().and_then(parse_file_name) {
             Some((offset, FileKind::Log)) => Some(offset),
@@ -281,9 +285,9 @@ fn names(dir: &Path) -> impl Iterator<Item = u64> {
     })
 }
 
-impl Listed {
+impl SegmentSummary {
     /// An empty segment still says where it begins, by its name.
-    fn base(&self) -> Option<u64> {
+    fn base_offset(&self) -> Option<u64> {
         self.first.map(|header| header.base_offset).or(self.segment.named_offset)
     }
 
@@ -292,8 +296,8 @@ impl Listed {
     }
 
     /// The zeros after the last batch.
-    fn preallocated(&self) -> u64 {
-        if self.broken.is_some() { 0 } else { self.bytes - self.end }
+    fn preallocated_bytes(&self) -> u64 {
+        if self.format_error.is_some() { 0 } else { self.bytes - self.end }
     }
 
     fn state(&self) -> &'static str {
@@ -301,13 +305,13 @@ impl Listed {
     }
 
     fn json(&self, partition: &Partition) -> Value {
-        let broken = self.broken.map(
+        let broken = self.format_error.map(
             |why| json!({"position": self.end, "field": why.field, "detail": why.to_string()}),
         );
-        self.index.flag(json!({
+        self.index.add_pending_flag(json!({
             "path": self.segment.path.to_string_lossy(),
             "partition_id": partition.id,
-            "base_offset": self.base(),
+            "base_offset": self.base_offset(),
             "last_offset": self.last_offset(),
             "first_timestamp": self.first.map(|header| header.base_timestamp),
             "last_timestamp": self.last.map(|header| header.base_timestamp),
@@ -315,9 +319,9 @@ impl Listed {
             "batches": self.batches,
             "messages": self.messages,
             "state": self.state(),
-            "held": self.held,
-            "index": self.index.of_file().word(),
-            "zero_tail": self.preallocated(),
+            "held": self.is_locked,
+            "index": self.index.file_state().as_str(),
+            "zero_tail": self.preallocated_bytes(),
             "broken": broken,
             "message_bytes": self.end,
         }))

@@ -11,8 +11,8 @@ use serde::{Serialize, Serializer};
 
 use super::{Listing, usage};
 use crate::commands::topic_args::CATALOG_FILE;
-use crate::failure::{Failure, Shown};
-use crate::output::fold::Folded;
+use crate::failure::{EscapedPath, Failure};
+use crate::output::fold::WrappedLine;
 use crate::output::json::Out;
 use crate::output::names::Names;
 use crate::output::style::{Colour, Style};
@@ -23,7 +23,7 @@ use crate::source::discover::Partition;
 use crate::source::input::is_stdin;
 
 /// The entries of a data directory that can be large and belong to no topic.
-const SHARED: [&str; 4] = [JOURNAL_DIR, "cluster", "trash", CATALOG_FILE];
+const SHARED_ENTRIES: [&str; 4] = [JOURNAL_DIR, "cluster", "trash", CATALOG_FILE];
 
 const TITLES: [&str; 8] = [
     "PARTITIONS",
@@ -38,7 +38,7 @@ const TITLES: [&str; 8] = [
 
 /// The sums over some partitions. `schemas/ls.json` describes the fields.
 #[derive(Clone, Copy, Serialize)]
-struct Sums {
+struct Totals {
     partitions: u64,
     segments: u64,
     messages: u64,
@@ -58,11 +58,11 @@ struct Topic {
     #[serde(flatten, serialize_with = "names")]
     names: Option<Arc<Names>>,
     #[serde(flatten)]
-    sums: Sums,
+    sums: Totals,
 }
 
 #[derive(Serialize)]
-struct Shared {
+struct SharedEntry {
     #[serde(serialize_with = "lossy")]
     path: PathBuf,
     disk_bytes: u64,
@@ -71,8 +71,8 @@ struct Shared {
 #[derive(Default, Serialize)]
 pub(super) struct Summary {
     topics: Vec<Topic>,
-    total: Sums,
-    shared: Vec<Shared>,
+    total: Totals,
+    shared: Vec<SharedEntry>,
     /// The index in `topics` by directory, and by whether the catalog lists the partition.
     #[serde(skip)]
     rows: HashMap<(PathBuf, bool), usize>,
@@ -89,12 +89,12 @@ impl Summary {
         listing: &Listing,
     ) -> Result<(), Failure> {
         let Partition { dir, names, .. } = partition;
-        if partition.whole && !self.added.insert(resolved(dir)) {
+        if partition.is_whole_dir && !self.added.insert(canonical_path(dir)) {
             return Ok(());
         }
-        let (path, sums) = (topic_dir(dir), Sums::of(session, partition, listing)?);
-        let row = *self.rows.entry((resolved(&path), names.is_some())).or_insert_with(|| {
-            self.topics.push(Topic { path, names: names.clone(), sums: Sums::default() });
+        let (path, sums) = (topic_dir(dir), Totals::of_partition(session, partition, listing)?);
+        let row = *self.rows.entry((canonical_path(&path), names.is_some())).or_insert_with(|| {
+            self.topics.push(Topic { path, names: names.clone(), sums: Totals::default() });
             self.topics.len() - 1
         });
         self.topics[row].sums.add(sums);
@@ -106,13 +106,16 @@ impl Summary {
     pub(super) fn finish(
         &mut self,
         session: &mut Session,
-        homes: &BTreeSet<PathBuf>,
+        data_dirs: &BTreeSet<PathBuf>,
     ) -> Result<(), Failure> {
         self.topics.sort_by_key(|it| Reverse((it.sums.disk_bytes, it.sums.message_bytes)));
-        for path in homes.iter().flat_map(|home| SHARED.map(|name| home.join(name))) {
+        for path in
+            data_dirs.iter().flat_map(|data_dir| SHARED_ENTRIES.map(|name| data_dir.join(name)))
+        {
             // An empty directory is not worth a line.
             if path.read_dir().map_or(path.exists(), |mut entries| entries.next().is_some()) {
-                self.shared.push(Shared { disk_bytes: usage::on_disk(session, &path)?, path });
+                self.shared
+                    .push(SharedEntry { disk_bytes: usage::bytes_on_disk(session, &path)?, path });
             }
         }
         Ok(())
@@ -128,8 +131,8 @@ impl Summary {
         rows.extend(self.topics.iter().map(|Topic { path, names, sums }| {
             let label = match names.as_ref().map(ToString::to_string) {
                 Some(names) if !is_wide && uses[&names] == 1 => names,
-                Some(names) => format!("{names} {}", Shown(path)),
-                None => Shown(path).to_string(),
+                Some(names) => format!("{names} {}", EscapedPath(path)),
+                None => EscapedPath(path).to_string(),
             };
             (sums.cells(size), label)
         }));
@@ -143,26 +146,29 @@ impl Summary {
             let style = if is_bold { style } else { Style::default() };
             writeln!(out, "{}", style.paint(Colour::Title, String::from_iter(cells) + label))?;
         }
-        for home in self.shared.chunk_by(|a, b| a.path.parent() == b.path.parent()) {
-            let entries = home.iter().map(|Shared { path, disk_bytes }| {
+        for data_dir in self.shared.chunk_by(|a, b| a.path.parent() == b.path.parent()) {
+            let entries = data_dir.iter().map(|SharedEntry { path, disk_bytes }| {
                 format!("{} {}", path.file_name().unwrap_or_default().display(), size(*disk_bytes))
             });
             let subject = "on disk for all topics, not in the total".to_owned();
-            let subject = match home.len() == self.shared.len() {
+            let subject = match data_dir.len() == self.shared.len() {
                 true => subject,
                 false => {
-                    format!("{}: {subject}", Shown(home[0].path.parent().unwrap_or(Path::new(""))))
+                    format!(
+                        "{}: {subject}",
+                        EscapedPath(data_dir[0].path.parent().unwrap_or(Path::new("")))
+                    )
                 }
             };
-            writeln!(out, "{}", Folded(subject, Vec::from_iter(entries).join(", ")))?;
+            writeln!(out, "{}", WrappedLine(subject, Vec::from_iter(entries).join(", ")))?;
         }
         Ok(())
     }
 }
 
-impl Default for Sums {
-    fn default() -> Sums {
-        Sums {
+impl Default for Totals {
+    fn default() -> Totals {
+        Totals {
             partitions: 0,
             segments: 0,
             messages: 0,
@@ -177,13 +183,13 @@ impl Default for Sums {
     }
 }
 
-impl Sums {
-    fn of(
+impl Totals {
+    fn of_partition(
         session: &mut Session,
         partition: &Partition,
         listing: &Listing,
-    ) -> Result<Sums, Failure> {
-        let mut sums = Sums { partitions: 1, ..Sums::default() };
+    ) -> Result<Totals, Failure> {
+        let mut sums = Totals { partitions: 1, ..Totals::default() };
         if let Some((_, extent)) = listing.backlog.extent() {
             (sums.journaled_messages, sums.journaled_bytes) = (extent.messages, extent.bytes);
             (sums.messages, sums.message_bytes) = (extent.messages, extent.bytes);
@@ -192,13 +198,14 @@ impl Sums {
             sums.segments += 1;
             sums.messages += listed.messages;
             sums.message_bytes += listed.end;
-            sums.preallocated_bytes = sums.preallocated_bytes.saturating_add(listed.preallocated());
-            if !partition.whole && !is_stdin(&listed.segment.path) {
-                sums.disk_bytes += usage::on_disk(session, &listed.segment.path)?;
+            sums.preallocated_bytes =
+                sums.preallocated_bytes.saturating_add(listed.preallocated_bytes());
+            if !partition.is_whole_dir && !is_stdin(&listed.segment.path) {
+                sums.disk_bytes += usage::bytes_on_disk(session, &listed.segment.path)?;
             }
         }
-        if partition.whole {
-            sums.disk_bytes = usage::on_disk(session, &partition.dir)?;
+        if partition.is_whole_dir {
+            sums.disk_bytes = usage::bytes_on_disk(session, &partition.dir)?;
             if let Some(mut manifest) = local_manifest(&partition.dir) {
                 // A segment that was listed and is being evicted counts as local.
                 let first_listed = listing.segments.first().and_then(|it| it.segment.named_offset);
@@ -211,7 +218,7 @@ impl Sums {
         Ok(sums)
     }
 
-    fn add(&mut self, other: Sums) {
+    fn add(&mut self, other: Totals) {
         for (sum, value) in [
             (&mut self.partitions, other.partitions),
             (&mut self.segments, other.segments),
@@ -255,7 +262,7 @@ fn topic_dir(dir: &Path) -> PathBuf {
     topic.unwrap_or_else(|| dir.to_owned())
 }
 
-fn resolved(path: &Path) -> PathBuf {
+fn canonical_path(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::segment_file_name;
 
-use super::Listed;
-use crate::failure::Shown;
-use crate::output::fold::Folded;
+use super::SegmentSummary;
+use crate::failure::EscapedPath;
+use crate::output::fold::WrappedLine;
 use crate::output::json::Out;
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
@@ -31,7 +31,7 @@ const TITLES: [&str; 10] = [
     "STATE",
 ];
 /// A larger number does not fit the narrow table, and is rounded.
-const EXACT_TAIL_MAX: u64 = 99_999_999;
+const EXACT_PREALLOC_MAX: u64 = 99_999_999;
 const TOPIC_TITLE: &str = "STREAM/TOPIC";
 /// Longer names shift only their own rows.
 const TOPIC_WIDTH_MAX: usize = 40;
@@ -53,46 +53,51 @@ impl Table {
         Table { is_wide, style, topic_width, heading: None }
     }
 
-    pub(super) fn title(&self, out: Out<'_>) -> io::Result<()> {
-        let row = self.row(TITLES.map(String::from), [false; 2], TOPIC_TITLE, Path::new("FILE"));
+    pub(super) fn print_titles(&self, out: Out<'_>) -> io::Result<()> {
+        let row =
+            self.format_row(TITLES.map(String::from), [false; 2], TOPIC_TITLE, Path::new("FILE"));
         writeln!(out, "{}", self.style.paint(Colour::Title, row))
     }
 
-    pub(super) fn segment(
+    pub(super) fn print_segment(
         &mut self,
         out: Out<'_>,
         partition: &Partition,
-        listed: &Listed,
+        listed: &SegmentSummary,
     ) -> io::Result<()> {
         let file = &listed.segment.path;
         // A file gets a heading of its own unless its name follows from its row.
-        let is_implied = partition.whole
-            && listed.base().is_some_and(|base| file.ends_with(segment_file_name(base)));
+        let is_implied = partition.is_whole_dir
+            && listed.base_offset().is_some_and(|base| file.ends_with(segment_file_name(base)));
         self.heading(out, partition, if is_implied { &partition.dir } else { file })?;
-        let tail = match listed.preallocated() {
-            _ if listed.broken.is_some() => format!("broken@{}", listed.end),
+        let tail = match listed.preallocated_bytes() {
+            _ if listed.format_error.is_some() => format!("broken@{}", listed.end),
             0 => "-".to_owned(),
-            bytes if self.is_wide || bytes <= EXACT_TAIL_MAX => bytes.to_string(),
+            bytes if self.is_wide || bytes <= EXACT_PREALLOC_MAX => bytes.to_string(),
             bytes => Bytes(bytes).to_string().replace(' ', ""),
         };
         let cells = [
-            or_dash(listed.base()),
+            or_dash(listed.base_offset()),
             or_dash(listed.last_offset()),
-            or_dash(listed.first.map(|header| self.time(header.base_timestamp))),
-            or_dash(listed.last.map(|header| self.time(header.base_timestamp))),
+            or_dash(listed.first.map(|header| self.format_time(header.base_timestamp))),
+            or_dash(listed.last.map(|header| self.format_time(header.base_timestamp))),
             listed.end.to_string(),
             listed.batches.to_string(),
             listed.messages.to_string(),
-            listed.index.word().to_owned(),
+            listed.index.as_str().to_owned(),
             tail,
-            format!("{}{}", listed.state(), if listed.held { "*" } else { "" }),
+            format!("{}{}", listed.state(), if listed.is_locked { "*" } else { "" }),
         ];
-        let faults = [listed.index.is_faulty(), listed.broken.is_some()];
-        writeln!(out, "{}", self.row(cells, faults, &or_dash(partition.names.as_ref()), file))
+        let faults = [listed.index.is_faulty(), listed.format_error.is_some()];
+        writeln!(
+            out,
+            "{}",
+            self.format_row(cells, faults, &or_dash(partition.names.as_ref()), file)
+        )
     }
 
     /// Prints the row for the batches of a partition that are only in `journal`.
-    pub(super) fn backlog(
+    pub(super) fn print_backlog(
         &mut self,
         out: Out<'_>,
         partition: &Partition,
@@ -103,8 +108,8 @@ impl Table {
         let cells = [
             extent.first_offset.to_string(),
             extent.last_offset.to_string(),
-            self.time(extent.first_timestamp),
-            self.time(extent.last_timestamp),
+            self.format_time(extent.first_timestamp),
+            self.format_time(extent.last_timestamp),
             extent.bytes.to_string(),
             extent.batches.to_string(),
             extent.messages.to_string(),
@@ -113,7 +118,7 @@ impl Table {
             "journal".to_owned(),
         ];
         let topic = or_dash(partition.names.as_ref());
-        writeln!(out, "{}", self.row(cells, [false; 2], &topic, journal))
+        writeln!(out, "{}", self.format_row(cells, [false; 2], &topic, journal))
     }
 
     fn heading(&mut self, out: Out<'_>, partition: &Partition, path: &Path) -> io::Result<()> {
@@ -122,13 +127,15 @@ impl Table {
         }
         self.heading = Some(path.to_owned());
         let text = match &partition.names {
-            Some(names) => Folded(Shown(path).to_string(), names.to_string()).to_string(),
-            None => format!("{}:", Shown(path)),
+            Some(names) => {
+                WrappedLine(EscapedPath(path).to_string(), names.to_string()).to_string()
+            }
+            None => format!("{}:", EscapedPath(path)),
         };
         writeln!(out, "{}", self.style.paint(Colour::Name, text))
     }
 
-    fn time(&self, timestamp: u64) -> String {
+    fn format_time(&self, timestamp: u64) -> String {
         let text = Utc(timestamp).to_string();
         match text.split_once('.') {
             Some((seconds, _)) if !self.is_wide => format!("{seconds}Z"),
@@ -137,10 +144,16 @@ impl Table {
     }
 
     /// Lays out one row. `faults` says whether to highlight the index and the tail.
-    fn row(&self, cells: [String; 10], faults: [bool; 2], topic: &str, file: &Path) -> String {
+    fn format_row(
+        &self,
+        cells: [String; 10],
+        faults: [bool; 2],
+        topic: &str,
+        file: &Path,
+    ) -> String {
         let [base, last, from, to, bytes, batches, messages, index, tail, state] = cells;
         let [index, tail] = [(index, faults[0]), (tail, faults[1])].map(|(text, is_fault)| {
-            if is_fault { self.style } else { Style::default() }.paint(Colour::Bad, text)
+            if is_fault { self.style } else { Style::default() }.paint(Colour::Error, text)
         });
         if !self.is_wide {
             return format!(
@@ -152,7 +165,7 @@ impl Table {
         format!(
             "{base:>20} {last:>20} {from:<27} {to:<27} {bytes:>12} {batches:>9} {messages:>12} \
              {index:<7} {tail:>14} {state:<7} {topic}{}",
-            Shown(file)
+            EscapedPath(file)
         )
     }
 }

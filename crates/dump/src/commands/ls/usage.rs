@@ -9,7 +9,7 @@ use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 
 use crate::failure::Failure;
-use crate::scan::records::content;
+use crate::scan::records::read_small_file;
 use crate::session::Session;
 use crate::source::discover;
 
@@ -18,7 +18,7 @@ const BLOCK_BYTES: u64 = 512;
 
 /// The allocated bytes of `path` and everything below it, as `du` counts them. Only `path` itself may
 /// be a link. A file that does not exist, or no longer does, takes no space.
-pub(super) fn on_disk(session: &mut Session, path: &Path) -> Result<u64, Failure> {
+pub(super) fn bytes_on_disk(session: &mut Session, path: &Path) -> Result<u64, Failure> {
     let (mut bytes, mut pending) = (0, vec![(path.to_owned(), fs::metadata(path))]);
     while let Some((path, metadata)) = pending.pop() {
         let entries = metadata.map_err(Failure::io(&path, "stat")).and_then(|it: Metadata| {
@@ -41,7 +41,8 @@ pub(super) fn evicted(dir: &Path, manifest: &TieredManifest) -> (u64, Option<u64
     if offsets.is_empty() {
         return (0, Some(0));
     }
-    let copy = content(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX).ok().flatten();
+    let copy =
+        read_small_file(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX).ok().flatten();
     let copy = copy.and_then(|it| RemoteManifest::decode(&it, manifest.local.incarnation).ok());
     let Some(copy) = copy.filter(|it| it.end() >= offsets.end) else {
         return (offsets.end - offsets.start, None);

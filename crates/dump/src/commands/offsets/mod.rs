@@ -11,32 +11,32 @@ use corelog_format::checksum::xxh32;
 use corelog_format::{ConsumerKind, OffsetEntry};
 
 use self::args::OffsetsArgs;
-use crate::commands::job::announced;
-use crate::failure::{Failure, Shown};
+use crate::commands::job::report_discovery;
+use crate::failure::{EscapedPath, Failure};
 use crate::output::names::Names;
 use crate::scan::coverage::last_base;
 use crate::scan::cursor::Cursor;
-use crate::scan::records::{self, Stored};
+use crate::scan::records::{self, StoredRecord};
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
 use crate::scan::visit::Order;
 use crate::session::Session;
-use crate::source::discover::{Accept, Partition};
+use crate::source::discover::{AcceptedInputs, Partition};
 
 /// Identifies a consumer or a group within its topic.
-type Key = (ConsumerKind, u32);
+type ConsumerKey = (ConsumerKind, u32);
 
 /// A partition, with the offsets that the selected consumers and groups have stored in it.
-struct Log<'a> {
+struct PartitionOffsets<'a> {
     partition: &'a Partition,
     retained: Range<u64>,
-    stored: BTreeMap<Key, u64>,
+    stored: BTreeMap<ConsumerKey, u64>,
 }
 
-impl Log<'_> {
+impl PartitionOffsets<'_> {
     /// A group reads all partitions of its topic, so it lags even where it has stored nothing.
     /// A consumer chooses its partitions, and has no lag in the others.
-    fn lag(&self, key: Key) -> Option<u64> {
+    fn lag(&self, key: ConsumerKey) -> Option<u64> {
         let next = match self.stored.get(&key) {
             Some(offset) => offset.saturating_add(1),
             None => group_name(self.partition.names.as_deref(), key).and(Some(0))?,
@@ -46,17 +46,18 @@ impl Log<'_> {
 }
 
 pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failure> {
-    let partitions = announced(session, args.topics.discover(&args.paths, Accept::InPlace))?;
-    let unused = args.topics.unused(&args.paths, &partitions);
+    let partitions =
+        report_discovery(session, args.topics.discover(&args.paths, AcceptedInputs::InPlace))?;
+    let unused = args.topics.unused_partitions(&args.paths, &partitions);
     let (mut logs, mut kinds) = (Vec::new(), BTreeSet::new());
     for (number, partition) in partitions.iter().chain(&unused).enumerate() {
-        if !partition.whole {
+        if !partition.is_whole_dir {
             let why = "offsets are not stored in segments; pass the partition's directory";
-            session.fail(Failure::not_ours(&partition.dir, why))?;
+            session.fail(Failure::unusable_path(&partition.dir, why))?;
         } else if let Some(entries) = stored(session, &partition.dir)? {
             let stored = entries.into_iter().map(|it| ((it.kind, it.id), it.offset));
             let stored = stored.filter(|(key, _)| args.selects(partition, *key)).collect();
-            let mut log = Log { partition, retained: 0..0, stored };
+            let mut log = PartitionOffsets { partition, retained: 0..0, stored };
             if args.keys(&log).next().is_some() {
                 kinds.extend(args.keys(&log).map(|(kind, _)| kind));
                 if number < partitions.len() {
@@ -70,9 +71,9 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
         true => print::json(&mut session.out, args, &logs)?,
         false => print::table(&mut session.out, session.style, args, &logs)?,
     }
-    let is_group = |key: &Key| key.0 == ConsumerKind::ConsumerGroup;
+    let is_group = |key: &ConsumerKey| key.0 == ConsumerKind::ConsumerGroup;
     if logs.iter().any(|log| log.partition.names.is_none() && log.stored.keys().any(is_group)) {
-        session.say(
+        session.report(
             "without a readable catalog, a group is listed only where it has stored an offset, so \
              its total may be too low",
         )?;
@@ -85,13 +86,14 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
                 false => "omit --group to list them",
             };
             let why = format!("no group has the name or id {group:?}; {hint}");
-            session.fail(Failure::not_ours(&args.paths[0], why))
+            session.fail(Failure::unusable_path(&args.paths[0], why))
         }
         // Consumers are not registered, so a misspelled one cannot be told from a new one.
-        (_, Some(consumer)) if !kinds.contains(&ConsumerKind::Consumer) => session
-            .say(format_args!("no consumer with the name or id {consumer:?} has stored an offset")),
+        (_, Some(consumer)) if !kinds.contains(&ConsumerKind::Consumer) => session.report(
+            format_args!("no consumer with the name or id {consumer:?} has stored an offset"),
+        ),
         _ if logs.is_empty() && !args.json && session.is_clean() => {
-            session.say("no groups or stored offsets found")
+            session.report("no groups or stored offsets found")
         }
         _ => Ok(()),
     }
@@ -99,12 +101,12 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
 
 impl OffsetsArgs {
     /// Only the hash of a consumer's name is stored, so its name is known only from `--consumer`.
-    fn name<'a>(&'a self, partition: &'a Partition, key: Key) -> Option<&'a str> {
+    fn name<'a>(&'a self, partition: &'a Partition, key: ConsumerKey) -> Option<&'a str> {
         let is_its = |name: &&str| key == (ConsumerKind::Consumer, xxh32(name.as_bytes()));
         self.consumer.as_deref().filter(is_its).or(group_name(partition.names.as_deref(), key))
     }
 
-    fn selects(&self, partition: &Partition, key: Key) -> bool {
+    fn selects(&self, partition: &Partition, key: ConsumerKey) -> bool {
         match if key.0 == ConsumerKind::Consumer { &self.consumer } else { &self.group } {
             Some(wanted) => {
                 self.name(partition, key) == Some(wanted) || wanted.parse() == Ok(key.1)
@@ -114,45 +116,47 @@ impl OffsetsArgs {
     }
 
     /// The selected consumers and groups that have a lag in `log`. A key may occur twice.
-    fn keys(&self, log: &Log<'_>) -> impl Iterator<Item = Key> {
+    fn keys(&self, log: &PartitionOffsets<'_>) -> impl Iterator<Item = ConsumerKey> {
         let groups = log.partition.names.iter().flat_map(|names| names.groups.keys());
         let groups = groups.map(|id| (ConsumerKind::ConsumerGroup, *id));
         groups.filter(|key| self.selects(log.partition, *key)).chain(log.stored.keys().copied())
     }
 }
 
-fn group_name(names: Option<&Names>, (kind, id): Key) -> Option<&str> {
+fn group_name(names: Option<&Names>, (kind, id): ConsumerKey) -> Option<&str> {
     names?.groups.get(&id).filter(|_| kind == ConsumerKind::ConsumerGroup).map(String::as_str)
 }
 
 /// The entries of the offset table in `dir`, or without one those of Iggy's files. `None` if the
 /// table cannot be read, so that no lag is known.
 fn stored(session: &mut Session, dir: &Path) -> Result<Option<Vec<OffsetEntry>>, Failure> {
-    let table = records::offset_table(dir);
+    let table = records::read_offset_table(dir);
     let incarnation = local_manifest(dir).map(|it| it.local.incarnation);
-    let mut troubles = table.troubles();
+    let mut problems = table.problems();
     let entries = match table {
-        Stored::Missing => {
-            let files = records::reference_offsets(dir);
-            troubles = files.troubles;
+        StoredRecord::Missing => {
+            let files = records::read_reference_offsets(dir);
+            problems = files.problems;
             files.entries
         }
-        Stored::Slots(_, Some(table)) if incarnation.is_none_or(|it| it == table.incarnation) => {
+        StoredRecord::Slots(_, Some(table))
+            if incarnation.is_none_or(|it| it == table.incarnation) =>
+        {
             table.entries
         }
-        Stored::Slots(..) => {
-            troubles.push("no valid table for this partition".to_owned());
+        StoredRecord::Slots(..) => {
+            problems.push("no valid table for this partition".to_owned());
             Vec::new()
         }
-        Stored::Unreadable(why) => {
-            session.fail(Failure::not_ours(&dir.join("consumer_offsets"), why))?;
+        StoredRecord::Unreadable(why) => {
+            session.fail(Failure::unusable_path(&dir.join("consumer_offsets"), why))?;
             return Ok(None);
         }
     };
-    for why in troubles {
-        session.damage();
-        let (dir, why) = (Shown(dir), Shown(Path::new(&why)));
-        session.say(format_args!("{dir}: stored offsets may be missing or outdated: {why}"))?;
+    for why in problems {
+        session.damage_found();
+        let (dir, why) = (EscapedPath(dir), EscapedPath(Path::new(&why)));
+        session.report(format_args!("{dir}: stored offsets may be missing or outdated: {why}"))?;
     }
     Ok(Some(entries))
 }

@@ -8,9 +8,9 @@ use corelog_format::ConsumerKind;
 use serde::Serialize;
 
 use super::args::OffsetsArgs;
-use super::{Key, Log};
-use crate::failure::Shown;
-use crate::output::fold::Folded;
+use super::{ConsumerKey, PartitionOffsets};
+use crate::failure::EscapedPath;
+use crate::output::fold::WrappedLine;
 use crate::output::json::{self, List, Out};
 use crate::output::names::Names;
 use crate::output::style::{Colour, Style};
@@ -28,7 +28,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(args: &'a OffsetsArgs, dir: &Path, partition: &'a Partition, key: Key) -> Self {
+    fn new(args: &'a OffsetsArgs, dir: &Path, partition: &'a Partition, key: ConsumerKey) -> Self {
         Reader {
             path: dir.to_string_lossy().into_owned(),
             names: partition.names.as_deref(),
@@ -50,7 +50,7 @@ struct Position {
 }
 
 impl Position {
-    fn new(log: &Log<'_>, key: Key) -> Option<Position> {
+    fn new(log: &PartitionOffsets<'_>, key: ConsumerKey) -> Option<Position> {
         Some(Position {
             partition_id: log.partition.id,
             stored_offset: log.stored.get(&key).copied(),
@@ -89,8 +89,11 @@ fn topic_dir(partition: &Path) -> Option<PathBuf> {
 }
 
 /// The lag of each reader in each topic. A directory that is in no topic stands for itself.
-fn totals<'a>(args: &'a OffsetsArgs, logs: &'a [Log<'a>]) -> impl Iterator<Item = Total<'a>> {
-    let mut topics = BTreeMap::<PathBuf, BTreeMap<Option<u64>, &Log<'_>>>::new();
+fn totals<'a>(
+    args: &'a OffsetsArgs,
+    logs: &'a [PartitionOffsets<'a>],
+) -> impl Iterator<Item = Total<'a>> {
+    let mut topics = BTreeMap::<PathBuf, BTreeMap<Option<u64>, &PartitionOffsets<'_>>>::new();
     for log in logs {
         let Partition { dir, id, .. } = log.partition;
         let topic = id.and_then(|_| topic_dir(dir)).unwrap_or_else(|| dir.clone());
@@ -108,7 +111,11 @@ fn totals<'a>(args: &'a OffsetsArgs, logs: &'a [Log<'a>]) -> impl Iterator<Item 
     })
 }
 
-pub(super) fn json(out: Out<'_>, args: &OffsetsArgs, logs: &[Log<'_>]) -> io::Result<()> {
+pub(super) fn json(
+    out: Out<'_>,
+    args: &OffsetsArgs,
+    logs: &[PartitionOffsets<'_>],
+) -> io::Result<()> {
     let mut list = List::begin(out, "offsets")?;
     for log in logs {
         for &key in log.stored.keys() {
@@ -129,7 +136,7 @@ pub(super) fn table(
     out: Out<'_>,
     style: Style,
     args: &OffsetsArgs,
-    logs: &[Log<'_>],
+    logs: &[PartitionOffsets<'_>],
 ) -> io::Result<()> {
     let row = |cells: [&str; 4]| cells.map(|cell| format!("{cell:>12}")).join(" ");
     if !logs.is_empty() {
@@ -140,7 +147,7 @@ pub(super) fn table(
         let topic = reader.names.map(|names| format!("{names}, ")).unwrap_or_default();
         let name = reader.name.map(|name| format!(" {name:?}")).unwrap_or_default();
         let who = format!("{topic}{} {}{name}", reader.kind, reader.id);
-        let heading = Folded(Shown(Path::new(&reader.path)).to_string(), who);
+        let heading = WrappedLine(EscapedPath(Path::new(&reader.path)).to_string(), who);
         writeln!(out, "{}", style.paint(Colour::Name, heading))?;
         for it in partitions {
             let cells = [it.partition_id, it.stored_offset, Some(it.next_offset), Some(it.lag)];

@@ -8,95 +8,95 @@ use corelog_format::{
     FileKind, Manifest, SLOT_LEN, TieredManifest, gap_file_name, index_file_name, segment_file_name,
 };
 
-use super::files::Place;
-use super::plan::{Plan, Replace, Run};
+use super::files::PartitionDir;
+use super::plan::{BatchRun, FileReplacement, Plan};
 use crate::failure::Failure;
 use crate::scan::index_build;
-use crate::scan::walk::{Flow, Known, Verdict, walk};
+use crate::scan::walk::{Flow, SegmentFacts, Verdict, walk};
 use crate::source::discover::Partition;
-use crate::source::{Access, Links, Source};
+use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// Called behind each step that a crash could end; an error ends it there, as a crash would.
-pub(crate) type Step<'a> = &'a mut dyn FnMut(&str) -> Result<(), Failure>;
+pub(crate) type StepHook<'a> = &'a mut dyn FnMut(&str) -> Result<(), Failure>;
 
 /// Changes the files. Gives the copies in quarantine.
 pub(crate) fn apply(
     partition: &Partition,
     plan: &Plan,
-    step: Step<'_>,
+    step: StepHook<'_>,
 ) -> Result<Vec<PathBuf>, Failure> {
-    let place = Place::prepare(&partition.dir)?;
+    let dir = PartitionDir::prepare(&partition.dir)?;
     step("the quarantine is there")?;
-    let mut kept = Vec::new();
-    for replaced in &plan.replace {
-        replace(&place, partition, replaced, &mut kept, step)?;
+    let mut quarantined = Vec::new();
+    for replaced in &plan.replacements {
+        replace_segment(&dir, partition, replaced, &mut quarantined, step)?;
     }
-    let runs = plan.replace.iter().flat_map(|replace| &replace.runs);
+    let runs = plan.replacements.iter().flat_map(|replace| &replace.runs);
     for log in runs.map(|run| run.offsets.start).chain(plan.reindex.iter().copied()) {
-        kept.extend(reindex(&place, partition, log)?);
+        quarantined.extend(rebuild_index(&dir, partition, log)?);
         step("an index is there")?;
     }
-    if let Some(begin) = plan.begin {
+    if let Some(begin) = plan.empty_segment {
         let name = segment_file_name(begin);
-        let empty = place.write(&name, &[])?;
-        kept.extend(place.keep(&name)?);
-        place.install(&empty, &name)?;
+        let empty = dir.write_temp(&name, &[])?;
+        quarantined.extend(dir.save_in_quarantine(&name)?);
+        dir.install(&empty, &name)?;
         step("the empty segment is there")?;
     }
     for name in plan.gaps.iter().map(gap_file_name) {
-        place.install(&place.write(&name, &[])?, &name)?;
+        dir.install(&dir.write_temp(&name, &[])?, &name)?;
         step("a gap is recorded")?;
     }
     if let Some(manifest) = &plan.manifest {
-        store(&place, manifest)?;
+        write_manifest(&dir, manifest)?;
         step("the mark has moved")?;
     }
-    Ok(kept)
+    Ok(quarantined)
 }
 
-fn replace(
-    place: &Place,
+fn replace_segment(
+    dir: &PartitionDir,
     partition: &Partition,
-    replaced: &Replace,
-    kept: &mut Vec<PathBuf>,
-    step: Step<'_>,
+    replaced: &FileReplacement,
+    quarantined: &mut Vec<PathBuf>,
+    step: StepHook<'_>,
 ) -> Result<(), Failure> {
-    let original = segment_file_name(replaced.named);
+    let original = segment_file_name(replaced.named_offset);
     let mut finished: Vec<(String, PathBuf)> = Vec::new();
     for run in &replaced.runs {
         let name = segment_file_name(run.offsets.start);
-        let copy = place.copy(&name, &replaced.path, &run.range)?;
-        check(&copy, partition, run)?;
+        let copy = dir.copy_to_temp(&name, &replaced.path, &run.range)?;
+        verify_copy(&copy, partition, run)?;
         finished.push((name, copy));
         step("a copy of what is kept is there")?;
     }
-    kept.extend(place.keep(&original)?);
+    quarantined.extend(dir.save_in_quarantine(&original)?);
     step("the original is in quarantine")?;
     // The old name last: until then all that is kept still stands behind it, and a second attempt
     // finds what the first one has put beside it.
     finished.sort_by_key(|(name, _)| *name == original);
     for (name, copy) in &finished {
         if *name != original {
-            kept.extend(place.keep(name)?);
+            quarantined.extend(dir.save_in_quarantine(name)?);
         }
-        place.install(copy, name)?;
+        dir.install(copy, name)?;
         step("a segment is in its place")?;
     }
     if finished.last().is_none_or(|(name, _)| *name != original) {
         // First what would lie about a later file of this name: behind the log nobody would look.
-        let index = index_file_name(replaced.named);
-        kept.extend(place.keep(&index)?);
-        place.remove(&index)?;
+        let index = index_file_name(replaced.named_offset);
+        quarantined.extend(dir.save_in_quarantine(&index)?);
+        dir.remove(&index)?;
         step("the original's index is gone")?;
-        place.remove(&original)?;
+        dir.remove(&original)?;
         step("the original is gone from its place")?;
     }
     Ok(())
 }
 
 /// The copy is what the plan has seen: reading it again must give the same batches.
-fn check(copy: &Path, partition: &Partition, run: &Run) -> Result<(), Failure> {
-    let mut source = Source::open_whole(copy, Links::Refuse, Access::default())?;
+fn verify_copy(copy: &Path, partition: &Partition, run: &BatchRun) -> Result<(), Failure> {
+    let mut source = Source::open_whole(copy, SymlinkPolicy::Refuse, AccessOptions::default())?;
     let known = known(partition, run.offsets.start);
     let mut batches = 0;
     let walked = walk(&mut source, known, &mut |_| {
@@ -107,11 +107,11 @@ fn check(copy: &Path, partition: &Partition, run: &Run) -> Result<(), Failure> {
         return Ok(());
     }
     let why = "the copy differs from the data just read; nothing was changed, try again";
-    Err(Failure::not_ours(copy, why))
+    Err(Failure::unusable_path(copy, why))
 }
 
-fn known(partition: &Partition, first_offset: u64) -> Known {
-    Known {
+fn known(partition: &Partition, first_offset: u64) -> SegmentFacts {
+    SegmentFacts {
         partition_id: partition.id,
         first_offset: Some(first_offset),
         durable_to: 0,
@@ -121,32 +121,37 @@ fn known(partition: &Partition, first_offset: u64) -> Known {
 }
 
 /// Makes the index of the log that begins with this offset anew; the old one goes to quarantine.
-pub(crate) fn reindex(
-    place: &Place,
+pub(crate) fn rebuild_index(
+    dir: &PartitionDir,
     partition: &Partition,
     log: u64,
 ) -> Result<Option<PathBuf>, Failure> {
-    let path = place.path(&segment_file_name(log));
-    let index = index_build::of_log(&path, known(partition, log))?;
+    let path = dir.path(&segment_file_name(log));
+    let index = index_build::build_for_log(&path, known(partition, log))?;
     let name = index_file_name(log);
     debug_assert!(matches!(corelog_format::parse_file_name(&name), Some((_, FileKind::Index))));
-    let written = place.write(&name, &index.bytes())?;
-    let kept = place.keep(&name)?;
-    place.install(&written, &name)?;
-    Ok(kept)
+    let written = dir.write_temp(&name, &index.bytes())?;
+    let quarantined = dir.save_in_quarantine(&name)?;
+    dir.install(&written, &name)?;
+    Ok(quarantined)
 }
 
 /// Writes the manifest to both slots, the older first, so that a torn write leaves the other. From the old
 /// mark, recovery could take the segments after a gap for a torn tail.
-fn store(place: &Place, manifest: &Manifest) -> Result<(), Failure> {
-    let path = place.path("manifest");
+fn write_manifest(dir: &PartitionDir, manifest: &Manifest) -> Result<(), Failure> {
+    let path = dir.path("manifest");
     let bytes = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
     let (a, b) = bytes.split_at(bytes.len().min(SLOT_LEN));
     let (manifest, slot) = match TieredManifest::pick(a, &b[..b.len().min(SLOT_LEN)]) {
         Ok(Some((stored, slot))) => (TieredManifest { local: *manifest, ..stored }, slot.other()),
         // A guessed start would drop the evicted segments.
-        _ => return Err(Failure::not_ours(&path, "it became unreadable; run the repair again")),
+        _ => {
+            return Err(Failure::unusable_path(
+                &path,
+                "it became unreadable; run the repair again",
+            ));
+        }
     };
-    place.overwrite("manifest", slot.position(), &manifest.encode())?;
-    place.overwrite("manifest", slot.other().position(), &manifest.encode())
+    dir.overwrite("manifest", slot.position(), &manifest.encode())?;
+    dir.overwrite("manifest", slot.other().position(), &manifest.encode())
 }

@@ -11,22 +11,22 @@ use std::path::{Path, PathBuf};
 use crate::failure::Failure;
 
 /// Ends the name of a file that is not finished; whatever carries it may be removed.
-const UNFINISHED: &str = ".repair.tmp";
+const TEMP_SUFFIX: &str = ".repair.tmp";
 
 /// The same of an original that is copied; what takes its place may be waiting under the name above.
-const UNFINISHED_KEPT: &str = ".kept.repair.tmp";
+const QUARANTINE_TEMP_SUFFIX: &str = ".kept.repair.tmp";
 
 /// A partition's directory, and its quarantine: the same that the engine uses.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct PartitionDir {
     dir: PathBuf,
     quarantine: PathBuf,
 }
 
-impl Place {
+impl PartitionDir {
     /// The directory `dir`, with a quarantine that is durably there and holds nothing unfinished of
     /// ours.
-    pub(crate) fn prepare(dir: &Path) -> Result<Place, Failure> {
+    pub(crate) fn prepare(dir: &Path) -> Result<PartitionDir, Failure> {
         let quarantine = dir.join(corelog_format::QUARANTINE_DIR);
         match fs::create_dir(&quarantine) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -34,8 +34,8 @@ impl Place {
             }
             Err(_) => {}
             Ok(()) => {
-                let inherited =
-                    File::open(&quarantine).and_then(|new| inherit(&new, &fs::metadata(dir)?));
+                let inherited = File::open(&quarantine)
+                    .and_then(|new| inherit_owner_and_mode(&new, &fs::metadata(dir)?));
                 if let Err(error) = inherited {
                     let _ = fs::remove_dir(&quarantine);
                     return Err(Failure::io(&quarantine, "set the owner of")(error));
@@ -45,11 +45,11 @@ impl Place {
         sync_dir(dir)?;
         let entries = fs::read_dir(&quarantine).map_err(Failure::io(&quarantine, "list"))?;
         for path in entries.flatten().map(|entry| entry.path()) {
-            if path.to_string_lossy().ends_with(UNFINISHED) {
+            if path.to_string_lossy().ends_with(TEMP_SUFFIX) {
                 fs::remove_file(&path).map_err(Failure::io(&path, "remove"))?;
             }
         }
-        Ok(Place { dir: dir.to_path_buf(), quarantine })
+        Ok(PartitionDir { dir: dir.to_path_buf(), quarantine })
     }
 
     /// The path of a file of this name in the partition.
@@ -57,19 +57,19 @@ impl Place {
         self.dir.join(name)
     }
 
-    fn unfinished(&self, name: &str) -> PathBuf {
-        self.quarantine.join(format!("{name}{UNFINISHED}"))
+    fn temp_path(&self, name: &str) -> PathBuf {
+        self.quarantine.join(format!("{name}{TEMP_SUFFIX}"))
     }
 
-    fn unfinished_kept(&self, name: &str) -> PathBuf {
-        self.quarantine.join(format!("{name}{UNFINISHED_KEPT}"))
+    fn quarantine_temp_path(&self, name: &str) -> PathBuf {
+        self.quarantine.join(format!("{name}{QUARANTINE_TEMP_SUFFIX}"))
     }
 
     /// Writes `bytes` for a file that will have this name, durably; [`Place::install`] puts it there.
-    pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> Result<PathBuf, Failure> {
-        let path = self.unfinished(name);
+    pub(crate) fn write_temp(&self, name: &str, bytes: &[u8]) -> Result<PathBuf, Failure> {
+        let path = self.temp_path(name);
         let written = File::create_new(&path).and_then(|mut file| {
-            inherit(&file, &self.model(name)?)?;
+            inherit_owner_and_mode(&file, &self.template_metadata(name)?)?;
             file.write_all(bytes)?;
             file.sync_all()
         });
@@ -79,7 +79,7 @@ impl Place {
 
     /// The file whose owner and mode a new file of this name gets: the one that it replaces, else
     /// another of the partition.
-    fn model(&self, name: &str) -> io::Result<fs::Metadata> {
+    fn template_metadata(&self, name: &str) -> io::Result<fs::Metadata> {
         let others = fs::read_dir(&self.dir)?.flatten().map(|entry| entry.path());
         let logs = others.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
         let paths = [self.path(name), self.path("manifest")].into_iter().chain(logs);
@@ -88,35 +88,37 @@ impl Place {
     }
 
     /// The same with the bytes `range` of the file at `from`.
-    pub(crate) fn copy(
+    pub(crate) fn copy_to_temp(
         &self,
         name: &str,
         from: &Path,
         range: &Range<u64>,
     ) -> Result<PathBuf, Failure> {
-        let path = self.unfinished(name);
+        let path = self.temp_path(name);
         copy_range(from, range, &path)?;
         Ok(path)
     }
 
     /// Keeps the file of this name in quarantine, durably, as a second name of the same bytes. One
     /// that is kept already is not kept again. `None` where there is no such file.
-    pub(crate) fn keep(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
+    pub(crate) fn save_in_quarantine(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
         let path = self.path(name);
-        let about = match fs::symlink_metadata(&path) {
+        let metadata = match fs::symlink_metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            about => about.map_err(Failure::io(&path, "stat"))?,
+            metadata => metadata.map_err(Failure::io(&path, "stat"))?,
         };
         let mut count = 0;
         let kept = loop {
             let kept = self.quarantine.join(format!("{name}.{count}"));
             match fs::symlink_metadata(&kept) {
-                Ok(there) if (there.dev(), there.ino()) == (about.dev(), about.ino()) => {
+                Ok(existing)
+                    if (existing.dev(), existing.ino()) == (metadata.dev(), metadata.ino()) =>
+                {
                     break kept;
                 }
                 Ok(_) => count += 1,
                 Err(_) => {
-                    self.second_name(name, &path, &kept, &about)?;
+                    self.link_or_copy(name, &path, &kept, &metadata)?;
                     break kept;
                 }
             }
@@ -127,25 +129,31 @@ impl Place {
 
     /// A link, or a copy where the file system has no links. A directory that has the place of a
     /// file can have one name only: it moves.
-    fn second_name(
+    fn link_or_copy(
         &self,
         name: &str,
         path: &Path,
         to: &Path,
-        about: &fs::Metadata,
+        metadata: &fs::Metadata,
     ) -> Result<(), Failure> {
-        if about.is_dir() {
+        if metadata.is_dir() {
             fs::rename(path, to).map_err(Failure::io(to, "rename to"))?;
             return sync_dir(&self.dir);
         }
         match fs::hard_link(path, to) {
             Ok(()) => Ok(()),
-            Err(_) => self.second_copy(name, path, to, about.len()),
+            Err(_) => self.copy_to_quarantine(name, path, to, metadata.len()),
         }
     }
 
-    fn second_copy(&self, name: &str, path: &Path, to: &Path, len: u64) -> Result<(), Failure> {
-        let copy = self.unfinished_kept(name);
+    fn copy_to_quarantine(
+        &self,
+        name: &str,
+        path: &Path,
+        to: &Path,
+        len: u64,
+    ) -> Result<(), Failure> {
+        let copy = self.quarantine_temp_path(name);
         copy_range(path, &(0..len), &copy)?;
         fs::rename(&copy, to).map_err(Failure::io(to, "rename to"))
     }
@@ -173,9 +181,9 @@ impl Place {
     pub(crate) fn overwrite(&self, name: &str, at: u64, bytes: &[u8]) -> Result<(), Failure> {
         use std::os::unix::fs::FileExt;
         let path = self.path(name);
-        let about = fs::metadata(&path).map_err(Failure::io(&path, "stat"))?;
-        if about.nlink() > 1 {
-            self.install(&self.copy(name, &path, &(0..about.len()))?, name)?;
+        let metadata = fs::metadata(&path).map_err(Failure::io(&path, "stat"))?;
+        if metadata.nlink() > 1 {
+            self.install(&self.copy_to_temp(name, &path, &(0..metadata.len()))?, name)?;
         }
         let file = File::options().write(true).open(&path).map_err(Failure::io(&path, "open"))?;
         let written = file.write_all_at(bytes, at).and_then(|()| file.sync_all());
@@ -195,7 +203,7 @@ fn try_copy_range(from: &Path, range: &Range<u64>, to: &Path) -> io::Result<()> 
     let mut source = File::open(from)?;
     source.seek(SeekFrom::Start(range.start))?;
     let mut target = File::create_new(to)?;
-    inherit(&target, &source.metadata()?)?;
+    inherit_owner_and_mode(&target, &source.metadata()?)?;
     let len = range.end - range.start;
     if io::copy(&mut source.take(len), &mut target)? != len {
         return Err(io::Error::other("the original shrank while being copied"));
@@ -204,7 +212,7 @@ fn try_copy_range(from: &Path, range: &Range<u64>, to: &Path) -> io::Result<()> 
 }
 
 /// Gives `file` the owner and mode of `model`, so that a repair as root does not lock the broker out.
-fn inherit(file: &File, model: &fs::Metadata) -> io::Result<()> {
+fn inherit_owner_and_mode(file: &File, model: &fs::Metadata) -> io::Result<()> {
     let now = file.metadata()?;
     // An owner need not be a member of the file's group, and keeps its access without it.
     if let Err(error) = fchown(file, Some(model.uid()), Some(model.gid()))
@@ -227,15 +235,16 @@ mod tests {
 
     /// As on a file system without links, while what takes the original's place is waiting.
     #[test]
-    fn an_original_that_is_copied_leaves_what_is_finished_alone() {
+    fn copying_an_original_to_quarantine_preserves_its_pending_replacement() {
         let dir = std::env::temp_dir().join(format!("corelog-dump-files-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("a directory");
-        let place = Place::prepare(&dir).expect("a quarantine");
+        let partition_dir = PartitionDir::prepare(&dir).expect("a quarantine");
         fs::write(dir.join("a.log"), b"original").expect("written");
-        let finished = place.copy("a.log", &dir.join("a.log"), &(0..4)).expect("copied");
+        let finished =
+            partition_dir.copy_to_temp("a.log", &dir.join("a.log"), &(0..4)).expect("copied");
         let to = dir.join("quarantine/a.log.0");
-        place.second_copy("a.log", &dir.join("a.log"), &to, 8).expect("copied");
-        place.install(&finished, "a.log").expect("in its place");
+        partition_dir.copy_to_quarantine("a.log", &dir.join("a.log"), &to, 8).expect("copied");
+        partition_dir.install(&finished, "a.log").expect("in its place");
         assert_eq!(fs::read(dir.join("a.log")).expect("read"), b"orig");
         assert_eq!(fs::read(to).expect("read"), b"original");
         fs::remove_dir_all(&dir).expect("removed");

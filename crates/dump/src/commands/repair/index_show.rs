@@ -6,17 +6,17 @@ use std::path::Path;
 use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
 use serde::Serialize;
 
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, List};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
-use crate::scan::durable::Durable;
-use crate::scan::index_check::{beside, may_be_unfinished};
+use crate::scan::durable::DurableState;
+use crate::scan::index_check::{index_path_of, may_be_unfinished};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::Partition;
 
-const ENTRY: u64 = INDEX_ENTRY_LEN as u64;
+const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
 /// The version of the lines.
 const SCHEMA: u64 = 1;
@@ -31,22 +31,24 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let mut list = json.then(|| List::begin(&mut session.out, "entries")).transpose()?;
     for segment in partitions.iter().flat_map(|partition| &partition.segments) {
-        let path = if segment.is_index { segment.path.clone() } else { beside(&segment.path) };
+        let path =
+            if segment.is_index { segment.path.clone() } else { index_path_of(&segment.path) };
         let opened = match segment.is_index {
             true => segment.open(session.access),
             false => Source::open(&path, segment.links, session.access),
         };
         match opened {
             Ok(mut source) => {
-                if let Err(failure) = entries(session, &path, &mut source, ndjson, &mut list) {
+                if let Err(failure) = print_entries(session, &path, &mut source, ndjson, &mut list)
+                {
                     session.fail(failure)?;
                 }
             }
             Err(failure) if failure.is_not_found() => {
-                let durable = path.parent().and_then(|dir| Durable::read(dir).ok());
+                let durable = path.parent().and_then(|dir| DurableState::read(dir).ok());
                 let is_normal = durable.is_some_and(|(it, _)| may_be_unfinished(segment, &it));
                 let state = if is_normal { "not written yet" } else { "missing" };
-                session.say(format_args!("{}: {state}", Shown(&path)))?;
+                session.report(format_args!("{}: {state}", EscapedPath(&path)))?;
             }
             Err(failure) => session.fail(failure)?,
         }
@@ -54,7 +56,7 @@ pub(crate) fn run(
     Ok(list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }
 
-fn entries(
+fn print_entries(
     session: &mut Session,
     path: &Path,
     source: &mut Source,
@@ -63,24 +65,26 @@ fn entries(
 ) -> Result<(), Failure> {
     let style = session.style;
     let mut at = 0;
-    while let Some(bytes) = source.window(at, ENTRY)?.first_chunk() {
+    while let Some(bytes) = source.window(at, ENTRY_BYTES)?.first_chunk() {
         let entry = IndexEntry::decode(bytes);
         let out = &mut session.out;
         match list {
-            Some(list) => list.before_item(out).and_then(|()| object(out, path, &entry))?,
-            None if ndjson => object(out, path, &entry).and_then(|()| writeln!(out))?,
-            None => text(out, &entry, style)?,
+            Some(list) => list.before_item(out).and_then(|()| print_json(out, path, &entry))?,
+            None if ndjson => print_json(out, path, &entry).and_then(|()| writeln!(out))?,
+            None => print_text(out, &entry, style)?,
         }
-        at += ENTRY;
+        at += ENTRY_BYTES;
     }
     match source.len().saturating_sub(at) {
         0 => Ok(()),
-        rest => session
-            .say(format_args!("{}: incomplete entry of {rest} bytes at the end", Shown(path))),
+        rest => session.report(format_args!(
+            "{}: incomplete entry of {rest} bytes at the end",
+            EscapedPath(path)
+        )),
     }
 }
 
-fn text(out: &mut dyn Write, entry: &IndexEntry, style: Style) -> io::Result<()> {
+fn print_text(out: &mut dyn Write, entry: &IndexEntry, style: Style) -> io::Result<()> {
     let name = |name| style.paint(Colour::Name, name);
     writeln!(
         out,
@@ -89,11 +93,11 @@ fn text(out: &mut dyn Write, entry: &IndexEntry, style: Style) -> io::Result<()>
         name("offset"),
         entry.base_offset,
         name("time"),
-        style.paint(Colour::Stamped, Utc(entry.base_timestamp)),
+        style.paint(Colour::ServerAssigned, Utc(entry.base_timestamp)),
     )
 }
 
-fn object(out: &mut dyn Write, path: &Path, entry: &IndexEntry) -> io::Result<()> {
+fn print_json(out: &mut dyn Write, path: &Path, entry: &IndexEntry) -> io::Result<()> {
     #[derive(Serialize)]
     struct Row<'a> {
         schema: u64,

@@ -1,7 +1,7 @@
 //! Refuses partitions that have records in a journal: a repair could move the end that they continue.
 
-use crate::failure::{Failure, Shown};
-use crate::scan::durable::Durable;
+use crate::failure::{EscapedPath, Failure};
+use crate::scan::durable::DurableState;
 use crate::scan::journal::set::Journals;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -11,9 +11,10 @@ pub(super) fn refusal(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<Option<String>, Failure> {
-    let (journals, dir) = (Journals::around(session, partition)?, Shown(&partition.dir));
+    let (journals, dir) =
+        (Journals::for_partition(session, partition)?, EscapedPath(&partition.dir));
     if journals.has_failed {
-        let unread = Shown(&journals.dir);
+        let unread = EscapedPath(&journals.dir);
         return Ok(Some(format!(
             "{dir}: not repaired because a journal in {unread} cannot be read"
         )));
@@ -21,7 +22,7 @@ pub(super) fn refusal(
     if !journals.has_records() {
         return Ok(None);
     }
-    let (durable, _) = Durable::read(&partition.dir)?;
+    let (durable, _) = DurableState::read(&partition.dir)?;
     let why = match durable.manifest().map(|it| journals.records_of(it.incarnation).count()) {
         Some(0) => return Ok(None),
         Some(count) => format!("{count} of its batches are in the journal"),

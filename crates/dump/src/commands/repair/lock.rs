@@ -8,7 +8,7 @@ use rustix::fs::FlockOperation;
 use crate::failure::Failure;
 use crate::scan::records;
 use crate::source::discover::Partition;
-use crate::source::live::{self, Held};
+use crate::source::live::{self, FlockStatus};
 
 /// Locks that are held until this is dropped.
 #[derive(Debug)]
@@ -27,31 +27,33 @@ impl Drop for Locks {
 
 /// Whether the way is free.
 #[derive(Debug)]
-pub(crate) enum Taken {
+pub(crate) enum LockResult {
     /// It is, for as long as this lives.
-    Ours(Locks),
+    Acquired(Locks),
     /// Another process holds this file.
-    Others(PathBuf),
+    HeldByOther(PathBuf),
 }
 
 /// The files whose locks an engine holds while it is at work on the partition: the data directory's,
 /// and the logs themselves.
-fn lockable(partition: &Partition) -> Vec<PathBuf> {
-    let home = records::data_dir(&partition.dir).map(|data| data.join("LOCK"));
+fn lock_paths(partition: &Partition) -> Vec<PathBuf> {
+    let data_dir_lock = records::data_dir(&partition.dir).map(|data| data.join("LOCK"));
     let logs = partition.segments.iter().map(|segment| segment.path.clone());
-    home.into_iter().chain(logs).collect()
+    data_dir_lock.into_iter().chain(logs).collect()
 }
 
 /// A file that an engine holds, if there is one. Takes no lock: for that moment an engine that
 /// opens would be refused its own file.
-pub(crate) fn holder(partition: &Partition) -> Option<PathBuf> {
-    lockable(partition).into_iter().find(|path| live::held_at(path) != Held::No)
+pub(crate) fn find_locked_file(partition: &Partition) -> Option<PathBuf> {
+    lock_paths(partition)
+        .into_iter()
+        .find(|path| live::flock_status_at(path) != FlockStatus::Unlocked)
 }
 
 /// Takes the locks. Missing files are skipped; an engine that starts later finds the segments locked.
-pub(crate) fn take(partition: &Partition) -> Result<Taken, Failure> {
+pub(crate) fn acquire(partition: &Partition) -> Result<LockResult, Failure> {
     let mut locks = Locks { files: Vec::new() };
-    for path in lockable(partition) {
+    for path in lock_paths(partition) {
         let file = match open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
@@ -59,11 +61,11 @@ pub(crate) fn take(partition: &Partition) -> Result<Taken, Failure> {
         };
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => locks.files.push(file),
-            Err(rustix::io::Errno::WOULDBLOCK) => return Ok(Taken::Others(path)),
+            Err(rustix::io::Errno::WOULDBLOCK) => return Ok(LockResult::HeldByOther(path)),
             Err(errno) => return Err(Failure::io(&path, "lock")(errno.into())),
         }
     }
-    Ok(Taken::Ours(locks))
+    Ok(LockResult::Acquired(locks))
 }
 
 fn open(path: &Path) -> std::io::Result<File> {

@@ -12,13 +12,13 @@
 //! `docs/dump.md` says what a repair means for offsets, the durable mark, the engine and the
 //! reference server.
 
-mod alone;
 mod apply;
 pub(crate) mod args;
 mod files;
 pub(crate) mod index_show;
 mod journaled;
 mod lock;
+mod named_files;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -30,24 +30,24 @@ use corelog_format::{gap_file_name, index_file_name, segment_file_name};
 use serde_json::{Value, json};
 
 use crate::commands::verify;
-use crate::commands::verify::partition_report::Offsets;
-use crate::failure::{Failure, Shown};
+use crate::commands::verify::partition_report::OffsetRange;
+use crate::failure::{EscapedPath, Failure};
 use crate::output::json;
-use crate::scan::durable::{Doubt, Durable};
+use crate::scan::durable::{DurableState, ManifestProblem};
 use crate::scan::index_check::IndexState;
 use crate::scan::records;
-use crate::scan::tiered::Tiered;
-use crate::scan::watch::Watch;
+use crate::scan::tiered::TieringState;
+use crate::scan::watch::PartitionWatcher;
 use crate::session::Session;
-use crate::source::Access;
-use crate::source::discover::{self, Accept, Partition};
-use files::Place;
-use lock::Taken;
-use plan::{Plan, Replace};
+use crate::source::AccessOptions;
+use crate::source::discover::{self, AcceptedInputs, Partition};
+use files::PartitionDir;
+use lock::LockResult;
+use plan::{FileReplacement, Plan};
 
 /// How a command that may change files is run.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct How {
+pub(crate) struct RepairOptions {
     /// Change files. Otherwise only say what would be done.
     pub(crate) apply: bool,
     /// One JSON document instead of text.
@@ -58,23 +58,23 @@ pub(crate) struct How {
 
 /// What was planned for a partition and done about it.
 #[derive(Debug)]
-struct Done {
+struct RepairResult {
     dir: PathBuf,
     plan: Plan,
     /// Copies in quarantine; `None` where nothing was changed.
-    kept: Option<Vec<PathBuf>>,
+    quarantined: Option<Vec<PathBuf>>,
 }
 
 /// Repairs partitions, or says what that would be.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
-    how: How,
+    options: RepairOptions,
 ) -> Result<(), Failure> {
-    let mut documents = Documents::begin(session, how, "partitions")?;
-    let mut held = None;
+    let mut documents = ResultPrinter::begin(session, options, "partitions")?;
+    let mut reported_lock = None;
     for partition in partitions {
-        let partition = match alone::whole(partition) {
+        let partition = match named_files::complete_partition(partition) {
             Ok(Ok(partition)) => partition,
             Ok(Err(why)) => {
                 session.refuse(why)?;
@@ -85,16 +85,18 @@ pub(crate) fn run(
                 continue;
             }
         };
-        match unless_journaled(session, &partition, how) {
-            Ok(Outcome::Done(done)) => {
-                if done.plan.is_deferred || !done.plan.is_empty() && done.kept.is_none() {
-                    session.damage();
+        match repair_unless_journaled(session, &partition, options) {
+            Ok(Outcome::Finished(done)) => {
+                if done.plan.is_deferred || !done.plan.is_empty() && done.quarantined.is_none() {
+                    session.damage_found();
                 }
                 documents.push(session, || done.json(), &*done)?;
             }
             // The partitions of a data directory share its lock.
-            Ok(Outcome::Held(path)) if held.as_ref() == Some(&path) => {}
-            Ok(Outcome::Held(path)) => refuse(session, held.insert(path).as_path())?,
+            Ok(Outcome::Locked(path)) if reported_lock.as_ref() == Some(&path) => {}
+            Ok(Outcome::Locked(path)) => {
+                refuse_locked(session, reported_lock.insert(path).as_path())?
+            }
             Ok(Outcome::Journaled(why)) => session.refuse(why)?,
             Err(failure) => session.fail(failure)?,
         }
@@ -102,8 +104,8 @@ pub(crate) fn run(
     documents.end(session)
 }
 
-fn refuse(session: &mut Session, path: &Path) -> Result<(), Failure> {
-    let path = Shown(path);
+fn refuse_locked(session: &mut Session, path: &Path) -> Result<(), Failure> {
+    let path = EscapedPath(path);
     session.refuse(format_args!(
         "{path}: held by another process; close the engine that has it open and try again"
     ))
@@ -111,74 +113,81 @@ fn refuse(session: &mut Session, path: &Path) -> Result<(), Failure> {
 
 /// What became of a partition.
 enum Outcome {
-    Done(Box<Done>),
+    Finished(Box<RepairResult>),
     /// Another process holds this file.
-    Held(PathBuf),
+    Locked(PathBuf),
     /// A journal has to be replayed first; why, in words.
     Journaled(String),
 }
 
 /// [`one`], unless a journal holds records of the partition.
-fn unless_journaled(
+fn repair_unless_journaled(
     session: &mut Session,
     partition: &Partition,
-    how: How,
+    options: RepairOptions,
 ) -> Result<Outcome, Failure> {
     match journaled::refusal(session, partition)? {
-        Some(why) => Ok(lock::holder(partition).map_or(Outcome::Journaled(why), Outcome::Held)),
-        None => one(partition, how),
+        Some(why) => {
+            Ok(lock::find_locked_file(partition).map_or(Outcome::Journaled(why), Outcome::Locked))
+        }
+        None => repair_partition(partition, options),
     }
 }
 
 /// Plans and, where asked to, applies. The locks are held from before the first look.
-fn one(partition: &Partition, How { apply, ignore_bucket, .. }: How) -> Result<Outcome, Failure> {
-    let _locks = match locks(partition, apply)? {
+fn repair_partition(
+    partition: &Partition,
+    RepairOptions { apply, ignore_bucket, .. }: RepairOptions,
+) -> Result<Outcome, Failure> {
+    let _locks = match take_or_check_locks(partition, apply)? {
         Ok(locks) => locks,
-        Err(path) => return Ok(Outcome::Held(path)),
+        Err(path) => return Ok(Outcome::Locked(path)),
     };
-    let durable = match Durable::read(&partition.dir)? {
-        (_, Some(Doubt::UnknownVersion(why))) => {
-            return Err(Failure::not_ours(&partition.dir.join("manifest"), why));
+    let durable = match DurableState::read(&partition.dir)? {
+        (_, Some(ManifestProblem::UnknownVersion(why))) => {
+            return Err(Failure::unusable_path(&partition.dir.join("manifest"), why));
         }
         (durable, _) => durable,
     };
-    let access = Access { ours: apply, ..Access::default() };
+    let access = AccessOptions { ignore_locks: apply, ..AccessOptions::default() };
     let mut plan = plan::plan(partition, &durable, access)?;
     if !ignore_bucket {
-        plan = plan.unless_in_bucket(&Tiered::read(&partition.dir));
+        plan = plan.defer_if_in_bucket(&TieringState::read(&partition.dir));
     }
-    let kept = match apply && !plan.is_empty() {
+    let quarantined = match apply && !plan.is_empty() {
         true => Some(apply::apply(partition, &plan, &mut |_| Ok(()))?),
         false => None,
     };
-    Ok(Outcome::Done(Box::new(Done { dir: partition.dir.clone(), plan, kept })))
+    Ok(Outcome::Finished(Box::new(RepairResult { dir: partition.dir.clone(), plan, quarantined })))
 }
 
 /// The locks for a change, nothing for a plan; else the file that another process holds.
-fn locks(
+fn take_or_check_locks(
     partition: &Partition,
     apply: bool,
 ) -> Result<Result<Option<lock::Locks>, PathBuf>, Failure> {
     if !apply {
-        return Ok(lock::holder(partition).map_or(Ok(None), Err));
+        return Ok(lock::find_locked_file(partition).map_or(Ok(None), Err));
     }
-    Ok(match lock::take(partition)? {
-        Taken::Ours(locks) => Ok(Some(locks)),
-        Taken::Others(path) => Err(path),
+    Ok(match lock::acquire(partition)? {
+        LockResult::Acquired(locks) => Ok(Some(locks)),
+        LockResult::HeldByOther(path) => Err(path),
     })
 }
 
-impl Done {
+impl RepairResult {
     fn json(&self) -> Value {
         let plan = &self.plan;
         let action = |action: &str, name: &str| {
             let path = self.dir.join(name);
             json!({"action": action, "path": path.to_string_lossy()})
         };
-        let mut actions: Vec<_> = plan.replace.iter().map(replace_json).collect();
+        let mut actions: Vec<_> = plan.replacements.iter().map(replace_json).collect();
         let indexes = plan.reindex.iter().map(|log| index_file_name(*log));
         actions.extend(indexes.map(|name| action("rebuild_index", &name)));
-        actions.extend(plan.begin.map(|begin| action("create_segment", &segment_file_name(begin))));
+        actions.extend(
+            plan.empty_segment.map(|begin| action("create_segment", &segment_file_name(begin))),
+        );
         if let Some(manifest) = &plan.manifest {
             let mut item = action("move_mark", "manifest");
             item["segment"] = json!(manifest.mark.segment);
@@ -187,20 +196,20 @@ impl Done {
             actions.push(item);
         }
         actions.extend(plan.gaps.iter().map(|gap| action("record_gap", &gap_file_name(gap))));
-        let quarantined = self.kept.iter().flatten().map(|path| path.to_string_lossy());
+        let quarantined = self.quarantined.iter().flatten().map(|path| path.to_string_lossy());
         json!({
             "path": self.dir.to_string_lossy(),
-            "applied": self.kept.is_some(),
+            "applied": self.quarantined.is_some(),
             "actions": actions,
             "lost": plan.lost,
-            "left": plan.left,
+            "left": plan.unresolved,
             "quarantined": Value::from_iter(quarantined),
         })
     }
 }
 
-fn replace_json(replace: &Replace) -> Value {
-    let action = match (replace.is_cut(), replace.runs.is_empty()) {
+fn replace_json(replace: &FileReplacement) -> Value {
+    let action = match (replace.is_truncation(), replace.runs.is_empty()) {
         (true, _) => "cut",
         (_, true) => "quarantine",
         _ => "salvage",
@@ -218,16 +227,16 @@ fn replace_json(replace: &Replace) -> Value {
     json!({
         "action": action,
         "path": replace.path.to_string_lossy(),
-        "why": replace.why,
+        "why": replace.reason,
         "bytes": replace.len,
         "segments": Value::from_iter(segments),
     })
 }
 
-impl std::fmt::Display for Done {
+impl std::fmt::Display for RepairResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let dir = Shown(&self.dir);
-        match (self.plan.is_empty(), &self.kept) {
+        let dir = EscapedPath(&self.dir);
+        match (self.plan.is_empty(), &self.quarantined) {
             _ if self.plan.is_deferred => {
                 writeln!(f, "{dir}: damaged, left for the broker to repair")?
             }
@@ -237,20 +246,20 @@ impl std::fmt::Display for Done {
             }
             (_, Some(_)) => writeln!(f, "{dir}: repaired")?,
         }
-        for line in self.plan.lines() {
+        for line in self.plan.describe_steps() {
             writeln!(f, "    {line}")?;
         }
-        for Offsets { from, to } in &self.plan.lost {
+        for OffsetRange { from, to } in &self.plan.lost {
             match to {
                 Some(to) => writeln!(f, "    offsets {from} to {} cannot be recovered", to - 1)?,
                 None => writeln!(f, "    offsets {from} and later cannot be recovered")?,
             }
         }
-        for line in &self.plan.left {
+        for line in &self.plan.unresolved {
             writeln!(f, "    {line}")?;
         }
-        for path in self.kept.iter().flatten() {
-            writeln!(f, "    quarantined: {}", Shown(path))?;
+        for path in self.quarantined.iter().flatten() {
+            writeln!(f, "    quarantined: {}", EscapedPath(path))?;
         }
         Ok(())
     }
@@ -275,44 +284,54 @@ pub struct Repair {
 /// In words: another process holds one of its files, one cannot be read or written, or the partition
 /// has records in a journal or belongs to an incomplete backup.
 pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
-    let found = discover::accepting(&[dir.to_path_buf()], Accept::InPlace);
+    let found = discover::discover_accepting(&[dir.to_path_buf()], AcceptedInputs::InPlace);
     let partition = match (&found.failures[..], &found.partitions[..]) {
         ([], [partition]) => partition,
         ([failure, ..], _) => return Err(failure.to_string()),
-        _ => return Err(format!("{}: not a single partition", Shown(dir))),
+        _ => return Err(format!("{}: not a single partition", EscapedPath(dir))),
     };
-    if let Some(backup) = records::incomplete_backup_around(&partition.dir) {
+    if let Some(backup) = records::enclosing_incomplete_backup(&partition.dir) {
         return Err(backup.to_string());
     }
-    let how = How { apply, ..How::default() };
-    match unless_journaled(&mut Session::silent(Access::default()), partition, how) {
-        Ok(Outcome::Done(done)) => {
-            let Done { plan, kept, .. } = *done;
+    let options = RepairOptions { apply, ..RepairOptions::default() };
+    match repair_unless_journaled(
+        &mut Session::silent(AccessOptions::default()),
+        partition,
+        options,
+    ) {
+        Ok(Outcome::Finished(done)) => {
+            let RepairResult { plan, quarantined, .. } = *done;
             Ok(Repair {
                 needed: plan.is_deferred || !plan.is_empty(),
                 lost: plan.lost.iter().map(|lost| (lost.from, lost.to)).collect(),
-                left: plan.left,
-                quarantined: kept.unwrap_or_default(),
+                left: plan.unresolved,
+                quarantined: quarantined.unwrap_or_default(),
             })
         }
-        Ok(Outcome::Held(path)) => Err(format!("{}: held by another process", Shown(&path))),
+        Ok(Outcome::Locked(path)) => {
+            Err(format!("{}: held by another process", EscapedPath(&path)))
+        }
         Ok(Outcome::Journaled(why)) => Err(why),
         Err(failure) => Err(failure.to_string()),
     }
 }
 
 /// The list of one document, or lines of text.
-struct Documents {
+struct ResultPrinter {
     json: bool,
     separator: &'static str,
 }
 
-impl Documents {
-    fn begin(session: &mut Session, how: How, list: &str) -> Result<Documents, Failure> {
-        if how.json {
+impl ResultPrinter {
+    fn begin(
+        session: &mut Session,
+        options: RepairOptions,
+        list: &str,
+    ) -> Result<ResultPrinter, Failure> {
+        if options.json {
             write!(session.out, "{{\"schema\":1,\"{list}\":[")?;
         }
-        Ok(Documents { json: how.json, separator: "\n" })
+        Ok(ResultPrinter { json: options.json, separator: "\n" })
     }
 
     fn push(
@@ -341,63 +360,68 @@ impl Documents {
 
 /// `index check` and `index rebuild`: reports the state of each index. A rebuild replaces the faulty
 /// ones, and also writes the pending ones.
-pub(crate) fn indexes(
+pub(crate) fn check_indexes(
     session: &mut Session,
     partitions: &[Partition],
-    how: How,
+    options: RepairOptions,
     rebuild: bool,
 ) -> Result<(), Failure> {
-    let mut documents = Documents::begin(session, how, "indexes")?;
+    let mut documents = ResultPrinter::begin(session, options, "indexes")?;
     // The partitions of a data directory share its lock, so they would all report the same refusal.
     session.suppress_repeats();
-    let watch = &mut Watch::new(partitions);
+    let watch = &mut PartitionWatcher::new(partitions);
     for partition in partitions {
         let locks = match rebuild {
-            true => locks(partition, how.apply)?,
+            true => take_or_check_locks(partition, options.apply)?,
             false => Ok(None),
         };
         let _locks = match locks {
             Ok(locks) => locks,
             Err(path) => {
-                refuse(session, &path)?;
+                refuse_locked(session, &path)?;
                 continue;
             }
         };
-        let Some((reports, _)) = verify::watched_reports(session, watch, partition)? else {
+        let Some((reports, _)) = verify::reports_unless_replaced(session, watch, partition)? else {
             continue;
         };
         for report in reports {
             let is_faulty = report.index.is_faulty();
             let is_wanted = is_faulty || report.index != IndexState::Ok && report.batches > 0;
-            let mut made = false;
-            if let (true, true, Some(log)) = (is_wanted, rebuild && how.apply, report.named_offset)
+            let mut rebuilt = false;
+            if let (true, true, Some(log)) =
+                (is_wanted, rebuild && options.apply, report.named_offset)
             {
-                let place = Place::prepare(&partition.dir)?;
-                apply::reindex(&place, partition, log)?;
-                made = true;
+                let partition_dir = PartitionDir::prepare(&partition.dir)?;
+                apply::rebuild_index(&partition_dir, partition, log)?;
+                rebuilt = true;
             }
-            if is_faulty && !made {
-                session.damage();
+            if is_faulty && !rebuilt {
+                session.damage_found();
             }
             if let (true, true, None) = (is_faulty, rebuild, report.named_offset) {
-                session.say(match partition.has_export() {
-                    true => format!("{}: an export has no index", Shown(&report.path)),
-                    false => alone::unnamed(&report.path, report.first_offset).to_string(),
+                session.report(match partition.has_export() {
+                    true => format!("{}: an export has no index", EscapedPath(&report.path)),
+                    false => {
+                        named_files::no_base_offset(&report.path, report.first_offset).to_string()
+                    }
                 })?;
             }
             let path = report.path.with_extension("index");
-            let state = if made { "rebuilt" } else { report.index.word() };
+            let state = if rebuilt { "rebuilt" } else { report.index.as_str() };
             let (name, batches) = (path.to_string_lossy(), report.batches);
             let json = || {
                 let object = |state| json!({"path": name, "index": state, "batches": batches});
-                match made {
+                match rebuilt {
                     true => object(state),
-                    false => report.index.flag(object(report.index.of_file().word())),
+                    false => {
+                        report.index.add_pending_flag(object(report.index.file_state().as_str()))
+                    }
                 }
             };
-            let is_due = rebuild && is_faulty && !made && report.named_offset.is_some();
+            let is_due = rebuild && is_faulty && !rebuilt && report.named_offset.is_some();
             let hint = if is_due { "; run with --apply to rebuild it" } else { "" };
-            documents.push(session, json, &format!("{state:<9} {}{hint}\n", Shown(&path)))?;
+            documents.push(session, json, &format!("{state:<9} {}{hint}\n", EscapedPath(&path)))?;
         }
     }
     documents.end(session)

@@ -10,21 +10,21 @@ use std::path::PathBuf;
 
 use corelog_format::{BatchHeader, Manifest, Mark, gap_file_name, segment_file_name};
 
-use crate::commands::verify::partition_report::Offsets;
-use crate::failure::{Failure, Shown};
-use crate::scan::durable::{self, Durable};
+use crate::commands::verify::partition_report::OffsetRange;
+use crate::failure::{EscapedPath, Failure};
+use crate::scan::durable::{self, DurableState};
 use crate::scan::index_check::{IndexCheck, IndexState};
-use crate::scan::tiered::Tiered;
-use crate::scan::walk::{Event, Flow, Known, Verdict, walk};
+use crate::scan::tiered::TieringState;
+use crate::scan::walk::{Flow, SegmentFacts, Verdict, WalkEvent, walk};
 use crate::source::discover::{Partition, Segment};
-use crate::source::{Access, Source};
+use crate::source::{AccessOptions, Source};
 
 /// A file of more pieces is left to a person.
 const RUNS_MAX: usize = 10_000;
 
 /// Batches in one file whose offsets follow one another.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Run {
+pub(crate) struct BatchRun {
     /// Where they stand in the file.
     pub(crate) range: Range<u64>,
     /// Their offsets.
@@ -35,43 +35,43 @@ pub(crate) struct Run {
 
 /// What stands in one file.
 #[derive(Debug)]
-struct Survey {
+struct SegmentScan {
     verdict: Verdict,
-    runs: Vec<Run>,
+    runs: Vec<BatchRun>,
     /// More runs than anybody wants.
-    too_many: bool,
+    has_too_many_runs: bool,
     len: u64,
     index: IndexState,
     /// End of the last batch whose time is not later than that of the one before.
-    time_back_to: Option<u64>,
+    time_regression_end: Option<u64>,
     /// A batch ends where the manifest's mark stands, with the mark's offset.
-    mark_fits: bool,
+    matches_mark: bool,
     /// The first damage, for people.
-    why: Option<String>,
+    first_damage: Option<String>,
     unreadable: bool,
     /// It holds batches of this other partition.
-    foreign: Option<u64>,
+    foreign_partition: Option<u64>,
 }
 
 /// What is done to one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Replace {
+pub(crate) struct FileReplacement {
     /// The file.
     pub(crate) path: PathBuf,
     /// The first offset that its name states.
-    pub(crate) named: u64,
+    pub(crate) named_offset: u64,
     /// Its length.
     pub(crate) len: u64,
     /// What is kept of it, each as a segment of its own.
-    pub(crate) runs: Vec<Run>,
+    pub(crate) runs: Vec<BatchRun>,
     /// The first damage, for people.
-    pub(crate) why: String,
+    pub(crate) reason: String,
 }
 
-impl Replace {
+impl FileReplacement {
     /// Whether only a tail is taken off.
-    pub(crate) fn is_cut(&self) -> bool {
-        matches!(&self.runs[..], [run] if run.range.start == 0 && run.offsets.start == self.named)
+    pub(crate) fn is_truncation(&self) -> bool {
+        matches!(&self.runs[..], [run] if run.range.start == 0 && run.offsets.start == self.named_offset)
     }
 }
 
@@ -79,52 +79,52 @@ impl Replace {
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     /// Files that are replaced, ascending by name.
-    pub(crate) replace: Vec<Replace>,
+    pub(crate) replacements: Vec<FileReplacement>,
     /// Logs that stay and get a new index, by first offset.
     pub(crate) reindex: Vec<u64>,
     /// An empty segment to go on in, so that no offset is given a second time.
-    pub(crate) begin: Option<u64>,
+    pub(crate) empty_segment: Option<u64>,
     /// The manifest with its mark where the log now ends.
     pub(crate) manifest: Option<Manifest>,
     /// Offsets that no batch holds afterwards although later ones do.
-    pub(crate) lost: Vec<Offsets>,
+    pub(crate) lost: Vec<OffsetRange>,
     /// Lost offsets that are not yet recorded as a gap that consumers may skip.
     pub(crate) gaps: Vec<Range<u64>>,
     /// What is not as it should be and stays so, for people.
-    pub(crate) left: Vec<String>,
+    pub(crate) unresolved: Vec<String>,
     /// Nothing is changed, because the bucket can repair damage without loss.
     pub(crate) is_deferred: bool,
 }
 
 impl Plan {
     /// This plan, unless it gives up offsets that the bucket may have.
-    pub(crate) fn unless_in_bucket(self, tiered: &Tiered) -> Plan {
-        let remedy = |lost: &Offsets| tiered.remedy(&(lost.from..lost.to?));
-        let mut left: Vec<_> = self.lost.iter().filter_map(remedy).collect();
-        if left.is_empty() {
+    pub(crate) fn defer_if_in_bucket(self, tiered: &TieringState) -> Plan {
+        let remedy = |lost: &OffsetRange| tiered.remedy(&(lost.from..lost.to?));
+        let mut unresolved: Vec<_> = self.lost.iter().filter_map(remedy).collect();
+        if unresolved.is_empty() {
             return self;
         }
-        left.push(
+        unresolved.push(
             "then run this command again for any other damage; add --ignore-bucket only if the \
              bucket has no sound copy"
                 .to_owned(),
         );
-        Plan { left, is_deferred: true, ..Plan::default() }
+        Plan { unresolved, is_deferred: true, ..Plan::default() }
     }
 
     /// True where there is nothing to do.
     pub(crate) fn is_empty(&self) -> bool {
-        let Plan { replace, reindex, begin, manifest, gaps, .. } = self;
+        let Plan { replacements, reindex, empty_segment, manifest, gaps, .. } = self;
         gaps.is_empty()
-            && replace.is_empty()
+            && replacements.is_empty()
             && reindex.is_empty()
-            && begin.is_none()
+            && empty_segment.is_none()
             && manifest.is_none()
     }
 }
 
 /// A segment as it will be.
-struct After {
+struct PlannedSegment {
     offsets: Range<u64>,
     len: u64,
     last_timestamp: u64,
@@ -133,66 +133,71 @@ struct After {
 /// Looks at every file of the partition and decides. Where the locks are held by us `access` says so.
 pub(crate) fn plan(
     partition: &Partition,
-    durable: &Durable,
-    access: Access,
+    durable: &DurableState,
+    access: AccessOptions,
 ) -> Result<Plan, Failure> {
     // The engine compares the file of an evicted segment with its object, and needs it whole.
-    let (mut files, evicted) = (Vec::new(), Tiered::read(&partition.dir).evicted);
+    let (mut files, evicted) = (Vec::new(), TieringState::read(&partition.dir).evicted);
     for segment in &partition.segments {
-        let Some(named) = segment.named_offset.filter(|named| !evicted.contains(named)) else {
+        let Some(named_offset) =
+            segment.named_offset.filter(|named_offset| !evicted.contains(named_offset))
+        else {
             continue;
         };
-        files.push((segment, named, survey(partition, segment, (durable, access), &[])?));
+        files.push((segment, named_offset, scan(partition, segment, (durable, access), &[])?));
     }
     let mut taken: Vec<Range<u64>> = files
         .iter()
-        .filter(|(.., survey)| survey.is_whole())
+        .filter(|(.., survey)| survey.is_clean())
         .flat_map(|(.., survey)| survey.runs.iter().map(|run| run.offsets.clone()))
         .collect();
     let (mut plan, mut after, mut pending) = (Plan::default(), Vec::new(), Vec::new());
     let mut mark_fits = durable.mark().is_none_or(|mark| mark.position == 0);
-    let mut time_back_to = None;
-    for (segment, named, mut survey) in files {
-        if !survey.is_whole() && survey.runs.iter().any(|run| overlaps(&taken, &run.offsets)) {
-            survey = self::survey(partition, segment, (durable, access), &taken)?;
+    let mut time_regression_end = None;
+    for (segment, named_offset, mut survey) in files {
+        if !survey.is_clean() && survey.runs.iter().any(|run| overlaps(&taken, &run.offsets)) {
+            survey = self::scan(partition, segment, (durable, access), &taken)?;
         }
-        mark_fits |= survey.mark_fits;
-        time_back_to = time_back_to.max(survey.time_back_to);
-        if survey.is_left(&mut plan, segment) || survey.is_whole() {
+        mark_fits |= survey.matches_mark;
+        time_regression_end = time_regression_end.max(survey.time_regression_end);
+        if survey.leave_if_unrepairable(&mut plan, segment) || survey.is_clean() {
             if survey.index != IndexState::Ok && !survey.runs.is_empty() {
-                if survey.index.is_faulty() { &mut plan.reindex } else { &mut pending }.push(named);
+                if survey.index.is_faulty() { &mut plan.reindex } else { &mut pending }
+                    .push(named_offset);
             }
             let run = survey.runs.first().map(|run| (run.offsets.start, run.last_timestamp));
-            let end = survey.runs.last().map_or(named, |run| run.offsets.end);
+            let end = survey.runs.last().map_or(named_offset, |run| run.offsets.end);
             let len = survey.runs.last().map_or(0, |run| run.range.end);
-            let (start, last_timestamp) = run.unwrap_or((named, 0));
-            after.push(After { offsets: start..end, len, last_timestamp });
+            let (start, last_timestamp) = run.unwrap_or((named_offset, 0));
+            after.push(PlannedSegment { offsets: start..end, len, last_timestamp });
             continue;
         }
         taken.extend(survey.runs.iter().map(|run| run.offsets.clone()));
-        after.extend(survey.runs.iter().map(|run| After {
+        after.extend(survey.runs.iter().map(|run| PlannedSegment {
             offsets: run.offsets.clone(),
             len: run.range.end - run.range.start,
             last_timestamp: run.last_timestamp,
         }));
-        plan.replace.push(Replace {
+        plan.replacements.push(FileReplacement {
             path: segment.path.clone(),
-            named,
+            named_offset,
             len: survey.len,
             runs: survey.runs,
-            why: survey.why.unwrap_or_else(|| "its batches belong to another segment".to_string()),
+            reason: survey
+                .first_damage
+                .unwrap_or_else(|| "its batches belong to another segment".to_string()),
         });
     }
-    plan.leave_what_would_take_anothers_place();
+    plan.skip_name_conflicts();
     after.sort_by_key(|after| after.offsets.start);
     if let (Some(begins), Some(first)) = (durable.first_retained(), after.first())
         && begins < first.offsets.start
     {
-        plan.lost.push(Offsets { from: begins, to: Some(first.offsets.start) });
+        plan.lost.push(OffsetRange { from: begins, to: Some(first.offsets.start) });
     }
-    plan.remains(&after);
+    plan.record_gaps_and_overlaps(&after);
     if let Some(manifest) = durable.manifest() {
-        plan.mark(manifest, &after, mark_fits, time_back_to);
+        plan.update_mark(manifest, &after, mark_fits, time_regression_end);
     }
     // Files that an interrupted trim or eviction has left do not make the offsets after them lost.
     plan.lost.retain_mut(|lost| {
@@ -200,7 +205,7 @@ pub(crate) fn plan(
         lost.to.is_none_or(|to| lost.from < to)
     });
     // A file that was left as it is may still hold what seems lost.
-    if plan.left.is_empty() {
+    if plan.unresolved.is_empty() {
         let lost = plan.lost.iter().filter_map(|lost| Some(lost.from..lost.to?));
         plan.gaps = lost.filter(|gap| !partition.dir.join(gap_file_name(gap)).exists()).collect();
     }
@@ -211,30 +216,36 @@ pub(crate) fn plan(
     Ok(plan)
 }
 
-impl Survey {
+impl SegmentScan {
     /// One run from the start on, with nothing but zeros behind it; or nothing at all.
-    fn is_whole(&self) -> bool {
+    fn is_clean(&self) -> bool {
         self.verdict == Verdict::Clean
     }
 
     /// Whether it has to stay although it is not whole; says why.
-    fn is_left(&self, plan: &mut Plan, segment: &Segment) -> bool {
+    fn leave_if_unrepairable(&self, plan: &mut Plan, segment: &Segment) -> bool {
         let why = if self.unreadable {
             "parts of it are unreadable, and the error may be temporary".to_string()
-        } else if self.too_many {
+        } else if self.has_too_many_runs {
             "it has more than 10,000 fragments; use corelog-dump extract to recover data"
                 .to_string()
-        } else if let Some(foreign) = self.foreign {
+        } else if let Some(foreign) = self.foreign_partition {
             format!("its batches belong to partition {foreign}, so it is in the wrong directory")
         } else {
             return false;
         };
-        plan.left.push(format!("{}: left unchanged: {why}", Shown(&segment.path)));
+        plan.unresolved.push(format!("{}: left unchanged: {why}", EscapedPath(&segment.path)));
         true
     }
 
     /// One more batch; `taken` are offsets that stand elsewhere already.
-    fn batch(&mut self, at: u64, header: &BatchHeader, mark: Option<Mark>, taken: &[Range<u64>]) {
+    fn add_batch(
+        &mut self,
+        at: u64,
+        header: &BatchHeader,
+        mark: Option<Mark>,
+        taken: &[Range<u64>],
+    ) {
         let offsets = header.base_offset..header.end_offset().unwrap_or(u64::MAX);
         if overlaps(taken, &offsets) {
             return;
@@ -248,87 +259,89 @@ impl Survey {
                 run.last_timestamp = run.last_timestamp.max(last_timestamp);
                 run.batches += 1;
             }
-            _ if is_full => self.too_many = true,
+            _ if is_full => self.has_too_many_runs = true,
             _ => {
                 let range = at..end;
-                self.runs.push(Run { range, offsets, batches: 1, last_timestamp });
+                self.runs.push(BatchRun { range, offsets, batches: 1, last_timestamp });
             }
         }
         let is_first = self.runs.len() == 1 && self.runs[0].range.start == 0;
         if let Some(mark) = mark.filter(|_| is_first) {
             let run = &self.runs[0];
-            self.mark_fits |= (run.range.end, run.offsets.end) == (mark.position, mark.next_offset);
+            self.matches_mark |=
+                (run.range.end, run.offsets.end) == (mark.position, mark.next_offset);
         }
     }
 }
 
 /// Walks one file. The mark makes no difference to what stands in it.
-fn survey(
+fn scan(
     partition: &Partition,
     segment: &Segment,
-    (durable, access): (&Durable, Access),
+    (durable, access): (&DurableState, AccessOptions),
     taken: &[Range<u64>],
-) -> Result<Survey, Failure> {
+) -> Result<SegmentScan, Failure> {
     let mut index = IndexCheck::open(segment, durable, access);
     let mut source = Source::open_whole(&segment.path, segment.links, access)?;
-    let mut survey = Survey {
+    let mut scan = SegmentScan {
         verdict: Verdict::Clean,
         runs: Vec::new(),
-        too_many: false,
+        has_too_many_runs: false,
         len: source.len(),
         index: IndexState::Missing,
-        time_back_to: None,
-        mark_fits: false,
-        why: None,
+        time_regression_end: None,
+        matches_mark: false,
+        first_damage: None,
         unreadable: false,
-        foreign: None,
+        foreign_partition: None,
     };
     let mark = durable.mark().filter(|mark| Some(mark.segment) == segment.named_offset);
-    let known = Known {
+    let known = SegmentFacts {
         durable_to: 0,
         time_rises_from: u64::MAX,
-        ..durable::known(partition, segment, durable)
+        ..durable::segment_facts(partition, segment, durable)
     };
     let walked = walk(&mut source, known, &mut |event| {
         match event {
-            Event::Batch { at, batch, findings } => {
+            WalkEvent::Batch { at, batch, findings } => {
                 let header = batch.header();
-                index.batch(at, header);
-                survey.batch(at, header, mark, taken);
+                index.check_batch(at, header);
+                scan.add_batch(at, header, mark, taken);
                 if partition.id.is_some_and(|id| id != header.partition_id) {
-                    survey.foreign = Some(header.partition_id);
+                    scan.foreign_partition = Some(header.partition_id);
                 }
                 if findings.time_went_back {
-                    survey.time_back_to = header.end_offset();
+                    scan.time_regression_end = header.end_offset();
                 }
             }
-            Event::Damage { at, why, .. } => {
-                index.damage(at);
-                survey.why.get_or_insert_with(|| format!("damage at {at}: {why}"));
+            WalkEvent::Damage { at, why, .. } => {
+                index.record_damage(at);
+                scan.first_damage.get_or_insert_with(|| format!("damage at {at}: {why}"));
             }
         }
         Ok(Flow::Continue)
     })?;
-    survey.index = index.finish(walked.end).0;
-    survey.unreadable = !source.unreadable().is_empty();
-    survey.verdict = if survey.unreadable { Verdict::Corrupt } else { walked.verdict };
-    Ok(survey)
+    scan.index = index.finish(walked.end).0;
+    scan.unreadable = !source.unreadable().is_empty();
+    scan.verdict = if scan.unreadable { Verdict::Corrupt } else { walked.verdict };
+    Ok(scan)
 }
 
 impl Plan {
     /// A file whose batches belong under the name of another damaged file stays: the other would be
     /// written over before it was read, and an end between the two would leave one of them nowhere.
-    fn leave_what_would_take_anothers_place(&mut self) {
-        let names: Vec<u64> = self.replace.iter().map(|replace| replace.named).collect();
-        let takes_a_place = |replace: &Replace| {
+    fn skip_name_conflicts(&mut self) {
+        let names: Vec<u64> =
+            self.replacements.iter().map(|replace| replace.named_offset).collect();
+        let has_name_conflict = |replace: &FileReplacement| {
             let mut starts = replace.runs.iter().map(|run| run.offsets.start);
-            starts.any(|start| start != replace.named && names.contains(&start))
+            starts.any(|start| start != replace.named_offset && names.contains(&start))
         };
-        let stays: Vec<Replace>;
-        (stays, self.replace) =
-            std::mem::take(&mut self.replace).into_iter().partition(takes_a_place);
-        self.left.extend(stays.iter().map(|replace| {
-            let path = Shown(&replace.path);
+        let stays: Vec<FileReplacement>;
+        (stays, self.replacements) =
+            std::mem::take(&mut self.replacements).into_iter().partition(has_name_conflict);
+        self.unresolved.extend(stays.iter().map(|replace| {
+            let path = EscapedPath(&replace.path);
             format!(
                 "{path}: left unchanged: its batches need the name of another damaged file; move \
                  one of the two out of the directory and run again"
@@ -337,13 +350,14 @@ impl Plan {
     }
 
     /// Offsets that are missing between segments, or held by two, afterwards.
-    fn remains(&mut self, after: &[After]) {
+    fn record_gaps_and_overlaps(&mut self, after: &[PlannedSegment]) {
         for pair in after.windows(2) {
             let (end, start) = (pair[0].offsets.end, pair[1].offsets.start);
             if end < start {
-                self.lost.push(Offsets { from: end, to: Some(start) });
+                self.lost.push(OffsetRange { from: end, to: Some(start) });
             } else if end > start {
-                self.left.push(format!("offsets {start} to {} are stored in two files", end - 1));
+                self.unresolved
+                    .push(format!("offsets {start} to {} are stored in two files", end - 1));
             }
         }
     }
@@ -351,33 +365,33 @@ impl Plan {
     /// Where the mark has to stand afterwards. It may not call durable what is gone, it must not
     /// leave a later segment that does not continue its own to the next opening (which would put it
     /// aside), and no offset may be given a second time.
-    fn mark(
+    fn update_mark(
         &mut self,
         manifest: &Manifest,
-        after: &[After],
+        after: &[PlannedSegment],
         mark_fits: bool,
-        time_back_to: Option<u64>,
+        time_regression_end: Option<u64>,
     ) {
         let mark = manifest.mark;
         let at = after.partition_point(|after| after.offsets.start < mark.segment);
         let marked = after.get(at).filter(|after| after.offsets.start == mark.segment);
-        let behind = &after[at + usize::from(marked.is_some())..];
+        let later = &after[at + usize::from(marked.is_some())..];
         let mut next = marked.map_or(mark.segment, |after| after.offsets.end);
-        let continues = behind.iter().all(|after| {
+        let continues = later.iter().all(|after| {
             let fits = after.offsets.start == next || after.len == 0;
             next = next.max(after.offsets.end);
             fits
         });
-        let is_there = marked.is_some() || mark.position == 0;
-        let in_time = time_back_to.is_none_or(|end| end <= mark.next_offset);
+        let mark_segment_exists = marked.is_some() || mark.position == 0;
+        let in_time = time_regression_end.is_none_or(|end| end <= mark.next_offset);
         // Where no batch is left, the log still begins where it did.
         let ends = after.iter().map(|after| after.offsets.end).max();
         let ends = ends.unwrap_or(manifest.first_offset);
-        if mark_fits && is_there && continues && in_time {
+        if mark_fits && mark_segment_exists && continues && in_time {
             // A mark at the start of a segment that is not there, or not any more: it stays, and
             // the engine begins the segment anew, behind what is missing.
             if ends < mark.next_offset {
-                self.lost.push(Offsets { from: ends, to: Some(mark.next_offset) });
+                self.lost.push(OffsetRange { from: ends, to: Some(mark.next_offset) });
             }
             return;
         }
@@ -393,24 +407,24 @@ impl Plan {
             None => (next_offset, 0),
         };
         if position == 0 && !after.iter().any(|after| after.offsets.start == segment) {
-            self.begin = Some(segment);
+            self.empty_segment = Some(segment);
         }
-        let adopted_end = manifest.adopted_end.max(time_back_to.unwrap_or(0));
+        let adopted_end = manifest.adopted_end.max(time_regression_end.unwrap_or(0));
         let mark = Mark { segment, position, next_offset, last_timestamp };
         let sequence = manifest.sequence + 1;
         self.manifest = Some(Manifest { sequence, adopted_end, mark, ..*manifest });
         let from = last.map_or(ends, |_| end);
         if from < next_offset {
-            self.lost.push(Offsets { from, to: Some(next_offset) });
+            self.lost.push(OffsetRange { from, to: Some(next_offset) });
         }
     }
 
     /// What is done, step by step, for people.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub(crate) fn describe_steps(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for replace in &self.replace {
-            let path = Shown(&replace.path);
-            lines.push(format!("{path}: {}", replace.why));
+        for replace in &self.replacements {
+            let path = EscapedPath(&replace.path);
+            lines.push(format!("{path}: {}", replace.reason));
             lines.push(format!("{path}: quarantine the original ({} bytes)", replace.len));
             for run in &replace.runs {
                 let (name, kept) = (segment_file_name(run.offsets.start), &run.range);
@@ -427,7 +441,7 @@ impl Plan {
         for log in &self.reindex {
             lines.push(format!("{}: rebuild the index", segment_file_name(*log)));
         }
-        if let Some(begin) = self.begin {
+        if let Some(begin) = self.empty_segment {
             let name = segment_file_name(begin);
             lines.push(format!("{name}: create an empty segment so that no offset is reused"));
         }

@@ -9,24 +9,24 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use corelog_format::{Manifest, Mark, SLOT_LEN, index_file_name, segment_file_name};
 
 use super::plan::{Plan, plan};
-use super::{Outcome, apply, one};
+use super::{Outcome, apply, repair_partition};
 use crate::failure::Failure;
-use crate::scan::durable::Durable;
-use crate::source::Access;
+use crate::scan::durable::DurableState;
+use crate::source::AccessOptions;
 use crate::source::discover::{self, Partition};
 use crate::testing;
 
 /// A partition's directory, removed with its test.
-struct Scratch(PathBuf);
+struct TempPartition(PathBuf);
 
-impl Scratch {
-    fn new() -> Scratch {
+impl TempPartition {
+    fn new() -> TempPartition {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("corelog-dump-repair-{}-{number}", std::process::id());
         let dir = std::env::temp_dir().join(name);
         fs::create_dir_all(&dir).expect("a directory");
-        Scratch(dir)
+        TempPartition(dir)
     }
 
     fn partition(&self) -> Partition {
@@ -36,12 +36,12 @@ impl Scratch {
     }
 
     fn plan(&self) -> Plan {
-        let (durable, _) = Durable::read(&self.0).expect("a manifest or none");
-        plan(&self.partition(), &durable, Access::default()).expect("a plan")
+        let (durable, _) = DurableState::read(&self.0).expect("a manifest or none");
+        plan(&self.partition(), &durable, AccessOptions::default()).expect("a plan")
     }
 
     fn mark(&self) -> Option<Mark> {
-        Durable::read(&self.0).expect("a manifest or none").0.mark()
+        DurableState::read(&self.0).expect("a manifest or none").0.mark()
     }
 
     /// The files that count, by name.
@@ -65,7 +65,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TempPartition {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -90,76 +90,76 @@ struct Scenario {
     /// Segment, position and next offset of the mark.
     mark: Option<(u64, u64, u64)>,
     /// Names and batches of the segments afterwards.
-    after: Vec<(u64, u64)>,
+    expected_segments: Vec<(u64, u64)>,
 }
 
-const BATCH: usize = 256 + 2 * (48 + 90);
+const BATCH_BYTES: usize = 256 + 2 * (48 + 90);
 
-fn broken(mut log: Vec<u8>, batches: &[usize]) -> Vec<u8> {
+fn corrupt_batches(mut log: Vec<u8>, batches: &[usize]) -> Vec<u8> {
     for number in batches {
-        log[number * BATCH + 320] ^= 4;
+        log[number * BATCH_BYTES + 320] ^= 4;
     }
     log
 }
 
 fn scenarios() -> Vec<Scenario> {
-    let len = |batches: u64| batches * BATCH as u64;
+    let len = |batches: u64| batches * BATCH_BYTES as u64;
     let two = |second: Vec<u8>| vec![(0, log(0, 3)), (6, second)];
-    let cut = log(6, 4)[..3 * BATCH + 100].to_vec();
+    let cut = log(6, 4)[..3 * BATCH_BYTES + 100].to_vec();
     vec![
         Scenario {
             name: "torn, no mark",
             logs: two(cut.clone()),
             mark: None,
-            after: vec![(0, 3), (6, 3)],
+            expected_segments: vec![(0, 3), (6, 3)],
         },
         Scenario {
             name: "torn above the mark",
             logs: two(cut.clone()),
             mark: Some((6, len(2), 10)),
-            after: vec![(0, 3), (6, 3)],
+            expected_segments: vec![(0, 3), (6, 3)],
         },
         Scenario {
             name: "cut below the mark",
             logs: two(cut),
             mark: Some((6, len(4), 14)),
-            after: vec![(0, 3), (6, 3), (14, 0)],
+            expected_segments: vec![(0, 3), (6, 3), (14, 0)],
         },
         Scenario {
             name: "one batch in the middle",
-            logs: vec![(0, broken(log(0, 3), &[1])), (6, log(6, 4))],
+            logs: vec![(0, corrupt_batches(log(0, 3), &[1])), (6, log(6, 4))],
             mark: Some((6, len(4), 14)),
-            after: vec![(0, 1), (4, 1), (6, 4)],
+            expected_segments: vec![(0, 1), (4, 1), (6, 4)],
         },
         Scenario {
             name: "the first batch, and two more",
-            logs: two(broken(log(6, 6), &[0, 3])),
+            logs: two(corrupt_batches(log(6, 6), &[0, 3])),
             mark: Some((6, len(6), 18)),
-            after: vec![(0, 3), (8, 2), (14, 2)],
+            expected_segments: vec![(0, 3), (8, 2), (14, 2)],
         },
         Scenario {
             name: "nothing readable",
             logs: two(vec![0xA5; 3000]),
             mark: Some((6, 3000, 12)),
-            after: vec![(0, 3), (12, 0)],
+            expected_segments: vec![(0, 3), (12, 0)],
         },
         Scenario {
             name: "shorter than its mark",
             logs: two(log(6, 2)),
             mark: Some((6, len(4), 14)),
-            after: vec![(0, 3), (6, 2), (14, 0)],
+            expected_segments: vec![(0, 3), (6, 2), (14, 0)],
         },
         Scenario {
             name: "of other offsets",
             logs: vec![(0, log(0, 3)), (6, log(2, 4))],
             mark: None,
-            after: vec![(0, 3), (6, 2)],
+            expected_segments: vec![(0, 3), (6, 2)],
         },
     ]
 }
 
-fn made(scenario: &Scenario) -> Scratch {
-    let scratch = Scratch::new();
+fn create_partition(scenario: &Scenario) -> TempPartition {
+    let scratch = TempPartition::new();
     for (first, bytes) in &scenario.logs {
         fs::write(scratch.0.join(segment_file_name(*first)), bytes).expect("written");
         fs::write(scratch.0.join(index_file_name(*first)), [7; 24]).expect("written");
@@ -175,10 +175,10 @@ fn made(scenario: &Scenario) -> Scratch {
 }
 
 /// Repairs it, but for an end behind so many steps. Says whether it came to its own end.
-fn repaired(scratch: &Scratch, steps: usize) -> bool {
+fn run_repair(scratch: &TempPartition, steps: usize) -> bool {
     let mut left = steps;
     let done = apply::apply(&scratch.partition(), &scratch.plan(), &mut |_| match left {
-        0 => Err(Failure::not_ours(&scratch.0, "ends here")),
+        0 => Err(Failure::unusable_path(&scratch.0, "ends here")),
         _ => {
             left -= 1;
             Ok(())
@@ -188,31 +188,31 @@ fn repaired(scratch: &Scratch, steps: usize) -> bool {
 }
 
 #[test]
-fn an_end_behind_any_step_loses_nothing_and_is_made_good() {
+fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
     for scenario in scenarios() {
         let name = scenario.name;
-        let whole = made(&scenario);
-        assert!(repaired(&whole, usize::MAX), "{name}");
-        let after: Vec<_> = scenario.after.iter().collect();
+        let whole = create_partition(&scenario);
+        assert!(run_repair(&whole, usize::MAX), "{name}");
+        let after: Vec<_> = scenario.expected_segments.iter().collect();
         let logs: Vec<(u64, u64)> = whole
             .files()
             .iter()
             .filter_map(|(name, bytes)| {
                 let first = name.strip_suffix(".log")?.parse().ok()?;
-                Some((first, (bytes.len() / BATCH) as u64))
+                Some((first, (bytes.len() / BATCH_BYTES) as u64))
             })
             .collect();
         assert_eq!(logs.iter().collect::<Vec<_>>(), after, "{name}");
         assert!(whole.plan().is_empty(), "{name}: {:?}", whole.plan());
         let mut steps = 0;
         loop {
-            let scratch = made(&scenario);
-            let is_over = repaired(&scratch, steps);
+            let scratch = create_partition(&scenario);
+            let is_over = run_repair(&scratch, steps);
             let contents = scratch.contents();
             for (first, bytes) in &scenario.logs {
                 assert!(contents.contains(bytes), "{name}, {steps} steps: {first} is nowhere");
             }
-            assert!(repaired(&scratch, usize::MAX), "{name}, {steps} steps");
+            assert!(run_repair(&scratch, usize::MAX), "{name}, {steps} steps");
             assert!(scratch.files() == whole.files(), "{name}, {steps} steps");
             assert_eq!(scratch.mark(), whole.mark(), "{name}, {steps} steps");
             assert!(scratch.plan().is_empty(), "{name}, {steps} steps: {:?}", scratch.plan());
@@ -227,10 +227,11 @@ fn an_end_behind_any_step_loses_nothing_and_is_made_good() {
 
 #[test]
 fn a_moved_mark_survives_the_loss_of_either_slot() {
-    let moves_mark = |scratch: &Scratch| scratch.plan().manifest.is_some();
+    let moves_mark = |scratch: &TempPartition| scratch.plan().manifest.is_some();
     for slot in [0, SLOT_LEN] {
-        let scratch = scenarios().iter().map(made).find(moves_mark).expect("a scenario");
-        assert!(repaired(&scratch, usize::MAX));
+        let scratch =
+            scenarios().iter().map(create_partition).find(moves_mark).expect("a scenario");
+        assert!(run_repair(&scratch, usize::MAX));
         let (mark, path) = (scratch.mark(), scratch.0.join("manifest"));
         let mut bytes = fs::read(&path).expect("read");
         bytes[slot + 30] ^= 1;
@@ -240,30 +241,32 @@ fn a_moved_mark_survives_the_loss_of_either_slot() {
 }
 
 #[test]
-fn a_plan_changes_nothing() {
+fn planning_a_repair_changes_no_files() {
     for scenario in scenarios() {
-        let scratch = made(&scenario);
+        let scratch = create_partition(&scenario);
         let (files, contents) = (scratch.files(), scratch.contents().len());
         assert!(!scratch.plan().is_empty(), "{}", scenario.name);
-        let Ok(Outcome::Done(done)) = one(&scratch.partition(), super::How::default()) else {
+        let Ok(Outcome::Finished(done)) =
+            repair_partition(&scratch.partition(), super::RepairOptions::default())
+        else {
             panic!("{}: nobody holds it", scenario.name);
         };
-        assert!(done.kept.is_none());
+        assert!(done.quarantined.is_none());
         assert!(scratch.files() == files && scratch.contents().len() == contents);
     }
 }
 
 #[test]
-fn a_copy_in_quarantine_is_not_made_twice_and_never_written_over() {
+fn quarantined_files_are_neither_duplicated_nor_overwritten() {
     let scenario = &scenarios()[0];
-    let scratch = made(scenario);
+    let scratch = create_partition(scenario);
     let quarantine = scratch.0.join("quarantine");
     fs::create_dir(&quarantine).expect("created");
     let taken = quarantine.join(format!("{}.0", segment_file_name(6)));
     fs::write(&taken, b"an older one").expect("written");
     // Ends behind the copy, twice, then goes through.
     for steps in [3, 3, usize::MAX] {
-        repaired(&scratch, steps);
+        run_repair(&scratch, steps);
     }
     let of_log = |entry: &fs::DirEntry| {
         entry.file_name().to_string_lossy().starts_with(&segment_file_name(6))
@@ -273,16 +276,19 @@ fn a_copy_in_quarantine_is_not_made_twice_and_never_written_over() {
 }
 
 #[test]
-fn what_another_process_holds_is_left_alone() {
-    let scratch = made(&scenarios()[0]);
+fn a_partition_locked_by_another_process_is_not_repaired() {
+    let scratch = create_partition(&scenarios()[0]);
     let path = scratch.0.join(segment_file_name(0));
     let engine = fs::File::open(&path).expect("opened");
     rustix::fs::flock(&engine, rustix::fs::FlockOperation::LockExclusive).expect("free");
     let files = scratch.files();
     for apply in [false, true] {
-        let outcome = one(&scratch.partition(), super::How { apply, ..Default::default() })
-            .expect("looked at");
-        assert!(matches!(outcome, Outcome::Held(held) if held == path));
+        let outcome = repair_partition(
+            &scratch.partition(),
+            super::RepairOptions { apply, ..Default::default() },
+        )
+        .expect("looked at");
+        assert!(matches!(outcome, Outcome::Locked(held) if held == path));
     }
     assert!(scratch.files() == files && !scratch.0.join("quarantine").exists());
 }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::commands::select_args::SelectArgs;
 use crate::commands::topic_args::TopicArgs;
-use crate::output::rows::{Payload, Shape};
+use crate::output::rows::{Payload, RowFormat};
 
 /// Print the batches or messages in segment files. Everything printed is verified first.
 ///
@@ -63,12 +63,12 @@ pub(crate) struct RowArgs {
 
 impl RowArgs {
     /// The shape of a line.
-    pub(crate) fn shape(&self) -> Shape<'static> {
+    pub(crate) fn row_format(&self) -> RowFormat<'static> {
         let RowArgs { messages, ndjson, payload } = *self;
         let (messages, payload) = (messages || payload.is_some(), payload.unwrap_or(Payload::None));
-        Shape {
+        RowFormat {
             messages,
-            partition: false,
+            show_partition: false,
             ndjson,
             in_list: false,
             payload,

@@ -15,11 +15,11 @@ use crate::output::names::Names;
 use crate::output::render;
 use crate::scan::newest::newest_first;
 use crate::scan::select::Selection;
-use crate::scan::visit::{At, Order, each_batch};
+use crate::scan::visit::{BatchLocation, Order, each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
-use crate::source::input::{no_room, temporary_dir};
+use crate::source::input::{temporary_copy_error, temporary_dir};
 
 /// The stack stays in memory up to this size.
 const MEMORY_BYTES: usize = 8 << 20;
@@ -29,7 +29,7 @@ type Trailer = [[u8; 8]; 4];
 
 /// What is called with each batch and the offset from which its messages are wanted.
 pub(crate) type OnMessages<'f> =
-    dyn FnMut(&mut Session, At<'_>, Batch<'_>, u64) -> Result<Flow, Failure> + 'f;
+    dyn FnMut(&mut Session, BatchLocation<'_>, Batch<'_>, u64) -> Result<Flow, Failure> + 'f;
 
 /// Visits the batches of `selection` in ascending order, and applies its `--tail`.
 pub(crate) fn oldest_first(
@@ -39,7 +39,7 @@ pub(crate) fn oldest_first(
     on: &mut OnMessages<'_>,
 ) -> Result<(), Failure> {
     if let Some(count) = selection.last {
-        return Last::collect(session, partitions, selection, count)?.replay(session, on);
+        return NewestBatches::collect(session, partitions, selection, count)?.replay(session, on);
     }
     each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
         on(session, at, batch, 0)
@@ -47,7 +47,7 @@ pub(crate) fn oldest_first(
 }
 
 /// Copies of the batches that hold the newest messages.
-struct Last<'a> {
+struct NewestBatches<'a> {
     stack: SpooledTempFile,
     len: u64,
     origins: Vec<Origin<'a>>,
@@ -60,17 +60,17 @@ struct Origin<'a> {
     names: Option<&'a Names>,
 }
 
-impl<'a> Last<'a> {
+impl<'a> NewestBatches<'a> {
     /// Finds the last `count` messages.
     fn collect(
         session: &mut Session,
         partitions: &'a [Partition],
         selection: &Selection,
         mut count: u64,
-    ) -> Result<Last<'a>, Failure> {
+    ) -> Result<NewestBatches<'a>, Failure> {
         let (dir, _) = temporary_dir();
         let stack = SpooledTempFile::new_in(MEMORY_BYTES, &dir);
-        let mut last = Last { stack, len: 0, origins: Vec::new() };
+        let mut last = NewestBatches { stack, len: 0, origins: Vec::new() };
         if count == 0 {
             return Ok(last);
         }
@@ -95,7 +95,7 @@ impl<'a> Last<'a> {
             let trailer =
                 [header.batch_length, origin, at.position, render::offset(header, &first)];
             let pushed = last.push(batch.bytes(), trailer.map(u64::to_le_bytes));
-            pushed.map_err(|error| no_room(Path::new("--tail"), &dir, &error))?;
+            pushed.map_err(|error| temporary_copy_error(Path::new("--tail"), &dir, &error))?;
             Ok(if count == 0 { Flow::Stop } else { Flow::Continue })
         })?;
         Ok(last)
@@ -114,7 +114,7 @@ impl<'a> Last<'a> {
             let batch = UnverifiedBatch::split_first(&bytes).and_then(|(it, _)| it.verify_stored());
             let batch = batch.map_err(|why| failed(io::Error::other(why)))?;
             let Origin { ref path, journal, names } = self.origins[origin as usize];
-            flow = on(session, At { path, position, journal, names }, batch, from)?;
+            flow = on(session, BatchLocation { path, position, journal, names }, batch, from)?;
         }
         Ok(())
     }

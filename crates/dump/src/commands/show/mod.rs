@@ -9,21 +9,21 @@ use self::last::{OnMessages, oldest_first};
 use crate::failure::Failure;
 use crate::output::json::List;
 use crate::output::render;
-use crate::output::rows::{self, Shape};
+use crate::output::rows::{self, RowFormat};
 use crate::scan::newest::newest_first;
 use crate::scan::select::Selection;
-use crate::scan::visit::{At, Order};
+use crate::scan::visit::{BatchLocation, Order};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
 
 /// Which lines, and how many of them.
 #[derive(Debug)]
-pub(crate) struct Rows {
+pub(crate) struct RowPrinter {
     /// What is selected.
     pub(crate) selection: Selection,
     /// What a line looks like.
-    pub(crate) shape: Shape<'static>,
+    pub(crate) format: RowFormat<'static>,
     /// In which order.
     pub(crate) order: Order,
     /// Lines that are still to be passed over.
@@ -38,12 +38,13 @@ pub(crate) struct Rows {
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
-    mut rows: Rows,
+    mut rows: RowPrinter,
 ) -> Result<(), Failure> {
-    rows.shape.partition = partitions.len() > 1 || partitions.iter().any(Partition::has_export);
-    rows.shape.messages |= rows.selection.last.is_some();
-    if rows.shape.in_list {
-        let name = if rows.shape.messages { "messages" } else { "batches" };
+    rows.format.show_partition =
+        partitions.len() > 1 || partitions.iter().any(Partition::has_export);
+    rows.format.messages |= rows.selection.last.is_some();
+    if rows.format.in_list {
+        let name = if rows.format.messages { "messages" } else { "batches" };
         rows.list = Some(List::begin(&mut session.out, name)?);
     }
     if rows.limit > 0 {
@@ -63,12 +64,12 @@ pub(crate) fn run(
     Ok(rows.list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }
 
-impl Rows {
+impl RowPrinter {
     /// Prints what is selected of a batch from the offset `from` on, as far as the limit allows.
     pub(crate) fn print(
         &mut self,
         session: &mut Session,
-        at: At<'_>,
+        at: BatchLocation<'_>,
         batch: &Batch<'_>,
         from: u64,
     ) -> Result<Flow, Failure> {
@@ -76,9 +77,11 @@ impl Rows {
         let mut frames = batch.frames().filter(|frame| render::offset(header, frame) >= from);
         match self.order {
             _ if self.limit == 0 => {}
-            _ if !self.shape.messages => {
-                if frames.any(|it| self.selection.takes(header, &it)) && self.begin_line(session)? {
-                    let shape = Shape { journal: at.journal, names: at.names, ..self.shape };
+            _ if !self.format.messages => {
+                if frames.any(|it| self.selection.matches(header, &it))
+                    && self.begin_line(session)?
+                {
+                    let shape = RowFormat { journal: at.journal, names: at.names, ..self.format };
                     rows::batch(
                         &mut session.out,
                         at.path,
@@ -89,19 +92,19 @@ impl Rows {
                     )?;
                 }
             }
-            Order::Forwards => self.messages(session, at, batch, frames)?,
+            Order::Forwards => self.print_messages(session, at, batch, frames)?,
             Order::Backwards => {
                 let frames: Vec<Frame<'_>> = frames.collect();
-                self.messages(session, at, batch, frames.into_iter().rev())?;
+                self.print_messages(session, at, batch, frames.into_iter().rev())?;
             }
         }
         Ok(if self.limit == 0 { Flow::Stop } else { Flow::Continue })
     }
 
-    fn messages<'f>(
+    fn print_messages<'f>(
         &mut self,
         session: &mut Session,
-        at: At<'_>,
+        at: BatchLocation<'_>,
         batch: &Batch<'_>,
         frames: impl Iterator<Item = Frame<'f>>,
     ) -> Result<(), Failure> {
@@ -110,12 +113,14 @@ impl Rows {
             if self.limit == 0 {
                 break;
             }
-            if self.selection.takes(header, &frame) && self.begin_line(session)? {
-                let (shape, style) =
-                    (Shape { journal: at.journal, names: at.names, ..self.shape }, session.style);
+            if self.selection.matches(header, &frame) && self.begin_line(session)? {
+                let (shape, style) = (
+                    RowFormat { journal: at.journal, names: at.names, ..self.format },
+                    session.style,
+                );
                 let row =
                     rows::message(&mut session.out, at.position, header, &frame, shape, style)?;
-                session.note_row(row)?;
+                session.warn_if_lossy(row)?;
             }
         }
         Ok(())

@@ -9,17 +9,17 @@ use crate::output::time::Utc;
 use crate::output::units::{Bytes, Micros};
 
 const BAR_CELLS: u64 = 50;
-const EIGHTHS: [char; 8] = ['▏', '▎', '▍', '▌', '▋', '▊', '▉', '█'];
-const HEIGHTS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+const HORIZONTAL_BLOCKS: [char; 8] = ['▏', '▎', '▍', '▌', '▋', '▊', '▉', '█'];
+const VERTICAL_BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// Writes everything.
 pub(super) fn write(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
-    summary(stats, out, style)?;
+    write_summary(stats, out, style)?;
     for (_, title, unit, histogram) in stats.histograms() {
         if histogram.count == 0 {
             continue;
         }
-        let text = |value| unit.text(value);
+        let text = |value| unit.format_value(value);
         writeln!(
             out,
             "\n{}  mean {}, p50 {}, p90 {}, p99 {}, {} to {}",
@@ -31,17 +31,17 @@ pub(super) fn write(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()>
             text(histogram.min),
             text(histogram.max),
         )?;
-        let rows = histogram.powers();
+        let rows = histogram.power_of_two_rows();
         let most = rows.iter().map(|row| row.2).max().unwrap_or(1);
         for (from, _, count) in rows {
             let bar = style.paint(Colour::Size, bar(count, most));
             writeln!(out, "  {:>12} {bar} {count}", text(from))?;
         }
     }
-    rate(stats, out, style)
+    write_throughput(stats, out, style)
 }
 
-fn summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
+fn write_summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
     let title = format!("{} batches, {} messages", stats.batches, stats.messages);
     write!(
         out,
@@ -67,24 +67,24 @@ fn summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
             stats.entropy_bits(),
         )?;
     }
-    if stats.time_went_back > 0 {
+    if stats.timestamp_regressions > 0 {
         writeln!(
             out,
             "  {} batches have an earlier timestamp than the previous batch",
-            stats.time_went_back
+            stats.timestamp_regressions
         )?;
     }
-    if stats.from_the_future > 0 {
+    if stats.negative_delays > 0 {
         writeln!(
             out,
             "  {} messages have a server timestamp before their origin timestamp",
-            stats.from_the_future
+            stats.negative_delays
         )?;
     }
     Ok(())
 }
 
-fn rate(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
+fn write_throughput(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
     let rates = stats.rate.rates();
     let Some(most) = rates.iter().max().filter(|most| **most > 0) else { return Ok(()) };
     let title = style.paint(Colour::Title, "bytes per second");
@@ -92,7 +92,7 @@ fn rate(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
     writeln!(out, "\n{title}  up to {}, each column {width}", Bytes(*most))?;
     let column = |rate: &u64| match u128::from(*rate) * 8 / u128::from(*most) {
         0 if *rate == 0 => ' ',
-        height => HEIGHTS[(height as usize).clamp(1, 8) - 1],
+        height => VERTICAL_BLOCKS[(height as usize).clamp(1, 8) - 1],
     };
     let columns: String = rates.iter().map(column).collect();
     writeln!(out, "  {}", style.paint(Colour::Size, columns))
@@ -102,16 +102,16 @@ fn rate(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
 fn bar(count: u64, most: u64) -> String {
     let eighths = u128::from(count) * u128::from(BAR_CELLS * 8) / u128::from(most.max(1));
     let eighths = (eighths as usize).max(usize::from(count > 0));
-    let mut bar = EIGHTHS[7].to_string().repeat(eighths / 8);
+    let mut bar = HORIZONTAL_BLOCKS[7].to_string().repeat(eighths / 8);
     if !eighths.is_multiple_of(8) {
-        bar.push(EIGHTHS[eighths % 8 - 1]);
+        bar.push(HORIZONTAL_BLOCKS[eighths % 8 - 1]);
     }
     bar
 }
 
 impl Unit {
     /// The word on an axis.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Unit::Bytes => "bytes",
             Unit::Micros => "microseconds",
@@ -123,7 +123,7 @@ impl Unit {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn bars_are_as_long_as_their_count() {
+    fn bar_length_is_proportional_to_the_count() {
         assert_eq!(super::bar(0, 10), "");
         assert_eq!(super::bar(10, 10), "█".repeat(50));
         assert_eq!(super::bar(1, 1_000_000), "▏");

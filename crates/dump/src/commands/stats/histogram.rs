@@ -1,7 +1,7 @@
 //! Counts of values by size: eight buckets for each power of two, whatever the values are.
 
 /// Buckets for each power of two: a value is known to an eighth.
-const PARTS: u64 = 8;
+const SUB_BUCKETS: u64 = 8;
 
 /// A histogram of u64 values in 4 KiB.
 #[derive(Debug, Clone)]
@@ -25,20 +25,20 @@ impl Default for Histogram {
 
 /// The bucket of a value.
 fn bucket(value: u64) -> usize {
-    if value < PARTS {
+    if value < SUB_BUCKETS {
         return value as usize;
     }
     let power = u64::from(value.ilog2());
-    let part = (value >> (power - 3)) & (PARTS - 1);
-    ((power - 2) * PARTS + part) as usize
+    let part = (value >> (power - 3)) & (SUB_BUCKETS - 1);
+    ((power - 2) * SUB_BUCKETS + part) as usize
 }
 
 /// The smallest value of a bucket.
-fn floor(bucket: usize) -> u64 {
+fn bucket_start(bucket: usize) -> u64 {
     let bucket = bucket as u64;
-    match bucket / PARTS {
+    match bucket / SUB_BUCKETS {
         0 | 1 => bucket,
-        power => (PARTS + bucket % PARTS) << (power - 1),
+        power => (SUB_BUCKETS + bucket % SUB_BUCKETS) << (power - 1),
     }
 }
 
@@ -64,7 +64,7 @@ impl Histogram {
         for (at, count) in self.counts.iter().enumerate() {
             seen += count;
             if seen >= rank.max(1) {
-                return floor(at).clamp(self.min, self.max);
+                return bucket_start(at).clamp(self.min, self.max);
             }
         }
         0
@@ -72,7 +72,7 @@ impl Histogram {
 
     /// Counts by power of two, from the one with the smallest value to the one with the largest:
     /// `(from, up to but not including, count)`; the last of all ends at `u64::MAX`.
-    pub(crate) fn powers(&self) -> Vec<(u64, u64, u64)> {
+    pub(crate) fn power_of_two_rows(&self) -> Vec<(u64, u64, u64)> {
         if self.count == 0 {
             return Vec::new();
         }
@@ -96,9 +96,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_tile_the_numbers() {
+    fn buckets_cover_all_values_without_gaps_or_overlaps() {
         for at in 0..bucket(u64::MAX) {
-            let (first, next) = (floor(at), floor(at + 1));
+            let (first, next) = (bucket_start(at), bucket_start(at + 1));
             assert!(first < next, "{at}");
             assert_eq!((bucket(first), bucket(next - 1)), (at, at));
         }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_exact_to_an_eighth() {
+    fn percentiles_are_accurate_to_within_an_eighth() {
         let mut histogram = Histogram::default();
         (1..=10_000u64).for_each(|value| histogram.add(value));
         for percent in [1, 50, 90, 99, 100] {
@@ -118,12 +118,12 @@ mod tests {
     }
 
     #[test]
-    fn powers_count_everything_once() {
+    fn power_of_two_rows_count_every_value_once() {
         let mut histogram = Histogram::default();
         for value in [0, 1, 2, 3, 4, 7, 8, 1 << 63, u64::MAX] {
             histogram.add(value);
         }
-        let rows = histogram.powers();
+        let rows = histogram.power_of_two_rows();
         assert_eq!(rows[..5], [(0, 1, 1), (1, 2, 1), (2, 4, 2), (4, 8, 2), (8, 16, 1)]);
         assert_eq!((rows.len(), rows[64]), (65, (1 << 63, u64::MAX, 2)));
         assert_eq!(rows.iter().map(|row| row.2).sum::<u64>(), 9);

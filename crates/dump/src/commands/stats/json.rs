@@ -14,7 +14,8 @@ const SCHEMA: u64 = 1;
 /// Writes everything.
 pub(super) fn write(stats: &Stats, out: Out<'_>) -> io::Result<()> {
     let histograms = stats.histograms().into_iter();
-    let histograms = histograms.map(|(name, _, unit, histogram)| one(name, unit.word(), histogram));
+    let histograms =
+        histograms.map(|(name, _, unit, histogram)| histogram_json(name, unit.as_str(), histogram));
     let document = json!({
         "schema": SCHEMA,
         "batches": stats.batches,
@@ -26,8 +27,8 @@ pub(super) fn write(stats: &Stats, out: Out<'_>) -> io::Result<()> {
         "last_offset": stats.offsets.map(|range| range.1),
         "first_timestamp": stats.times.map(|range| range.0),
         "last_timestamp": stats.times.map(|range| range.1),
-        "time_went_back": stats.time_went_back,
-        "from_the_future": stats.from_the_future,
+        "time_went_back": stats.timestamp_regressions,
+        "from_the_future": stats.negative_delays,
         "payload_entropy_bits": Float((stats.entropy_bits() * 1e4).round() / 1e4),
         "histograms": Value::from_iter(histograms),
         "bytes_per_second": {
@@ -39,7 +40,7 @@ pub(super) fn write(stats: &Stats, out: Out<'_>) -> io::Result<()> {
     json::line(out, &document)
 }
 
-fn one(name: &str, unit: &str, histogram: &Histogram) -> Value {
+fn histogram_json(name: &str, unit: &str, histogram: &Histogram) -> Value {
     let some = |value: u64| (histogram.count > 0).then_some(value);
     let bucket = |(from, to, count)| json!({"from": from, "to": to, "count": count});
     json!({
@@ -52,6 +53,6 @@ fn one(name: &str, unit: &str, histogram: &Histogram) -> Value {
         "p50": some(histogram.percentile(50)),
         "p90": some(histogram.percentile(90)),
         "p99": some(histogram.percentile(99)),
-        "buckets": Value::from_iter(histogram.powers().into_iter().map(bucket)),
+        "buckets": Value::from_iter(histogram.power_of_two_rows().into_iter().map(bucket)),
     })
 }

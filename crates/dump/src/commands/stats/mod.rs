@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use corelog_format::{Batch, BatchHeader, Frame};
 
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::{render, target};
 use crate::scan::select::Selection;
 use crate::scan::visit::{Order, each_batch};
@@ -48,9 +48,9 @@ pub(crate) struct Stats {
     gaps_us: Histogram,
     delays_us: Histogram,
     /// Messages whose producer's clock was ahead of the server's.
-    from_the_future: u64,
+    negative_delays: u64,
     /// Batches that were stamped before the one in front of them.
-    time_went_back: u64,
+    timestamp_regressions: u64,
     rate: Series,
     byte_counts: ByteCounts,
 }
@@ -83,7 +83,7 @@ pub(crate) fn run(
     let prints_svg = output.svg.as_deref().filter(|path| target::is_stdout(path));
     if let (Some(path), true) = (prints_svg, output.json) {
         let why = "--svg and --json cannot share standard output; give --svg a file name";
-        return Err(Failure::not_ours(path, why));
+        return Err(Failure::unusable_path(path, why));
     }
     let mut stats = Stats::default();
     for partition in partitions {
@@ -97,8 +97,11 @@ pub(crate) fn run(
                     || last.partition_id == header.partition_id
                         && last.base_offset < header.base_offset
             };
-            if stats.batch(&batch, selection, last.filter(is_same_log).map(|it| it.base_timestamp))
-            {
+            if stats.add_batch(
+                &batch,
+                selection,
+                last.filter(is_same_log).map(|it| it.base_timestamp),
+            ) {
                 last = Some(*header);
             }
             Ok(Flow::Continue)
@@ -109,7 +112,7 @@ pub(crate) fn run(
     }
     if let Some(path) = &output.svg {
         svg::write(&stats, target::create(path)?).map_err(Failure::io(path, "write"))?;
-        session.say(format_args!("{}: written", Shown(path)))?;
+        session.report(format_args!("{}: written", EscapedPath(path)))?;
     }
     match output.json {
         true => json::write(&stats, &mut session.out)?,
@@ -120,11 +123,11 @@ pub(crate) fn run(
 
 impl Stats {
     /// Counts a batch, if any of its messages is selected. `last`: the time of the one before.
-    fn batch(&mut self, batch: &Batch<'_>, selection: &Selection, last: Option<u64>) -> bool {
+    fn add_batch(&mut self, batch: &Batch<'_>, selection: &Selection, last: Option<u64>) -> bool {
         let (header, before) = (batch.header(), self.messages);
         for frame in batch.frames() {
-            if selection.takes(header, &frame) {
-                self.message(header, &frame);
+            if selection.matches(header, &frame) {
+                self.add_message(header, &frame);
             }
         }
         if self.messages == before {
@@ -135,26 +138,26 @@ impl Stats {
         self.batch_bytes.add(header.batch_length);
         self.batch_messages.add(u64::from(header.message_count));
         match last {
-            Some(last) if header.base_timestamp < last => self.time_went_back += 1,
+            Some(last) if header.base_timestamp < last => self.timestamp_regressions += 1,
             Some(last) => self.gaps_us.add(header.base_timestamp - last),
             None => {}
         }
         self.rate.add(header.base_timestamp, header.batch_length);
-        widen(&mut self.times, header.base_timestamp);
+        extend_range(&mut self.times, header.base_timestamp);
         true
     }
 
-    fn message(&mut self, header: &BatchHeader, frame: &Frame<'_>) {
+    fn add_message(&mut self, header: &BatchHeader, frame: &Frame<'_>) {
         let payload = frame.payload();
         self.messages += 1;
         self.payload_bytes += payload.len() as u64;
         self.user_header_bytes += frame.user_headers().bytes().len() as u64;
         self.payload_sizes.add(payload.len() as u64);
-        match header.base_timestamp.checked_sub(render::origin(header, frame)) {
+        match header.base_timestamp.checked_sub(render::origin_timestamp(header, frame)) {
             Some(delay) => self.delays_us.add(delay),
-            None => self.from_the_future += 1,
+            None => self.negative_delays += 1,
         }
-        widen(&mut self.offsets, render::offset(header, frame));
+        extend_range(&mut self.offsets, render::offset(header, frame));
         for byte in payload {
             self.byte_counts.0[usize::from(*byte)] += 1;
         }
@@ -184,14 +187,14 @@ impl Stats {
     }
 }
 
-fn widen(range: &mut Option<(u64, u64)>, value: u64) {
+fn extend_range(range: &mut Option<(u64, u64)>, value: u64) {
     let (low, high) = range.unwrap_or((value, value));
     *range = Some((low.min(value), high.max(value)));
 }
 
 impl Unit {
     /// A value for people.
-    fn text(self, value: u64) -> String {
+    fn format_value(self, value: u64) -> String {
         match self {
             Unit::Bytes => crate::output::units::Bytes(value).to_string(),
             Unit::Micros => crate::output::units::Micros(value).to_string(),

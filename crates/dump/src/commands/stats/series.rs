@@ -1,10 +1,10 @@
 //! Bytes over time, in a fixed number of stretches that grow with the time they cover.
 
 /// Stretches, at most.
-const STRETCHES: usize = 64;
+const INTERVALS_MAX: usize = 64;
 
 /// The shortest stretch, in microseconds.
-const WIDTH_US: u64 = 1_000;
+const INITIAL_WIDTH_US: u64 = 1_000;
 
 /// What came when.
 #[derive(Debug, Clone)]
@@ -16,7 +16,7 @@ pub(crate) struct Series {
 
 impl Default for Series {
     fn default() -> Series {
-        Series { start: None, width_us: WIDTH_US, bytes: Vec::new() }
+        Series { start: None, width_us: INITIAL_WIDTH_US, bytes: Vec::new() }
     }
 }
 
@@ -24,7 +24,7 @@ impl Series {
     /// `bytes` came at `time`, in microseconds. A time before the first is taken for the first.
     pub(crate) fn add(&mut self, time: u64, bytes: u64) {
         let since = time.saturating_sub(*self.start.get_or_insert(time));
-        while since / self.width_us >= STRETCHES as u64 {
+        while since / self.width_us >= INTERVALS_MAX as u64 {
             self.width_us *= 2;
             self.bytes = self.bytes.chunks(2).map(|pair| pair.iter().sum()).collect();
         }
@@ -57,14 +57,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stretches_grow_and_lose_nothing() {
+    fn intervals_widen_without_losing_any_bytes() {
         let mut series = Series::default();
         for second in 0..1000 {
             series.add(5 + second * 1_000_000, 10);
         }
         series.add(0, 7);
         series.add(u64::MAX, 3);
-        assert!(series.bytes.len() <= STRETCHES);
+        assert!(series.bytes.len() <= INTERVALS_MAX);
         assert_eq!(series.bytes.iter().sum::<u64>(), 10_010);
         assert_eq!(series.start(), Some(5));
         let mut short = Series::default();

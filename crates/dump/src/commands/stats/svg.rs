@@ -7,7 +7,7 @@ use crate::output::time::Utc;
 use crate::output::units::{Bytes, Micros};
 
 const WIDTH: u64 = 900;
-const PANEL: u64 = 210;
+const PANEL_HEIGHT: u64 = 210;
 const MARGIN: u64 = 20;
 const PLOT_LEFT: u64 = 100;
 const PLOT_WIDTH: u64 = WIDTH - PLOT_LEFT - 60;
@@ -29,7 +29,7 @@ struct Panel {
 pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
     let mut out = BufWriter::new(file);
     let panels: Vec<_> = stats.histograms().into_iter().filter(|h| h.3.count > 0).collect();
-    let height = 60 + (panels.len() as u64 + 1) * PANEL;
+    let height = 60 + (panels.len() as u64 + 1) * PANEL_HEIGHT;
     writeln!(
         out,
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{height}\" \
@@ -44,39 +44,39 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
     }
     let mut top = 60;
     for (key, name, unit, histogram) in panels {
-        let say = |value| unit.text(value);
+        let format_value = |value| unit.format_value(value);
         let title = format!(
             "{name}: mean {}, p50 {}, p90 {}, p99 {}, {} to {}",
-            say(histogram.mean()),
-            say(histogram.percentile(50)),
-            say(histogram.percentile(90)),
-            say(histogram.percentile(99)),
-            say(histogram.min),
-            say(histogram.max)
+            format_value(histogram.mean()),
+            format_value(histogram.percentile(50)),
+            format_value(histogram.percentile(90)),
+            format_value(histogram.percentile(99)),
+            format_value(histogram.min),
+            format_value(histogram.max)
         );
-        let rows = histogram.powers();
-        let bars = rows
-            .iter()
-            .map(|&(from, to, count)| (count, format!("{} to {}: {count}", say(from), say(to))));
+        let rows = histogram.power_of_two_rows();
+        let bars = rows.iter().map(|&(from, to, count)| {
+            (count, format!("{} to {}: {count}", format_value(from), format_value(to)))
+        });
         let edges = rows.iter().map(|row| row.0).chain(rows.last().map(|row| row.1));
         let counts_messages = matches!(key, "payload_bytes" | "delay_us");
         let panel = Panel {
             title,
             bars: bars.collect(),
-            edges: edges.map(say).collect(),
+            edges: edges.map(format_value).collect(),
             x_title: format!("{name} (logarithmic)"),
             y_title: if counts_messages { "messages" } else { "batches" },
             y_label: |count| count.to_string(),
         };
         panel.draw(&mut out, top)?;
-        top += PANEL;
+        top += PANEL_HEIGHT;
     }
-    rate(stats).draw(&mut out, top)?;
+    throughput_panel(stats).draw(&mut out, top)?;
     writeln!(out, "</svg>")?;
     out.flush()
 }
 
-fn rate(stats: &Stats) -> Panel {
+fn throughput_panel(stats: &Stats) -> Panel {
     const SECOND: u64 = 1_000_000;
     let (start, width) = (stats.rate.start().unwrap_or(0), stats.rate.width_us());
     let rates = stats.rate.rates();

@@ -37,7 +37,7 @@ pub(crate) struct VerifyArgs {
 }
 
 /// How many files to work on at once.
-pub(crate) fn jobs(asked: Option<std::num::NonZeroUsize>) -> usize {
+pub(crate) fn jobs(requested: Option<std::num::NonZeroUsize>) -> usize {
     let cpus = || std::thread::available_parallelism().ok();
-    asked.or_else(cpus).map_or(1, std::num::NonZeroUsize::get)
+    requested.or_else(cpus).map_or(1, std::num::NonZeroUsize::get)
 }

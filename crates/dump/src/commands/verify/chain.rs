@@ -5,9 +5,9 @@ use std::path::Path;
 
 use corelog_format::{Manifest, segment_file_name};
 
-use crate::commands::verify::report::{Fault, Finding, Report, Said};
-use crate::scan::durable::Durable;
-use crate::scan::tiered::Tiered;
+use crate::commands::verify::report::{Fault, FaultValue, Finding, Report};
+use crate::scan::durable::DurableState;
+use crate::scan::tiered::TieringState;
 use crate::scan::walk::Verdict;
 
 /// Judges the reports of one whole partition, in order of first offset, by what their neighbours
@@ -20,89 +20,103 @@ use crate::scan::walk::Verdict;
 ///   mark stands in.
 /// - Where the mark stands at the start of a segment the batches before it reach up to there.
 /// - What retention has dropped meanwhile is not missing.
-pub(crate) fn hold_together(reports: &mut Vec<Report>, dir: &Path, durable: &Durable) {
+pub(crate) fn check_continuity(reports: &mut Vec<Report>, dir: &Path, durable: &DurableState) {
     let last_with_data = reports.iter().rposition(|report| report.batches > 0).unwrap_or(0);
     for at in 0..last_with_data {
-        let begins = reports[at + 1].named_offset;
+        let start_offset = reports[at + 1].named_offset;
         let report = &mut reports[at];
-        let ends = report.next_offset();
-        let is_trimmed =
-            || ends.zip(begins).is_some_and(|(from, to)| from < to && is_dropped(dir, to - 1));
-        if report.verdict == Verdict::Clean && ends != begins && !is_trimmed() {
-            report.faults.push(broken_chain(report, begins));
+        let end_offset = report.next_offset();
+        let is_trimmed = || {
+            end_offset
+                .zip(start_offset)
+                .is_some_and(|(from, to)| from < to && is_before_log_start(dir, to - 1))
+        };
+        if report.verdict == Verdict::Clean && end_offset != start_offset && !is_trimmed() {
+            report.faults.push(discontinuity_fault(report, start_offset));
             report.verdict = Verdict::Corrupt;
         }
         if report.verdict == Verdict::TornTail {
             report.verdict = Verdict::Corrupt;
         }
     }
-    ends_before_the_mark(reports, last_with_data, dir, durable);
+    check_log_reaches_mark(reports, last_with_data, dir, durable);
     if let Some(first_retained) = durable.first_retained() {
         for report in reports.iter_mut() {
             if report.last_offset.is_some_and(|last| last < first_retained) {
-                let detail = match report.last_offset.is_some_and(|last| Tiered::read(dir).evicted.contains(&last)) {
+                let detail = match report.last_offset.is_some_and(|last| TieringState::read(dir).evicted.contains(&last)) {
     true => "the segment was evicted; keep the file until the broker has verified its object".to_owned(),
     false => format!("the whole segment is below the first retained offset {first_retained}"),
 };
-                report.findings.push(Finding { what: "not_retained", place: None, detail });
+                report.findings.push(Finding { kind: "not_retained", location: None, detail });
             }
         }
     }
     // The log's first segment, unless an earlier one is still there, and the mark's.
-    let begins = reports.iter().filter_map(|report| report.named_offset).min();
-    let first = durable.first_retained().filter(|first| begins.is_none_or(|at| at > *first));
+    let start_offset = reports.iter().filter_map(|report| report.named_offset).min();
+    let first = durable.first_retained().filter(|first| start_offset.is_none_or(|at| at > *first));
     let marked = durable.marked_segment().filter(|marked| Some(*marked) != first);
     for offset in first.into_iter().chain(marked) {
         let path = dir.join(segment_file_name(offset));
         let is_missing = !is_file(&path) && !reports.iter().any(|r| r.named_offset == Some(offset));
-        if is_missing && !is_dropped(dir, offset) {
-            reports.push(lost_segment(&path, offset));
+        if is_missing && !is_before_log_start(dir, offset) {
+            reports.push(missing_segment_report(&path, offset));
         }
     }
 }
 
 /// The next segment begins elsewhere than this one ends.
-fn broken_chain(report: &Report, begins: Option<u64>) -> Fault {
-    let (ends, say) =
-        (report.next_offset(), |n: Option<u64>| n.map_or(Said::Nothing, Said::Number));
-    let (expected, found) = (say(ends), say(begins));
-    let detail = match (ends, begins) {
-        (Some(ends), Some(begins)) => {
-            format!("the next segment starts at offset {begins}, but this one ends before {ends}")
+fn discontinuity_fault(report: &Report, start_offset: Option<u64>) -> Fault {
+    let (end_offset, to_value) =
+        (report.next_offset(), |n: Option<u64>| n.map_or(FaultValue::Nothing, FaultValue::Number));
+    let (expected, found) = (to_value(end_offset), to_value(start_offset));
+    let detail = match (end_offset, start_offset) {
+        (Some(end_offset), Some(start_offset)) => {
+            format!(
+                "the next segment starts at offset {start_offset}, but this one ends before {end_offset}"
+            )
         }
         _ => "the next segment is not contiguous with this one".to_string(),
     };
     let position = report.bytes - report.zero_tail;
-    let (offset, field, resumes) = (ends, "next_segment", None);
-    Fault { position, offset, field, expected, found, detail, resumes }
+    let (offset, field, resumes_at) = (end_offset, "next_segment", None);
+    Fault { position, offset, field, expected, found, detail, resumes_at }
 }
 
 /// The mark stands at the start of a segment, and the last batches, which the report with this number
 /// is on, end before that, though nothing of them is damaged.
-fn ends_before_the_mark(reports: &mut [Report], number: usize, dir: &Path, durable: &Durable) {
+fn check_log_reaches_mark(
+    reports: &mut [Report],
+    number: usize,
+    dir: &Path,
+    durable: &DurableState,
+) {
     let Some(Manifest { first_offset, mark, .. }) = durable.manifest() else { return };
     let Some(report) = reports.get(number) else { return };
-    let ends = if report.batches > 0 { report.next_offset() } else { Some(*first_offset) };
-    let Some(ends) = ends.filter(|ends| mark.position == 0 && *ends < mark.segment) else { return };
+    let end_offset = if report.batches > 0 { report.next_offset() } else { Some(*first_offset) };
+    let Some(end_offset) =
+        end_offset.filter(|end_offset| mark.position == 0 && *end_offset < mark.segment)
+    else {
+        return;
+    };
     if report.verdict == Verdict::Corrupt
-        || has_rolled_at(reports, dir, ends)
-        || is_dropped(dir, ends)
+        || has_rolled_at(reports, dir, end_offset)
+        || is_before_log_start(dir, end_offset)
     {
         return;
     }
-    let begins = mark.segment;
+    let start_offset = mark.segment;
     let report = &mut reports[number];
     report.verdict = Verdict::Corrupt;
     report.faults.push(Fault {
         position: report.bytes - report.zero_tail,
-        offset: Some(ends),
+        offset: Some(end_offset),
         field: "next_segment",
-        expected: Said::Number(begins),
-        found: Said::Number(ends),
+        expected: FaultValue::Number(start_offset),
+        found: FaultValue::Number(end_offset),
         detail: format!(
-            "the log ends before offset {ends}, but offsets before {begins} were durable"
+            "the log ends before offset {end_offset}, but offsets before {start_offset} were durable"
         ),
-        resumes: None,
+        resumes_at: None,
     });
 }
 
@@ -114,31 +128,31 @@ pub(super) fn has_rolled_at(reports: &[Report], dir: &Path, offset: u64) -> bool
 
 /// Looked for on the disk, not in the list: it may have been created since the listing.
 fn is_file(path: &Path) -> bool {
-    std::fs::symlink_metadata(path).is_ok_and(|about| about.is_file())
+    std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_file())
 }
 
 /// True if the log now starts after `offset`. Retention stores the new start before it deletes a file.
-fn is_dropped(dir: &Path, offset: u64) -> bool {
+fn is_before_log_start(dir: &Path, offset: u64) -> bool {
     offset < current_start(dir)
 }
 
 /// The first local offset according to the manifest as it is now, or 0 if that is unknown.
 pub(super) fn current_start(dir: &Path) -> u64 {
-    Durable::read(dir).ok().and_then(|(now, _)| now.first_retained()).unwrap_or(0)
+    DurableState::read(dir).ok().and_then(|(now, _)| now.first_retained()).unwrap_or(0)
 }
 
 /// The manifest says that a segment is part of the log, and it is not there.
-fn lost_segment(path: &Path, offset: u64) -> Report {
+fn missing_segment_report(path: &Path, offset: u64) -> Report {
     let mut report = Report::new(path, Some(offset));
     report.verdict = Verdict::Corrupt;
     report.faults.push(Fault {
         position: 0,
         offset: Some(offset),
         field: "segment",
-        expected: Said::Words("present".to_string()),
-        found: Said::Words("missing".to_string()),
+        expected: FaultValue::Words("present".to_string()),
+        found: FaultValue::Words("missing".to_string()),
         detail: "the manifest refers to this segment, but the file is missing".to_string(),
-        resumes: None,
+        resumes_at: None,
     });
     report
 }
@@ -151,7 +165,7 @@ mod tests {
 
     /// The damaged segments of a log that has segments of ten messages and is durable up to `marked`.
     /// Those in `read` were verified, and meanwhile its start moved from 0 to `start`.
-    fn damaged(read: &[u64], marked: (u64, u64), start: u64) -> Vec<u64> {
+    fn damaged_segments(read: &[u64], marked: (u64, u64), start: u64) -> Vec<u64> {
         let dir = tempfile::tempdir().unwrap();
         let store = |first_offset| {
             let mark = Mark { segment: marked.0, position: marked.1, ..Mark::default() };
@@ -160,14 +174,14 @@ mod tests {
             std::fs::write(dir.path().join("manifest"), manifest.encode()).unwrap();
         };
         store(0);
-        let (durable, _) = Durable::read(dir.path()).unwrap();
+        let (durable, _) = DurableState::read(dir.path()).unwrap();
         store(start);
         let report = |&first: &u64| {
             let empty = Report::new(&dir.path().join(segment_file_name(first)), Some(first));
             Report { batches: 1, last_offset: Some(first + 9), ..empty }
         };
         let mut reports: Vec<Report> = read.iter().map(report).collect();
-        hold_together(&mut reports, dir.path(), &durable);
+        check_continuity(&mut reports, dir.path(), &durable);
         reports.retain(|report| report.verdict != Verdict::Clean);
         reports.iter().filter_map(|report| report.named_offset).collect()
     }
@@ -177,8 +191,8 @@ mod tests {
         let cases: [(&[u64], _, _); 3] =
             [(&[10, 20], (20, 1), 10), (&[0, 20], (20, 1), 20), (&[0], (20, 0), 20)];
         for (read, marked, start) in cases {
-            assert_eq!(damaged(read, marked, start - 10), [0], "{read:?}");
-            assert_eq!(damaged(read, marked, start), [0; 0], "{read:?}");
+            assert_eq!(damaged_segments(read, marked, start - 10), [0], "{read:?}");
+            assert_eq!(damaged_segments(read, marked, start), [0; 0], "{read:?}");
         }
     }
 }

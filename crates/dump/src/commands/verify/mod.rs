@@ -23,22 +23,22 @@ use self::report::Report;
 use self::segment_report::segment_report;
 use self::summary::Summary;
 use crate::commands::journal;
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::output::json;
-use crate::scan::durable::{Doubt, Durable, tell_doubt};
+use crate::scan::durable::{DurableState, ManifestProblem, report_manifest_problem};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::set::Journals;
 use crate::scan::records;
 use crate::scan::walk::{Level, Verdict};
-use crate::scan::watch::Watch;
+use crate::scan::watch::PartitionWatcher;
 use crate::session::Session;
-use crate::source::Access;
+use crate::source::AccessOptions;
 use crate::source::discover::{Partition, Segment};
 use crate::source::export;
 
 /// How to verify, and how to say it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct How {
+pub(crate) struct VerifyOptions {
     /// One JSON document instead of text.
     pub(crate) json: bool,
     /// How closely to look.
@@ -50,25 +50,25 @@ pub(crate) struct How {
 }
 
 /// What there is to know of one partition before its files are read.
-struct Work<'p> {
+struct PartitionWork<'p> {
     partition: &'p Partition,
     /// The manifest, read by whoever comes first. It is read before the segments: the mark only
     /// moves forward, so a live partition's files are never shorter than a mark that was read first.
-    durable: OnceLock<Manifested>,
+    durable: OnceLock<ManifestResult>,
 }
 
-type Manifested = Result<(Durable, Option<Doubt>), Failure>;
+type ManifestResult = Result<(DurableState, Option<ManifestProblem>), Failure>;
 
 /// One part of the work.
-enum Item<'w> {
+enum WorkItem<'w> {
     /// What stands beside the segments.
-    Beside(&'w Work<'w>),
-    Segment(&'w Work<'w>, &'w Segment),
+    Metadata(&'w PartitionWork<'w>),
+    Segment(&'w PartitionWork<'w>, &'w Segment),
 }
 
 /// What came of it.
-enum Done<'w> {
-    Beside(&'w Work<'w>, Box<PartitionReport>),
+enum WorkResult<'w> {
+    Metadata(&'w PartitionWork<'w>, Box<PartitionReport>),
     Segment(&'w Segment, Result<Box<Report>, Failure>),
 }
 
@@ -79,76 +79,90 @@ enum Done<'w> {
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
-    named_homes: &BTreeSet<PathBuf>,
-    how: How,
+    named_data_dirs: &BTreeSet<PathBuf>,
+    options: VerifyOptions,
 ) -> Result<(), Failure> {
     let mut separator = "\n";
-    let mut beside: Vec<u8> = Vec::new();
+    let mut partitions_json: Vec<u8> = Vec::new();
     let mut summary = Summary::default();
-    let mut homes = named_homes.clone();
-    if how.json {
+    let mut data_dirs = named_data_dirs.clone();
+    if options.json {
         write!(session.out, "{{\"schema\":1,\"files\":[")?;
     }
-    let watch = &mut Watch::new(partitions);
-    each_partition(session, watch, partitions, how, &mut |session, reports, about| {
-        summary.add(&reports, &about);
-        homes.extend(about.data_dir());
-        if about.is_damaged() {
-            session.damage();
-        }
-        for report in &reports {
-            if report.verdict != Verdict::Clean {
-                session.damage();
+    let watch = &mut PartitionWatcher::new(partitions);
+    each_partition(
+        session,
+        watch,
+        partitions,
+        options,
+        &mut |session, reports, partition_info| {
+            summary.add(&reports, &partition_info);
+            data_dirs.extend(partition_info.data_dir());
+            if partition_info.is_damaged() {
+                session.damage_found();
             }
-            if how.json {
-                write!(session.out, "{separator}")?;
-                separator = ",\n";
-                json::write(&mut session.out, &report::json(report))?;
+            for report in &reports {
+                if report.verdict != Verdict::Clean {
+                    session.damage_found();
+                }
+                if options.json {
+                    write!(session.out, "{separator}")?;
+                    separator = ",\n";
+                    json::write(&mut session.out, &report::json(report))?;
+                } else {
+                    write!(session.out, "{report}")?;
+                }
+            }
+            if options.json {
+                partitions_json.extend_from_slice(if partitions_json.is_empty() {
+                    b"\n"
+                } else {
+                    b",\n"
+                });
+                json::write(&mut partitions_json, &partition_report::json(&partition_info))?;
             } else {
-                write!(session.out, "{report}")?;
+                write!(session.out, "{partition_info}")?;
             }
-        }
-        if how.json {
-            beside.extend_from_slice(if beside.is_empty() { b"\n" } else { b",\n" });
-            json::write(&mut beside, &partition_report::json(&about))?;
-        } else {
-            write!(session.out, "{about}")?;
-        }
-        Ok(())
-    })?;
-    let homes: Vec<_> = homes.iter().filter_map(|path| records::home(path)).collect();
-    let mut named = homes.iter().filter(|home| named_homes.contains(&home.path));
-    let is_incomplete = homes.iter().any(|home| home.incomplete.is_some());
-    if is_incomplete || named.any(|home| home.catalog_damage.is_some() || home.clock.is_lost()) {
-        session.damage();
+            Ok(())
+        },
+    )?;
+    let data_dirs: Vec<_> =
+        data_dirs.iter().filter_map(|path| records::read_data_dir_files(path)).collect();
+    let mut named = data_dirs.iter().filter(|data_dir| named_data_dirs.contains(&data_dir.path));
+    let is_incomplete = data_dirs.iter().any(|data_dir| data_dir.incomplete.is_some());
+    if is_incomplete
+        || named.any(|data_dir| data_dir.catalog_damage.is_some() || data_dir.clock.is_lost())
+    {
+        session.damage_found();
     }
     let mut checked = Vec::new();
-    for home in &homes {
-        let is_named = named_homes.contains(&home.path);
-        let mut of_home = Vec::new();
-        if is_named || partitions.iter().any(|partition| partition.whole) {
-            of_home = Journals::in_dir(session, &home.path.join(JOURNAL_DIR))?
-                .expecting(home.catalog.journals);
+    for data_dir in &data_dirs {
+        let is_named = named_data_dirs.contains(&data_dir.path);
+        let mut dir_journals = Vec::new();
+        if is_named || partitions.iter().any(|partition| partition.is_whole_dir) {
+            dir_journals = Journals::in_dir(session, &data_dir.path.join(JOURNAL_DIR))?
+                .including_missing(data_dir.catalog.journal_count);
         }
-        for one in &of_home {
-            journal::report::tell_unreadable(session, one)?;
+        for one in &dir_journals {
+            journal::report::report_unreadable(session, one)?;
             if one.has_loss() || is_named && one.verdict() != Verdict::Clean {
-                session.damage();
+                session.damage_found();
             }
         }
-        let faults = if is_named { startup::faults(session, home, &of_home)? } else { Vec::new() };
+        let faults =
+            if is_named { startup::faults(session, data_dir, &dir_journals)? } else { Vec::new() };
         if !faults.is_empty() {
-            session.damage();
+            session.damage_found();
         }
-        checked.push((home, of_home, faults));
+        checked.push((data_dir, dir_journals, faults));
     }
-    if how.json {
+    if options.json {
         write!(session.out, "],\n\"partitions\":[")?;
-        session.out.write_all(&beside)?;
+        session.out.write_all(&partitions_json)?;
         write!(session.out, "],\n\"data\":[")?;
-        for (number, (home, journals, faults)) in checked.into_iter().enumerate() {
+        for (number, (data_dir, journals, faults)) in checked.into_iter().enumerate() {
             write!(session.out, "{}", if number == 0 { "\n" } else { ",\n" })?;
-            let mut object = partition_report::home_json(home);
+            let mut object = partition_report::data_dir_json(data_dir);
             if !journals.is_empty() {
                 object["journals"] =
                     journals.iter().map(|one| journal::report::json(one)).collect();
@@ -162,15 +176,16 @@ pub(crate) fn run(
         json::write(&mut session.out, &summary)?;
         writeln!(session.out, "}}")?;
     } else {
-        for (home, journals, faults) in checked {
+        for (data_dir, journals, faults) in checked {
             journals.iter().try_for_each(|one| write!(session.out, "{one}"))?;
-            write!(session.out, "{home}")?;
+            write!(session.out, "{data_dir}")?;
             for fault in faults {
-                writeln!(session.out, "corrupt   {}: {fault}", Shown(&home.path))?;
+                writeln!(session.out, "corrupt   {}: {fault}", EscapedPath(&data_dir.path))?;
             }
         }
         // The verdict on a single file is its own summary.
-        let has_directory = !named_homes.is_empty() || partitions.iter().any(|it| it.whole);
+        let has_directory =
+            !named_data_dirs.is_empty() || partitions.iter().any(|it| it.is_whole_dir);
         if has_directory || partitions.iter().flat_map(|it| &it.segments).count() > 1 {
             summary.print(session)?;
         }
@@ -184,83 +199,92 @@ pub(crate) fn partition_reports(
     partition: &Partition,
 ) -> Result<(Vec<Report>, PartitionReport), Failure> {
     // The caller needs a report on every partition, so none is skipped as replaced.
-    let found = watched_reports(session, &mut Watch::new([]), partition)?;
-    found.ok_or_else(|| Failure::not_ours(&partition.dir, "not checked"))
+    let found = reports_unless_replaced(session, &mut PartitionWatcher::new([]), partition)?;
+    found.ok_or_else(|| Failure::unusable_path(&partition.dir, "not checked"))
 }
 
 /// The same, or `None` if an engine has replaced the partition meanwhile.
-pub(crate) fn watched_reports(
+pub(crate) fn reports_unless_replaced(
     session: &mut Session,
-    watch: &mut Watch<'_>,
+    watch: &mut PartitionWatcher<'_>,
     partition: &Partition,
 ) -> Result<Option<(Vec<Report>, PartitionReport)>, Failure> {
-    let how = How { json: false, level: Level::Full, jobs: 1, backlogs: false };
+    let options = VerifyOptions { json: false, level: Level::Full, jobs: 1, backlogs: false };
     let mut found = None;
     let one = std::slice::from_ref(partition);
-    each_partition(session, watch, one, how, &mut |_, reports, about| {
-        found = Some((reports, about));
+    each_partition(session, watch, one, options, &mut |_, reports, partition_info| {
+        found = Some((reports, partition_info));
         Ok(())
     })?;
     Ok(found)
 }
 
 /// What is done with the reports on a partition.
-type Each<'a> =
+type OnReports<'a> =
     &'a mut dyn FnMut(&mut Session, Vec<Report>, PartitionReport) -> Result<(), Failure>;
 
 /// Calls `each` with the reports on each partition, in order.
 fn each_partition(
     session: &mut Session,
-    watch: &mut Watch<'_>,
+    watch: &mut PartitionWatcher<'_>,
     partitions: &[Partition],
-    how: How,
-    each: Each<'_>,
+    options: VerifyOptions,
+    each: OnReports<'_>,
 ) -> Result<(), Failure> {
     let access = session.access;
-    let works: Vec<Work<'_>> =
-        partitions.iter().map(|partition| Work { partition, durable: OnceLock::new() }).collect();
-    let items: Vec<Item<'_>> = works
+    let works: Vec<PartitionWork<'_>> = partitions
+        .iter()
+        .map(|partition| PartitionWork { partition, durable: OnceLock::new() })
+        .collect();
+    let items: Vec<WorkItem<'_>> = works
         .iter()
         .flat_map(|work| {
             let segments = work.partition.segments.iter();
-            std::iter::once(Item::Beside(work)).chain(segments.map(|s| Item::Segment(work, s)))
+            std::iter::once(WorkItem::Metadata(work))
+                .chain(segments.map(|s| WorkItem::Segment(work, s)))
         })
         .collect();
-    let mut open: Option<Gathered<'_>> = None;
-    parallel::in_order(
-        how.jobs,
+    let mut open: Option<PartitionResults<'_>> = None;
+    parallel::run_in_order(
+        options.jobs,
         &items,
-        |item| done(item, access, how.level),
+        |item| run_item(item, access, options.level),
         |done| {
             match done {
-                Done::Beside(work, mut about) => {
-                    finish(session, watch, open.take(), each)?;
-                    if how.backlogs {
-                        about.add_backlog(&Backlog::of(session, work.partition)?);
+                WorkResult::Metadata(work, mut partition_info) => {
+                    finish_partition(session, watch, open.take(), each)?;
+                    if options.backlogs {
+                        partition_info.add_backlog(&Backlog::of(session, work.partition)?);
                     }
                     let (reports, failures, hints) = Default::default();
-                    open = Some(Gathered { work, about: *about, reports, failures, hints });
+                    open = Some(PartitionResults {
+                        work,
+                        partition_report: *partition_info,
+                        reports,
+                        failures,
+                        hints,
+                    });
                 }
-                Done::Segment(segment, result) => {
+                WorkResult::Segment(segment, result) => {
                     open.as_mut().expect("its partition comes first").add(segment, result);
                 }
             }
             Ok(())
         },
     )?;
-    finish(session, watch, open.take(), each)
+    finish_partition(session, watch, open.take(), each)
 }
 
 /// The results for one partition. Nothing is reported until all of them are in.
-struct Gathered<'w> {
-    work: &'w Work<'w>,
-    about: PartitionReport,
+struct PartitionResults<'w> {
+    work: &'w PartitionWork<'w>,
+    partition_report: PartitionReport,
     reports: Vec<Report>,
     failures: Vec<(&'w Segment, Failure)>,
     hints: Vec<String>,
 }
 
-impl<'w> Gathered<'w> {
+impl<'w> PartitionResults<'w> {
     fn add(&mut self, segment: &'w Segment, result: Result<Box<Report>, Failure>) {
         let report = match result {
             Ok(report) => report,
@@ -268,73 +292,82 @@ impl<'w> Gathered<'w> {
         };
         if report.unreadable_bytes > 0 {
             let why = format!("{} bytes could not be read", report.unreadable_bytes);
-            self.failures.push((segment, Failure::not_ours(&segment.path, why)));
+            self.failures.push((segment, Failure::unusable_path(&segment.path, why)));
         }
         let first = report.faults.kept().first();
-        self.hints.extend(first.and_then(|it| export::hint(segment, it.position, it.field)));
+        self.hints.extend(first.and_then(|it| export::rename_hint(segment, it.position, it.field)));
         self.reports.push(*report);
     }
 }
 
 /// Checks a partition's segments against each other, and reports the results.
-fn finish(
+fn finish_partition(
     session: &mut Session,
-    watch: &mut Watch<'_>,
-    gathered: Option<Gathered<'_>>,
-    each: Each<'_>,
+    watch: &mut PartitionWatcher<'_>,
+    gathered: Option<PartitionResults<'_>>,
+    each: OnReports<'_>,
 ) -> Result<(), Failure> {
-    let Some(Gathered { work, mut about, mut reports, failures, hints }) = gathered else {
+    let Some(PartitionResults {
+        work,
+        partition_report: mut partition_info,
+        mut reports,
+        failures,
+        hints,
+    }) = gathered
+    else {
         return Ok(());
     };
     let dir = &work.partition.dir;
-    if work.partition.whole {
-        chain::hold_together(&mut reports, dir, work.durable());
-        about.conclude(&reports, work.durable());
+    if work.partition.is_whole_dir {
+        chain::check_continuity(&mut reports, dir, work.durable());
+        partition_info.finish(&reports, work.durable());
     }
-    let is_sound = matches!(work.manifested(), Ok((_, None)))
+    let is_sound = matches!(work.manifest_result(), Ok((_, None)))
         && failures.is_empty()
-        && !about.is_damaged()
+        && !partition_info.is_damaged()
         && reports
             .iter()
             .all(|report| report.verdict == Verdict::Clean && !report.index.is_faulty());
     if !is_sound && watch.is_replaced(work.partition) {
-        return session.say(format_args!(
+        return session.report(format_args!(
             "{}: not verified; it was just created, purged or deleted",
-            Shown(dir)
+            EscapedPath(dir)
         ));
     }
-    match work.manifested() {
+    match work.manifest_result() {
         Ok((_, None)) => {}
-        Ok((_, Some(doubt))) => tell_doubt(session, &dir.join("manifest"), doubt)?,
-        Err(failure) => session.fail(failure.again())?,
+        Ok((_, Some(problem))) => report_manifest_problem(session, &dir.join("manifest"), problem)?,
+        Err(failure) => session.fail(failure.duplicate())?,
     }
-    failures.into_iter().try_for_each(|(segment, failure)| session.fail_of(segment, failure))?;
-    hints.into_iter().try_for_each(|hint| session.say(hint))?;
-    each(session, reports, about)
+    failures
+        .into_iter()
+        .try_for_each(|(segment, failure)| session.fail_segment(segment, failure))?;
+    hints.into_iter().try_for_each(|hint| session.report(hint))?;
+    each(session, reports, partition_info)
 }
 
-impl Work<'_> {
-    fn manifested(&self) -> &Manifested {
-        self.durable.get_or_init(|| Durable::read(&self.partition.dir))
+impl PartitionWork<'_> {
+    fn manifest_result(&self) -> &ManifestResult {
+        self.durable.get_or_init(|| DurableState::read(&self.partition.dir))
     }
 
-    fn durable(&self) -> &Durable {
-        static NOTHING: Durable = Durable::nothing();
-        self.manifested().as_ref().map_or(&NOTHING, |(durable, _)| durable)
+    fn durable(&self) -> &DurableState {
+        static NOTHING: DurableState = DurableState::unknown();
+        self.manifest_result().as_ref().map_or(&NOTHING, |(durable, _)| durable)
     }
 }
 
-fn done<'w>(item: &Item<'w>, access: Access, level: Level) -> Done<'w> {
+fn run_item<'w>(item: &WorkItem<'w>, access: AccessOptions, level: Level) -> WorkResult<'w> {
     match *item {
-        Item::Beside(work) => {
-            work.manifested();
+        WorkItem::Metadata(work) => {
+            work.manifest_result();
             let Partition { dir, id, ignored, .. } = work.partition;
-            let about = PartitionReport::take(dir.clone(), *id, ignored.clone());
-            Done::Beside(work, Box::new(about))
+            let partition_info = PartitionReport::read(dir.clone(), *id, ignored.clone());
+            WorkResult::Metadata(work, Box::new(partition_info))
         }
-        Item::Segment(work, segment) => {
+        WorkItem::Segment(work, segment) => {
             let report = segment_report(access, work.partition, segment, work.durable(), level);
-            Done::Segment(segment, report.map(Box::new))
+            WorkResult::Segment(segment, report.map(Box::new))
         }
     }
 }

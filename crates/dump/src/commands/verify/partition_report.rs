@@ -11,20 +11,20 @@ use serde_json::{Value, json};
 
 use crate::commands::verify::chain::{current_start, has_rolled_at};
 use crate::commands::verify::report::Report;
-use crate::failure::Shown;
-use crate::output::fold::Folded;
+use crate::failure::EscapedPath;
+use crate::output::fold::WrappedLine;
 use crate::scan::coverage::AcceptedLosses;
-use crate::scan::durable::Durable;
+use crate::scan::durable::DurableState;
 use crate::scan::journal::backlog::{Backlog, Extent};
-use crate::scan::records::{self, Home, ReferenceOffsets, SlotIs, Stored};
-use crate::scan::tiered::Tiered;
+use crate::scan::records::{self, DataDirFiles, ReferenceOffsets, SlotState, StoredRecord};
+use crate::scan::tiered::TieringState;
 
 /// Holes, overlaps, names and troubles that are listed; of more only that there are.
 const LISTED_MAX: usize = 1_000;
 
 /// Offsets `from..to`; `to` is `None` where nothing says how far they go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) struct Offsets {
+pub(crate) struct OffsetRange {
     pub(crate) from: u64,
     pub(crate) to: Option<u64>,
 }
@@ -34,37 +34,37 @@ pub(crate) struct Offsets {
 pub(crate) struct PartitionReport {
     path: PathBuf,
     id: Option<u64>,
-    manifest: Stored<Manifest>,
-    table: Stored<OffsetTable>,
-    reference: ReferenceOffsets,
+    manifest: StoredRecord<Manifest>,
+    offset_table: StoredRecord<OffsetTable>,
+    reference_offsets: ReferenceOffsets,
     ignored: Vec<String>,
     /// Offsets that no readable batch holds although later ones do, or should.
-    pub(crate) holes: Vec<Offsets>,
+    pub(crate) holes: Vec<OffsetRange>,
     /// The holes that were accepted as lost.
-    pub(super) accepted: Vec<Offsets>,
+    pub(super) accepted_losses: Vec<OffsetRange>,
     /// Offsets that two files hold.
-    overlaps: Vec<Offsets>,
+    overlaps: Vec<OffsetRange>,
     findings: Vec<(&'static str, String)>,
     /// The batches that only a journal has, and that journal.
     pub(super) backlog: Option<(PathBuf, Extent)>,
     /// Offsets that were synced to a journal and are lost.
-    lost_in_journal: Vec<Offsets>,
+    lost_in_journal: Vec<OffsetRange>,
     /// Retained offsets that were evicted.
     pub(super) bucket_only: Range<u64>,
 }
 
 impl PartitionReport {
     /// Looks at what stands beside the segments in the directory at `path`.
-    pub(crate) fn take(path: PathBuf, id: Option<u64>, ignored: Vec<String>) -> PartitionReport {
+    pub(crate) fn read(path: PathBuf, id: Option<u64>, ignored: Vec<String>) -> PartitionReport {
         PartitionReport {
-            manifest: records::manifest(&path),
-            table: records::offset_table(&path),
-            reference: records::reference_offsets(&path),
+            manifest: records::read_manifest(&path),
+            offset_table: records::read_offset_table(&path),
+            reference_offsets: records::read_reference_offsets(&path),
             path,
             id,
             ignored,
             holes: Vec::new(),
-            accepted: Vec::new(),
+            accepted_losses: Vec::new(),
             overlaps: Vec::new(),
             findings: Vec::new(),
             backlog: None,
@@ -77,7 +77,10 @@ impl PartitionReport {
     pub(crate) fn add_backlog(&mut self, backlog: &Backlog) {
         self.backlog = backlog.extent().map(|(journal, extent)| (journal.to_path_buf(), extent));
         for lost in &backlog.lost {
-            push(&mut self.lost_in_journal, Offsets { from: lost.start, to: Some(lost.end) });
+            push_capped(
+                &mut self.lost_in_journal,
+                OffsetRange { from: lost.start, to: Some(lost.end) },
+            );
         }
     }
 
@@ -98,40 +101,40 @@ impl PartitionReport {
     }
 
     /// Draws the conclusions that take all files of the partition.
-    pub(crate) fn conclude(&mut self, reports: &[Report], durable: &Durable) {
-        self.between(reports, durable);
+    pub(crate) fn finish(&mut self, reports: &[Report], durable: &DurableState) {
+        self.find_holes_and_overlaps(reports, durable);
         if !self.holes.is_empty() {
             let losses = AcceptedLosses::read(&self.path);
             let is_accepted =
-                |it: &Offsets| it.to.is_some_and(|to| losses.contains(&(it.from..to)));
-            self.accepted = self.holes.iter().copied().filter(is_accepted).collect();
+                |it: &OffsetRange| it.to.is_some_and(|to| losses.contains(&(it.from..to)));
+            self.accepted_losses = self.holes.iter().copied().filter(is_accepted).collect();
         }
-        let mut note = |what, troubles: Vec<String>| {
-            self.findings.extend(troubles.into_iter().map(|why| (what, why)));
+        let mut note = |what, problems: Vec<String>| {
+            self.findings.extend(problems.into_iter().map(|why| (what, why)));
         };
-        note("manifest_damaged", self.manifest.troubles());
-        let tiered = Tiered::read(&self.path);
+        note("manifest_damaged", self.manifest.problems());
+        let tiered = TieringState::read(&self.path);
         let holes = self.holes.iter().filter_map(|hole| Some(hole.from..hole.to?));
         note("repairable_from_bucket", holes.filter_map(|hole| tiered.remedy(&hole)).collect());
         let replace =
             |why| format!("tier-manifest {why}; start the broker with --tier to replace it");
         note("tier_manifest_damaged", tiered.copy_damage.iter().map(replace).collect());
         self.bucket_only = tiered.evicted;
-        let mut troubles = self.table.troubles();
-        if let Stored::Slots([SlotIs::Empty, SlotIs::Empty], _) = self.table {
+        let mut problems = self.offset_table.problems();
+        if let StoredRecord::Slots([SlotState::Empty, SlotState::Empty], _) = self.offset_table {
             // The file gets its name only after its first table is durable.
-            troubles.push("is empty".to_owned());
+            problems.push("is empty".to_owned());
         }
-        let named = troubles.iter().map(|why| format!("consumer_offsets {why}"));
+        let named = problems.iter().map(|why| format!("consumer_offsets {why}"));
         note("consumer_offsets_damaged", named.collect());
-        note("consumer_offsets_damaged", std::mem::take(&mut self.reference.troubles));
-        let life = self.manifest.value().map(|manifest| manifest.incarnation);
-        if let (Some(table), Some(life)) = (self.table.value(), life)
-            && table.incarnation != life
+        note("consumer_offsets_damaged", std::mem::take(&mut self.reference_offsets.problems));
+        let incarnation = self.manifest.value().map(|manifest| manifest.incarnation);
+        if let (Some(table), Some(incarnation)) = (self.offset_table.value(), incarnation)
+            && table.incarnation != incarnation
         {
             let other = table.incarnation;
             let why = format!(
-                "consumer offsets are from incarnation {other}, but the manifest has {life}"
+                "consumer offsets are from incarnation {other}, but the manifest has {incarnation}"
             );
             note("consumer_offsets_of_another_life", vec![why]);
         }
@@ -141,8 +144,8 @@ impl PartitionReport {
         let end = reports.iter().filter_map(Report::next_offset).max().max(mark);
         let journaled = self.backlog.as_ref().map(|(_, extent)| extent.last_offset + 1);
         let end = end.max(journaled).max(self.lost_in_journal.last().and_then(|lost| lost.to));
-        let stored = self.table.value().into_iter().flat_map(|table| &table.entries);
-        let highest = stored.map(|entry| entry.offset).max().max(self.reference.highest);
+        let stored = self.offset_table.value().into_iter().flat_map(|table| &table.entries);
+        let highest = stored.map(|entry| entry.offset).max().max(self.reference_offsets.highest);
         if let (Some(highest), Some(end)) = (highest, end)
             && highest >= end.max(1)
             && !reports.iter().any(Report::is_in_use)
@@ -154,7 +157,7 @@ impl PartitionReport {
 
     /// Finds holes and overlaps between the files. `durable` was read before them. A running engine
     /// may since have deleted old segments and created new ones, and neither leaves a hole.
-    fn between(&mut self, reports: &[Report], durable: &Durable) {
+    fn find_holes_and_overlaps(&mut self, reports: &[Report], durable: &DurableState) {
         // The log begins where the manifest says.
         let mut next = self.manifest.value().map(|manifest| manifest.first_offset);
         let begins = reports.iter().filter_map(|report| report.first_offset).min();
@@ -165,18 +168,21 @@ impl PartitionReport {
         let start = current_start(&self.path);
         for report in reports {
             for lost in &report.lost {
-                push(&mut self.holes, *lost);
+                push_capped(&mut self.holes, *lost);
             }
             let (Some(first), Some(last)) = (report.first_offset, report.last_offset) else {
                 continue;
             };
             match next {
                 Some(next) if first > next.max(start) => {
-                    push(&mut self.holes, Offsets { from: next.max(start), to: Some(first) });
+                    push_capped(
+                        &mut self.holes,
+                        OffsetRange { from: next.max(start), to: Some(first) },
+                    );
                 }
                 Some(next) if first < next => {
                     let to = next.min(last.saturating_add(1));
-                    push(&mut self.overlaps, Offsets { from: first, to: Some(to) });
+                    push_capped(&mut self.overlaps, OffsetRange { from: first, to: Some(to) });
                 }
                 _ => {}
             }
@@ -184,12 +190,13 @@ impl PartitionReport {
         }
         // The log must reach at least to the durable mark.
         let mark = durable.mark().map(|mark| mark.next_offset);
-        let is_said = self.holes.iter().any(|hole| hole.to.is_none());
-        if let (Some(from), Some(to), false) = (next.map(|it| it.max(start)), mark, is_said)
+        let has_open_ended_hole = self.holes.iter().any(|hole| hole.to.is_none());
+        if let (Some(from), Some(to), false) =
+            (next.map(|it| it.max(start)), mark, has_open_ended_hole)
             && from < to
             && !has_rolled_at(reports, &self.path, from)
         {
-            push(&mut self.holes, Offsets { from, to: Some(to) });
+            push_capped(&mut self.holes, OffsetRange { from, to: Some(to) });
         }
         self.holes.extend(&self.lost_in_journal);
         self.holes.sort_by_key(|hole| (hole.from, hole.to.unwrap_or(u64::MAX)));
@@ -197,7 +204,7 @@ impl PartitionReport {
     }
 }
 
-fn push(list: &mut Vec<Offsets>, one: Offsets) {
+fn push_capped(list: &mut Vec<OffsetRange>, one: OffsetRange) {
     if list.len() < LISTED_MAX {
         list.push(one);
     }
@@ -205,7 +212,7 @@ fn push(list: &mut Vec<Offsets>, one: Offsets) {
 
 /// The report as one element of the document's `partitions`.
 pub(crate) fn json(report: &PartitionReport) -> Value {
-    let table = report.table.value();
+    let table = report.offset_table.value();
     let findings = report.findings.iter().take(LISTED_MAX);
     let findings = findings.map(|(what, detail)| json!({"finding": what, "detail": detail}));
     let mut object = json!({
@@ -213,11 +220,11 @@ pub(crate) fn json(report: &PartitionReport) -> Value {
         "partition_id": report.id,
         "manifest": manifest_json(&report.manifest),
         "consumer_offsets": {
-            "state": report.table.word(),
-            "slots": slots_json(&report.table),
+            "state": report.offset_table.state_name(),
+            "slots": slots_json(&report.offset_table),
             "entries": table.map(|table| table.entries.len()),
             "incarnation": table.map(|table| table.incarnation),
-            "reference_files": report.reference.files,
+            "reference_files": report.reference_offsets.files,
         },
         "holes": report.holes,
         "overlaps": report.overlaps,
@@ -228,18 +235,18 @@ pub(crate) fn json(report: &PartitionReport) -> Value {
         object["journal"] = json!(journal.to_string_lossy());
         object["journal_only"] = json!(extent);
     }
-    if !report.accepted.is_empty() {
-        object["accepted_losses"] = json!(report.accepted);
+    if !report.accepted_losses.is_empty() {
+        object["accepted_losses"] = json!(report.accepted_losses);
     }
     if !report.bucket_only.is_empty() {
         let Range { start, end } = report.bucket_only;
-        object["bucket_only"] = json!(Offsets { from: start, to: Some(end) });
+        object["bucket_only"] = json!(OffsetRange { from: start, to: Some(end) });
     }
     object
 }
 
-fn manifest_json(stored: &Stored<Manifest>) -> Value {
-    let mut object = json!({"state": stored.word(), "slots": slots_json(stored)});
+fn manifest_json(stored: &StoredRecord<Manifest>) -> Value {
+    let mut object = json!({"state": stored.state_name(), "slots": slots_json(stored)});
     if let Some(manifest) = stored.value() {
         object["incarnation"] = json!(manifest.incarnation);
         object["first_offset"] = json!(manifest.first_offset);
@@ -254,31 +261,31 @@ fn manifest_json(stored: &Stored<Manifest>) -> Value {
     object
 }
 
-fn slots_json<T>(stored: &Stored<T>) -> Value {
-    let Stored::Slots(both, _) = stored else { return json!([]) };
+fn slots_json<T>(stored: &StoredRecord<T>) -> Value {
+    let StoredRecord::Slots(both, _) = stored else { return json!([]) };
     Value::from_iter(both.iter().map(|slot| match slot {
-        SlotIs::Empty => json!({"state": "empty"}),
-        SlotIs::Valid(sequence) => json!({"state": "valid", "sequence": sequence}),
-        SlotIs::Damaged(why) => json!({"state": "damaged", "detail": why}),
+        SlotState::Empty => json!({"state": "empty"}),
+        SlotState::Valid(sequence) => json!({"state": "valid", "sequence": sequence}),
+        SlotState::Damaged(why) => json!({"state": "damaged", "detail": why}),
     }))
 }
 
 /// A data directory as one element of the document's `data`.
-pub(crate) fn home_json(home: &Home) -> Value {
+pub(crate) fn data_dir_json(data_dir: &DataDirFiles) -> Value {
     let mut object = json!({
-        "path": home.path.to_string_lossy(),
-        "lock": home.lock.word(),
+        "path": data_dir.path.to_string_lossy(),
+        "lock": data_dir.lock.as_str(),
         "clock": {
-            "state": home.clock.word(),
-            "slots": slots_json(&home.clock),
-            "ceiling_us": home.clock.value().map(|clock| clock.ceiling_us),
+            "state": data_dir.clock.state_name(),
+            "slots": slots_json(&data_dir.clock),
+            "ceiling_us": data_dir.clock.value().map(|clock| clock.ceiling_us),
         },
-        "catalog_bytes": home.catalog_bytes,
+        "catalog_bytes": data_dir.catalog_bytes,
     });
-    if let Some(damage) = &home.catalog_damage {
+    if let Some(damage) = &data_dir.catalog_damage {
         object["catalog_damage"] = json!(damage);
     }
-    if home.incomplete.is_some() {
+    if data_dir.incomplete.is_some() {
         object["incomplete_backup"] = json!(true);
     }
     object
@@ -287,20 +294,21 @@ pub(crate) fn home_json(home: &Home) -> Value {
 /// For people: a line for the backlog and for each thing that is not as it should be.
 impl Display for PartitionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = Shown(&self.path);
+        let path = EscapedPath(&self.path);
         if let Some((_, extent)) = &self.backlog {
             let details = format!("{extent} only in the journal");
-            writeln!(f, "{}", Folded(format!("journal   {path}"), details))?;
+            writeln!(f, "{}", WrappedLine(format!("journal   {path}"), details))?;
         }
         if !self.bucket_only.is_empty() {
             let (first, last) = (self.bucket_only.start, self.bucket_only.end - 1);
             let details = format!("offsets {first} to {last} only in the bucket, not checked");
-            writeln!(f, "{}", Folded(format!("bucket    {path}"), details))?;
+            writeln!(f, "{}", WrappedLine(format!("bucket    {path}"), details))?;
         }
         for (what, list) in [("lost or unreadable", &self.holes), ("stored twice", &self.overlaps)]
         {
-            for range @ Offsets { from, to } in list {
-                let note = if self.accepted.contains(range) { " (accepted loss)" } else { "" };
+            for range @ OffsetRange { from, to } in list {
+                let note =
+                    if self.accepted_losses.contains(range) { " (accepted loss)" } else { "" };
                 match to {
                     Some(to) => {
                         writeln!(f, "          {path}: offsets {from} to {} {what}{note}", to - 1)?
@@ -317,11 +325,11 @@ impl Display for PartitionReport {
 }
 
 /// For people: nothing where all is well.
-impl Display for Home {
+impl Display for DataDirFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = Shown(&self.path);
-        for trouble in self.clock.troubles() {
-            writeln!(f, "          {path}: finding: the clock record's {trouble}")?;
+        let path = EscapedPath(&self.path);
+        for problem in self.clock.problems() {
+            writeln!(f, "          {path}: finding: the clock record's {problem}")?;
         }
         if let Some(backup) = &self.incomplete {
             writeln!(f, "corrupt   {backup}")?;

@@ -7,10 +7,10 @@ use corelog_format::{FormatError, FormatErrorKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::commands::verify::partition_report::Offsets;
-use crate::failure::Shown;
-use crate::output::fold::Folded;
-use crate::output::json::Text;
+use crate::commands::verify::partition_report::OffsetRange;
+use crate::failure::EscapedPath;
+use crate::output::fold::WrappedLine;
+use crate::output::json::DisplayString;
 use crate::output::units::Count;
 use crate::scan::index_check::IndexState;
 use crate::scan::walk::{Level, Verdict};
@@ -20,7 +20,7 @@ use crate::scan::walk::{Level, Verdict};
 const KEPT_MAX: usize = 1_000;
 
 /// The finding for a file that another process has locked, as a running engine does.
-pub(super) const HELD: &str = "held";
+pub(super) const LOCKED_FINDING: &str = "held";
 
 /// The report on one file.
 #[derive(Debug)]
@@ -46,15 +46,15 @@ pub(crate) struct Report {
     /// State of the index beside it.
     pub(crate) index: IndexState,
     /// What is odd without being damage.
-    pub(crate) findings: Capped<Finding>,
+    pub(crate) findings: CappedList<Finding>,
     /// Damage.
-    pub(crate) faults: Capped<Fault>,
+    pub(crate) faults: CappedList<Fault>,
     /// Offsets that the damage took, as far as what stands around it tells; as many as faults.
-    pub(crate) lost: Vec<Offsets>,
+    pub(crate) lost: Vec<OffsetRange>,
     /// How closely it was looked at.
     pub(crate) level: Level,
     /// What was not looked at.
-    pub(crate) not_checked: Vec<Unchecked>,
+    pub(crate) not_checked: Vec<SkippedCheck>,
     /// Bytes that the device did not give back.
     pub(crate) unreadable_bytes: u64,
 }
@@ -73,8 +73,8 @@ impl Report {
             bytes: 0,
             zero_tail: 0,
             index: IndexState::Missing,
-            findings: Capped::default(),
-            faults: Capped::default(),
+            findings: CappedList::default(),
+            faults: CappedList::default(),
             lost: Vec::new(),
             level: Level::Full,
             not_checked: Vec::new(),
@@ -84,7 +84,7 @@ impl Report {
 
     /// Whether another process has the file locked.
     pub(super) fn is_in_use(&self) -> bool {
-        self.findings.kept.iter().any(|it| it.what == HELD)
+        self.findings.kept.iter().any(|it| it.kind == LOCKED_FINDING)
     }
 
     /// The offset that the next segment should begin with, if this file says one.
@@ -95,18 +95,18 @@ impl Report {
 
 /// The first of many, and the number of the rest.
 #[derive(Debug)]
-pub(crate) struct Capped<T> {
+pub(crate) struct CappedList<T> {
     kept: Vec<T>,
-    more: u64,
+    omitted: u64,
 }
 
-impl<T> Default for Capped<T> {
+impl<T> Default for CappedList<T> {
     fn default() -> Self {
-        Capped { kept: Vec::new(), more: 0 }
+        CappedList { kept: Vec::new(), omitted: 0 }
     }
 }
 
-impl<T> Capped<T> {
+impl<T> CappedList<T> {
     /// Those that are kept.
     pub(crate) fn kept(&self) -> &[T] {
         &self.kept
@@ -122,16 +122,16 @@ impl<T> Capped<T> {
         if self.kept.len() < KEPT_MAX {
             self.kept.push(item);
         } else {
-            self.more += 1;
+            self.omitted += 1;
         }
     }
 }
 
 /// Something that the verdict says nothing about.
 #[derive(Debug)]
-pub(crate) struct Unchecked {
+pub(crate) struct SkippedCheck {
     /// A stable word for it.
-    pub(crate) what: &'static str,
+    pub(crate) kind: &'static str,
     /// File positions, for a range of bytes.
     pub(crate) range: Option<(u64, u64)>,
     /// A sentence for people.
@@ -142,9 +142,9 @@ pub(crate) struct Unchecked {
 #[derive(Debug)]
 pub(crate) struct Finding {
     /// A stable word for it.
-    pub(crate) what: &'static str,
+    pub(crate) kind: &'static str,
     /// File position and offset, for what stands somewhere.
-    pub(crate) place: Option<(u64, u64)>,
+    pub(crate) location: Option<(u64, u64)>,
     /// A sentence for people.
     pub(crate) detail: String,
 }
@@ -159,68 +159,73 @@ pub(crate) struct Fault {
     /// The field that breaks a rule.
     pub(crate) field: &'static str,
     /// What it should be.
-    pub(crate) expected: Said,
+    pub(crate) expected: FaultValue,
     /// What it is.
-    pub(crate) found: Said,
+    pub(crate) found: FaultValue,
     /// A sentence for people.
     pub(crate) detail: String,
     /// File position and offset of the next batch behind it that verifies; for damage that is no
     /// damaged bytes (a missing file, a hole between two) there is none.
-    pub(crate) resumes: Option<(u64, u64)>,
+    pub(crate) resumes_at: Option<(u64, u64)>,
 }
 
 /// One side of a contradiction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
-pub(crate) enum Said {
+pub(crate) enum FaultValue {
     /// Nothing to be said.
     Nothing,
     /// A number.
     Number(u64),
     /// A checksum: a decimal string, as everywhere.
-    Checksum(Text<u64>),
+    Checksum(DisplayString<u64>),
     /// Words.
     Words(String),
 }
 
 impl Fault {
     /// The fault at file position `at` for a rule that the decoder found broken.
-    pub(crate) fn of_format(at: u64, offset: Option<u64>, why: &FormatError) -> Fault {
-        let (expected, found) = sides(why.kind);
+    pub(crate) fn from_format_error(at: u64, offset: Option<u64>, why: &FormatError) -> Fault {
+        let (expected, found) = expected_and_found(why.kind);
         let detail = why.to_string();
         let (position, field) = (at, why.field);
-        Fault { position, offset, field, expected, found, detail, resumes: None }
+        Fault { position, offset, field, expected, found, detail, resumes_at: None }
     }
 }
 
 /// Expected and found of a broken rule.
-fn sides(kind: FormatErrorKind) -> (Said, Said) {
+fn expected_and_found(kind: FormatErrorKind) -> (FaultValue, FaultValue) {
     use FormatErrorKind as Kind;
-    let words = |text: &str| Said::Words(text.to_string());
+    let words = |text: &str| FaultValue::Words(text.to_string());
     match kind {
-        Kind::Truncated { needed, have } => (Said::Number(needed), Said::Number(have)),
-        Kind::Trailing { extra } => (Said::Number(0), Said::Number(extra)),
+        Kind::Truncated { needed, have } => (FaultValue::Number(needed), FaultValue::Number(have)),
+        Kind::Trailing { extra } => (FaultValue::Number(0), FaultValue::Number(extra)),
         Kind::OutOfRange { found, min, max } => {
-            (Said::Words(format!("{min}..={max}")), Said::Number(found))
+            (FaultValue::Words(format!("{min}..={max}")), FaultValue::Number(found))
         }
-        Kind::UnknownCode { found } => (words("a known code"), Said::Number(found)),
-        Kind::Mismatch { expected, found } => (Said::Number(expected), Said::Number(found)),
-        Kind::NotUtf8 => (words("UTF-8"), Said::Nothing),
-        Kind::NotZero { found } => (Said::Number(0), Said::Number(u64::from(found))),
-        Kind::Checksum { expected, found } => {
-            (Said::Checksum(Text(expected)), Said::Checksum(Text(found)))
+        Kind::UnknownCode { found } => (words("a known code"), FaultValue::Number(found)),
+        Kind::Mismatch { expected, found } => {
+            (FaultValue::Number(expected), FaultValue::Number(found))
         }
-        Kind::KeyWithoutValue => (words("a value"), Said::Nothing),
-        Kind::DuplicateKey => (words("each key once"), Said::Nothing),
-        Kind::KeyNotString { found } => (Said::Number(2), Said::Number(u64::from(found))),
+        Kind::NotUtf8 => (words("UTF-8"), FaultValue::Nothing),
+        Kind::NotZero { found } => (FaultValue::Number(0), FaultValue::Number(u64::from(found))),
+        Kind::Checksum { expected, found } => (
+            FaultValue::Checksum(DisplayString(expected)),
+            FaultValue::Checksum(DisplayString(found)),
+        ),
+        Kind::KeyWithoutValue => (words("a value"), FaultValue::Nothing),
+        Kind::DuplicateKey => (words("each key once"), FaultValue::Nothing),
+        Kind::KeyNotString { found } => {
+            (FaultValue::Number(2), FaultValue::Number(u64::from(found)))
+        }
         // A rule that is newer than this table: its sentence stands in `detail`.
-        _ => (Said::Nothing, Said::Nothing),
+        _ => (FaultValue::Nothing, FaultValue::Nothing),
     }
 }
 
 impl Verdict {
     /// The word in every output.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Verdict::Clean => "clean",
             Verdict::TornTail => "torn_tail",
@@ -232,37 +237,37 @@ impl Verdict {
 /// The report as one element of the document's `files`.
 pub(crate) fn json(report: &Report) -> Value {
     let mut findings: Vec<_> = report.findings.kept.iter().map(finding_json).collect();
-    for (what, more) in
-        [("more_findings", report.findings.more), ("more_faults", report.faults.more)]
+    for (kind, more) in
+        [("more_findings", report.findings.omitted), ("more_faults", report.faults.omitted)]
     {
         if more > 0 {
             let detail = format!("{more} more, not listed");
-            findings.push(finding_json(&Finding { what, place: None, detail }));
+            findings.push(finding_json(&Finding { kind, location: None, detail }));
         }
     }
-    report.index.flag(json!({
+    report.index.add_pending_flag(json!({
         "path": report.path.to_string_lossy(),
-        "verdict": report.verdict.word(),
+        "verdict": report.verdict.as_str(),
         "batches": report.batches,
         "messages": report.messages,
         "first_offset": report.first_offset,
         "last_offset": report.last_offset,
         "bytes": report.bytes,
         "zero_tail": report.zero_tail,
-        "index": report.index.of_file().word(),
+        "index": report.index.file_state().as_str(),
         "findings": findings,
         "faults": Value::from_iter(report.faults.kept.iter().map(fault_json)),
-        "level": report.level.word(),
+        "level": report.level.as_str(),
         "not_checked": Value::from_iter(report.not_checked.iter().map(unchecked_json)),
     }))
 }
 
-fn finding_json(Finding { what, place, detail }: &Finding) -> Value {
-    match place {
+fn finding_json(Finding { kind, location, detail }: &Finding) -> Value {
+    match location {
         Some((position, offset)) => {
-            json!({"finding": what, "position": position, "offset": offset, "detail": detail})
+            json!({"finding": kind, "position": position, "offset": offset, "detail": detail})
         }
-        None => json!({"finding": what, "detail": detail}),
+        None => json!({"finding": kind, "detail": detail}),
     }
 }
 
@@ -274,15 +279,15 @@ fn fault_json(fault: &Fault) -> Value {
         "expected": fault.expected,
         "found": fault.found,
         "detail": fault.detail,
-        "resumes_at": fault.resumes.map(|(position, _)| position),
-        "resumes_with": fault.resumes.map(|(_, offset)| offset),
+        "resumes_at": fault.resumes_at.map(|(position, _)| position),
+        "resumes_with": fault.resumes_at.map(|(_, offset)| offset),
     })
 }
 
-fn unchecked_json(Unchecked { what, range, detail }: &Unchecked) -> Value {
+fn unchecked_json(SkippedCheck { kind, range, detail }: &SkippedCheck) -> Value {
     match range {
-        Some((at, end)) => json!({"what": what, "position": at, "end": end, "detail": detail}),
-        None => json!({"what": what, "detail": detail}),
+        Some((at, end)) => json!({"what": kind, "position": at, "end": end, "detail": detail}),
+        None => json!({"what": kind, "detail": detail}),
     }
 }
 
@@ -298,40 +303,40 @@ impl Display for Report {
         if self.zero_tail > 0 {
             details += &format!(" ({} trailing zeros)", self.zero_tail);
         }
-        details += &format!(", index {}", self.index.word());
+        details += &format!(", index {}", self.index.as_str());
         if self.is_in_use() {
             details += ", in use";
         }
-        let subject = format!("{:<9} {}", self.verdict.word(), Shown(&self.path));
-        writeln!(f, "{}", Folded(subject, details))?;
+        let subject = format!("{:<9} {}", self.verdict.as_str(), EscapedPath(&self.path));
+        writeln!(f, "{}", WrappedLine(subject, details))?;
         for fault in &self.faults.kept {
             write!(f, "          damage at {}", fault.position)?;
             if let Some(offset) = fault.offset {
                 write!(f, ", expected offset {offset}")?;
             }
             write!(f, ": {}", fault.detail)?;
-            match fault.resumes {
+            match fault.resumes_at {
                 Some((at, offset)) => writeln!(f, "; resumes at {at} with offset {offset}")?,
                 None => writeln!(f)?,
             }
         }
-        if self.faults.more > 0 {
-            writeln!(f, "          and damage at {} more positions", self.faults.more)?;
+        if self.faults.omitted > 0 {
+            writeln!(f, "          and damage at {} more positions", self.faults.omitted)?;
         }
-        for finding in self.findings.kept.iter().filter(|it| it.what != HELD) {
+        for finding in self.findings.kept.iter().filter(|it| it.kind != LOCKED_FINDING) {
             write!(f, "          finding: {}", finding.detail)?;
-            match finding.place {
+            match finding.location {
                 Some((position, offset)) => writeln!(f, " (at {position}, offset {offset})")?,
                 None => writeln!(f)?,
             }
         }
-        if self.findings.more > 0 {
-            writeln!(f, "          and {} more findings", self.findings.more)?;
+        if self.findings.omitted > 0 {
+            writeln!(f, "          and {} more findings", self.findings.omitted)?;
         }
         // That an index is missing was said, and that a file stands alone is what was asked for.
         let known = ["index", "partition_id", "first_offset"];
-        let unchecked = self.not_checked.iter().filter(|one| !known.contains(&one.what));
-        for Unchecked { range, detail, .. } in unchecked {
+        let unchecked = self.not_checked.iter().filter(|one| !known.contains(&one.kind));
+        for SkippedCheck { range, detail, .. } in unchecked {
             match range {
                 Some((at, end)) => writeln!(f, "          not checked: {at} to {end}: {detail}")?,
                 None => writeln!(f, "          not checked: {detail}")?,

@@ -13,9 +13,9 @@ use phc::PasswordHash;
 use serde::Serialize;
 
 use super::verdicts::verdicts;
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::scan::journal::file::Journal;
-use crate::scan::records::{self, Home, is_lost};
+use crate::scan::records::{self, DataDirFiles, is_lost};
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 use crate::source::discover::INCOMPLETE_RESTORE_FILE;
@@ -23,7 +23,7 @@ use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 /// The entry log of a cluster node, which is a data directory itself.
 const ENTRY_LOG: &str = "cluster/log";
 const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
-const START_NODE: &str = "start this node in its cluster, which repairs it";
+const START_NODE_REMEDY: &str = "start this node in its cluster, which repairs it";
 
 /// A file that keeps the broker from starting, or from using a partition or its bucket.
 #[derive(Debug, Serialize)]
@@ -41,28 +41,28 @@ impl Display for Fault {
 }
 
 /// A file that may be absent, and is read whole.
-struct Record {
+struct StartupFile {
     file: &'static str,
     bytes_max: u64,
     check: fn(&[u8]) -> Result<(), EnvelopeError>,
     remedy: &'static str,
 }
 
-const RECORDS: [Record; 4] = [
-    Record {
+const STARTUP_FILES: [StartupFile; 4] = [
+    StartupFile {
         file: USERS_FILE,
         bytes_max: 32 << 20,
         check: |bytes| decode_users(bytes).map(drop),
         remedy: "restore it from a backup, or move it away to start with only the root user \
                  or, with --tier, with the bucket's copy",
     },
-    Record {
+    StartupFile {
         file: ROOT_PASSWORD_FILE,
         bytes_max: 1 << 20,
-        check: password_hash,
+        check: check_password_hash,
         remedy: "move it away and start the broker with CORELOG_ROOT_PASSWORD set",
     },
-    Record {
+    StartupFile {
         file: OWNER_FILE,
         bytes_max: 1 << 20,
         check: |bytes| match Owner::decode(bytes) {
@@ -74,29 +74,29 @@ const RECORDS: [Record; 4] = [
         },
         remedy: "start the broker with --tier, which restores it",
     },
-    Record {
+    StartupFile {
         file: "cluster/checkpoint",
         bytes_max: 1 << 30,
         check: |bytes| decode_checkpoint(bytes).map(drop),
-        remedy: START_NODE,
+        remedy: START_NODE_REMEDY,
     },
 ];
 
-fn password_hash(bytes: &[u8]) -> Result<(), EnvelopeError> {
+fn check_password_hash(bytes: &[u8]) -> Result<(), EnvelopeError> {
     let parsed = str::from_utf8(bytes).ok().and_then(|it| PasswordHash::new(it.trim_end()).ok());
     parsed.and_then(|it| it.hash).map(drop).ok_or(EnvelopeError::Corrupt("not a password hash"))
 }
 
 pub(super) fn faults(
     session: &mut Session,
-    home: &Home,
+    data_dir: &DataDirFiles,
     journals: &[Rc<Journal>],
 ) -> Result<Vec<Fault>, Failure> {
     let mut faults = Vec::new();
     let mut fault = |file: &str, detail: &str| {
         faults.push(Fault { file: file.to_owned(), detail: detail.to_owned() })
     };
-    let metadata = |name| home.path.join(name).symlink_metadata();
+    let metadata = |name| data_dir.path.join(name).symlink_metadata();
     if metadata(INCOMPLETE_RESTORE_FILE).is_ok() {
         fault(INCOMPLETE_RESTORE_FILE, "marks an incomplete restore; run the restore again");
     }
@@ -109,23 +109,23 @@ pub(super) fn faults(
     if metadata("LOCK").is_ok_and(|lock| !lock.is_file()) {
         fault("LOCK", "is not a regular file; move it away");
     }
-    if let Some(version) = home.catalog.unknown_version {
+    if let Some(version) = data_dir.catalog.unknown_version {
         fault("catalog.redb", &format!("has version {version}; use the release that wrote it"));
     }
     let newest = journals.iter().filter_map(|it| Some(it.ring.records.last()?.incarnation)).max();
-    if newest.zip(home.catalog.next_incarnation).is_some_and(|(newest, next)| newest >= next) {
+    if newest.zip(data_dir.catalog.next_incarnation).is_some_and(|(newest, next)| newest >= next) {
         let remedy =
             "put back the current one, or on a single node run `corelog-broker rebuild-catalog`";
         fault("catalog.redb", &format!("is older than the journals; {remedy}"));
     }
-    for dir in home.catalog.directories().filter(|dir| is_lost(&home.path.join(dir))) {
+    for dir in data_dir.catalog.directories().filter(|dir| is_lost(&data_dir.path.join(dir))) {
         let remedy = "mount or restore it, or accept its loss with `corelog-broker losses`";
         fault(&dir, &format!("is missing or empty; {remedy}"));
     }
-    for Record { file, bytes_max, check, remedy } in RECORDS {
+    for StartupFile { file, bytes_max, check, remedy } in STARTUP_FILES {
         // The broker follows links to these files.
-        let path = home.path.join(file);
-        let bytes = path.canonicalize().and_then(|path| records::content(&path, bytes_max));
+        let path = data_dir.path.join(file);
+        let bytes = path.canonicalize().and_then(|path| records::read_small_file(&path, bytes_max));
         match bytes.map(|bytes| bytes.map_or(Ok(()), |bytes| check(&bytes))) {
             Ok(Ok(())) => {}
             Ok(Err(why @ EnvelopeError::Newer { .. })) => fault(file, &why.to_string()),
@@ -133,20 +133,20 @@ pub(super) fn faults(
             Err(error) if crate::failure::is_missing(&error) => {}
             // Credentials are private to the broker's user.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                session.say(format_args!("{}: not checked: {error}", Shown(&path)))?;
+                session.report(format_args!("{}: not checked: {error}", EscapedPath(&path)))?;
             }
             Err(error) => fault(file, &format!("cannot be read: {error}; {remedy}")),
         }
     }
-    if is_damaged(&home.path.join(ENTRY_LOG)) {
-        fault(ENTRY_LOG, &format!("is damaged; {START_NODE}"));
+    if is_damaged(&data_dir.path.join(ENTRY_LOG)) {
+        fault(ENTRY_LOG, &format!("is damaged; {START_NODE_REMEDY}"));
     }
     Ok(faults)
 }
 
 fn is_damaged(data: &Path) -> bool {
-    records::home(data).is_some_and(|home| {
-        home.catalog_damage.is_some()
+    records::read_data_dir_files(data).is_some_and(|data_dir| {
+        data_dir.catalog_damage.is_some()
             || verdicts(data).files.iter().any(|file| file.verdict == Verdict::Corrupt)
     })
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::partition_report::PartitionReport;
 use super::report::Report;
-use crate::output::fold::Folded;
+use crate::output::fold::WrappedLine;
 use crate::output::units::Count;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
@@ -30,7 +30,7 @@ impl Summary {
         self.messages += partition.backlog.as_ref().map_or(0, |(_, it)| it.messages);
         let has_faults = reports.iter().any(|it| it.verdict != Verdict::Clean);
         self.damaged_partitions += u64::from(has_faults || partition.is_damaged());
-        self.accepted_losses += partition.accepted.len() as u64;
+        self.accepted_losses += partition.accepted_losses.len() as u64;
         let evicted = partition.bucket_only.end.saturating_sub(partition.bucket_only.start);
         self.bucket_only_offsets = self.bucket_only_offsets.saturating_add(evicted);
     }
@@ -55,6 +55,6 @@ impl Summary {
                 totals += &format!("; {what}: {count}");
             }
         }
-        writeln!(session.out, "{}", Folded(format!("summary   {result}"), totals))
+        writeln!(session.out, "{}", WrappedLine(format!("summary   {result}"), totals))
     }
 }

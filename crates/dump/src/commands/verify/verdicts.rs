@@ -7,7 +7,7 @@ use crate::commands::verify::report::Report;
 use crate::scan::records::IncompleteBackup;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
-use crate::source::Access;
+use crate::source::AccessOptions;
 use crate::source::discover;
 
 /// What `corelog-dump verify` says of a directory.
@@ -46,13 +46,15 @@ pub fn verdicts(dir: &Path) -> Verdicts {
     let found = discover::discover(&[dir.to_path_buf()]);
     let mut verdicts = Verdicts { ignored: found.ignored, ..Verdicts::default() };
     verdicts.unread.extend(found.failures.iter().map(ToString::to_string));
-    let backups = found.homes.iter().filter_map(|home| IncompleteBackup::at(home));
+    let backups = found.data_dirs.iter().filter_map(|data_dir| IncompleteBackup::at(data_dir));
     verdicts.unread.extend(backups.map(|backup| backup.to_string()));
-    let mut session = Session::silent(Access::default());
+    let mut session = Session::silent(AccessOptions::default());
     for partition in &found.partitions {
         match verify::partition_reports(&mut session, partition) {
-            Ok((reports, about)) => {
-                verdicts.lost.extend(about.holes.iter().map(|hole| (hole.from, hole.to)));
+            Ok((reports, partition_report)) => {
+                verdicts
+                    .lost
+                    .extend(partition_report.holes.iter().map(|hole| (hole.from, hole.to)));
                 verdicts.files.extend(reports.into_iter().map(FileVerdict::of));
             }
             Err(failure) => verdicts.unread.push(failure.to_string()),

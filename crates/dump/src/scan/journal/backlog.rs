@@ -14,16 +14,16 @@ use serde::Serialize;
 use super::file::Journal;
 use super::set::Journals;
 use super::superseded::superseded_from;
-use crate::failure::{Failure, Shown, is_missing};
-use crate::scan::durable::{self, Durable};
-use crate::scan::walk::{Event, Flow, Start, walk_from};
+use crate::failure::{EscapedPath, Failure, is_missing};
+use crate::scan::durable::{self, DurableState};
+use crate::scan::walk::{BatchBoundary, Flow, WalkEvent, walk_from};
 use crate::session::Session;
-use crate::source::Access;
+use crate::source::AccessOptions;
 use crate::source::discover::{self, Partition};
 
 /// Where the batch of a record is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum RecordState {
     InSegment,
     /// The next start replays it.
     JournalOnly,
@@ -37,16 +37,16 @@ pub(crate) enum State {
     Unknown,
 }
 
-impl State {
+impl RecordState {
     /// The word in every output.
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
-            State::InSegment => "in_segment",
-            State::JournalOnly => "journal_only",
-            State::Lost => "lost",
-            State::NotReplayed => "not_replayed",
-            State::NoPartition => "no_partition",
-            State::Unknown => "unknown",
+            RecordState::InSegment => "in_segment",
+            RecordState::JournalOnly => "journal_only",
+            RecordState::Lost => "lost",
+            RecordState::NotReplayed => "not_replayed",
+            RecordState::NoPartition => "no_partition",
+            RecordState::Unknown => "unknown",
         }
     }
 }
@@ -69,11 +69,11 @@ impl Replay {
     pub(crate) fn begin(
         session: &mut Session,
         dir: &Path,
-        durable: &Durable,
+        durable: &DurableState,
         records: &[JournalRecord],
     ) -> Result<Replay, Failure> {
         let mut end = durable.mark().map_or(0, |mark| mark.next_offset);
-        let access = Access { progress: false, ..session.access };
+        let access = AccessOptions { progress: false, ..session.access };
         if records.iter().any(|record| end < end_offset(record)) {
             match walk_from_mark(dir, durable, access, &mut end) {
                 Err(failure) if !failure.is_not_found() => session.fail(failure)?,
@@ -98,29 +98,29 @@ impl Replay {
     }
 
     /// The state of the partition's next record.
-    pub(crate) fn step(&mut self, journal: &Journal, record: &JournalRecord) -> State {
+    pub(crate) fn step(&mut self, journal: &Journal, record: &JournalRecord) -> RecordState {
         let (base, end) = (record.base_offset, end_offset(record));
         if self.superseded_from.is_some_and(|offset| end > offset) {
-            return State::NotReplayed;
+            return RecordState::NotReplayed;
         }
         if end <= self.segments_end {
-            return State::InSegment;
+            return RecordState::InSegment;
         }
         let torn_at =
             journal.valid_head().and_then(|head| JournalTear::first(&self.tears, head.salt));
         let hidden_tear = torn_at.filter(|offset| *offset < end && !journal.may_be_torn(record));
-        self.lose_below(hidden_tear.unwrap_or(0));
+        self.mark_lost_below(hidden_tear.unwrap_or(0));
         let may_be_torn = hidden_tear.is_some() || journal.may_be_torn(record);
         let continues = record.is_intact && base == self.next;
         if base < self.next || may_be_torn && !continues {
-            return State::NotReplayed;
+            return RecordState::NotReplayed;
         }
-        self.lose_below(if record.is_intact { base } else { end });
+        self.mark_lost_below(if record.is_intact { base } else { end });
         self.next = end;
-        if record.is_intact { State::JournalOnly } else { State::Lost }
+        if record.is_intact { RecordState::JournalOnly } else { RecordState::Lost }
     }
 
-    fn lose_below(&mut self, offset: u64) {
+    fn mark_lost_below(&mut self, offset: u64) {
         match self.lost.last_mut() {
             _ if offset <= self.next => return,
             Some(last) if last.end == self.next => last.end = offset,
@@ -138,11 +138,11 @@ pub(crate) fn end_offset(record: &JournalRecord) -> u64 {
 /// Moves `end` over the batches that continue the log above the durable mark.
 fn walk_from_mark(
     dir: &Path,
-    durable: &Durable,
-    access: Access,
+    durable: &DurableState,
+    access: AccessOptions,
     end: &mut u64,
 ) -> Result<(), Failure> {
-    let (Some(mark), Some(partition)) = (durable.mark(), discover::relisted(dir)) else {
+    let (Some(mark), Some(partition)) = (durable.mark(), discover::relist(dir)) else {
         return Ok(());
     };
     for segment in &partition.segments {
@@ -151,14 +151,15 @@ fn walk_from_mark(
             Some(first) if first > mark.segment && first == *end => 0,
             _ => continue,
         };
-        let known = durable::known(&partition, segment, durable);
-        let start = Start { at, next_offset: Some(*end), ..Start::first(known) };
-        segment.open(access)?.again_if_cut(|source| {
+        let facts = durable::segment_facts(&partition, segment, durable);
+        let start =
+            BatchBoundary { at, next_offset: Some(*end), ..BatchBoundary::segment_start(facts) };
+        segment.open(access)?.retry_if_truncated(|source| {
             if at >= source.len() {
                 return Ok(());
             }
-            let walked = walk_from(source, known, start, &mut |event| {
-                let Event::Batch { batch, .. } = event else { return Ok(Flow::Continue) };
+            let walked = walk_from(source, facts, start, &mut |event| {
+                let WalkEvent::Batch { batch, .. } = event else { return Ok(Flow::Continue) };
                 // The walk resumes after damage; recovery does not.
                 if batch.header().base_offset != *end {
                     return Ok(Flow::Stop);
@@ -228,19 +229,20 @@ pub(crate) struct Backlog {
 impl Backlog {
     /// The backlog of `partition`; empty unless it is a whole partition in a data directory.
     pub(crate) fn of(session: &mut Session, partition: &Partition) -> Result<Backlog, Failure> {
-        let journals = Journals::around(session, partition)?;
+        let journals = Journals::for_partition(session, partition)?;
         let is_live = journals.all.iter().any(|journal| journal.is_live);
         let mut backlog = Backlog { is_live, ..Backlog::default() };
         if !journals.has_records() {
             return Ok(backlog);
         }
-        let durable = Durable::read(&partition.dir).map_or(Durable::nothing(), |read| read.0);
+        let durable =
+            DurableState::read(&partition.dir).map_or(DurableState::unknown(), |read| read.0);
         let Some(incarnation) = durable.manifest().map(|manifest| manifest.incarnation) else {
             if !partition.segments.is_empty() {
-                session.say(format_args!(
+                session.report(format_args!(
                     "{}: without a valid manifest its batches in the journal cannot be identified; \
                      run corelog-dump journal to list them",
-                    Shown(&partition.dir)
+                    EscapedPath(&partition.dir)
                 ))?;
             }
             return Ok(backlog);
@@ -249,7 +251,7 @@ impl Backlog {
         let records = journal.records_of(incarnation);
         let mut replay = Replay::begin(session, &partition.dir, &durable, records)?;
         for record in records {
-            if replay.step(journal, record) == State::JournalOnly {
+            if replay.step(journal, record) == RecordState::JournalOnly {
                 backlog.records.push((Rc::clone(journal), record.clone()));
             }
         }
@@ -261,18 +263,18 @@ impl Backlog {
     }
 
     /// Like [`Backlog::of`], and reports the damage that affects `offsets`.
-    pub(crate) fn checked(
+    pub(crate) fn read_and_report_damage(
         session: &mut Session,
         partition: &Partition,
         offsets: &Range<u64>,
     ) -> Result<Backlog, Failure> {
-        Journals::around(session, partition)?.tell_losses(session)?;
+        Journals::for_partition(session, partition)?.report_losses(session)?;
         let backlog = Backlog::of(session, partition)?;
         for lost in &backlog.lost {
             if lost.start < offsets.end && offsets.start < lost.end {
-                session.damage();
-                let (dir, first, last) = (Shown(&partition.dir), lost.start, lost.end - 1);
-                session.say(format_args!(
+                session.damage_found();
+                let (dir, first, last) = (EscapedPath(&partition.dir), lost.start, lost.end - 1);
+                session.report(format_args!(
                     "{dir}: offsets {first} to {last} are readable neither in the journal nor in a \
                      segment; run corelog-dump journal for details"
                 ))?;
@@ -288,17 +290,17 @@ impl Backlog {
     }
 
     /// Says that `command`, which reads only segments, leaves it out.
-    pub(crate) fn tell_left_out(
+    pub(crate) fn report_omitted(
         &self,
         session: &mut Session,
         partition: &Partition,
         command: &str,
     ) -> Result<(), Failure> {
         let Some((_, extent)) = self.extent() else { return Ok(()) };
-        session.say(format_args!(
+        session.report(format_args!(
             "{}: {command} reads only segments and leaves out what is only in the journal \
              ({extent}); corelog-dump show and extract include it",
-            Shown(&partition.dir)
+            EscapedPath(&partition.dir)
         ))
     }
 }

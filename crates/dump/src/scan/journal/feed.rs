@@ -10,11 +10,11 @@ use corelog_io::BLOCK;
 use super::file::{Head, Journal, read_head};
 use super::set::report_loss;
 use crate::failure::Failure;
-use crate::scan::visit::At;
+use crate::scan::visit::BatchLocation;
 use crate::session::Session;
 use crate::source::discover::Segment;
 use crate::source::map::Pattern;
-use crate::source::{Access, Source};
+use crate::source::{AccessOptions, Source};
 
 /// A longer group counts as damage. An engine's groups have at most 512 KiB.
 const GROUP_BYTES_MAX: u64 = 64 << 20;
@@ -26,7 +26,7 @@ pub(crate) struct Record<'a> {
     /// The position of its group, for [`Feed::rewind`].
     pub(crate) group: u64,
     pub(crate) incarnation: u64,
-    pub(crate) at: At<'a>,
+    pub(crate) at: BatchLocation<'a>,
     pub(crate) batch: Batch<'a>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Record<'a> {
 pub(crate) type OnRecord<'f> = dyn FnMut(&mut Session, Record<'_>) -> Result<(), Failure> + 'f;
 
 /// A position in one journal file.
-pub(crate) struct Feed {
+pub(crate) struct JournalFeed {
     file: Segment,
     source: Source,
     /// The position of the next group.
@@ -47,15 +47,23 @@ pub(crate) struct Feed {
     was_loss_reported: bool,
 }
 
-impl Feed {
+impl JournalFeed {
     /// Opens the journal at its oldest group. `access` must not map files.
-    pub(crate) fn open(file: Segment, access: Access) -> Result<Feed, Failure> {
+    pub(crate) fn open(file: Segment, access: AccessOptions) -> Result<JournalFeed, Failure> {
         let source = file.open(access)?;
-        source.around_cache();
+        source.bypass_page_cache();
         // The head lags, and after a crash nothing updates it. The groups then state what was synced.
         let synced = if source.is_live() { 0 } else { Journal::read(&file, access)?.ring.synced };
         let (has_lost_head, was_loss_reported) = (false, false);
-        Ok(Feed { file, source, position: 0, start: 0, synced, has_lost_head, was_loss_reported })
+        Ok(JournalFeed {
+            file,
+            source,
+            position: 0,
+            start: 0,
+            synced,
+            has_lost_head,
+            was_loss_reported,
+        })
     }
 
     /// False once a restarted engine has replayed and removed the file.
@@ -100,7 +108,7 @@ impl Feed {
         while self.position < limit && !(head.is_closed && self.position >= head.synced) {
             let (position, is_synced) = (self.position, self.position < self.synced);
             if position - began >= READ_AHEAD_AFTER {
-                self.source.expect(Pattern::Sequential);
+                self.source.set_pattern(Pattern::Sequential);
             }
             let found = read_group(&mut self.source, &self.file, &head, position)?;
             let is_intact = found.as_ref().is_some_and(|it| it.is_intact);
@@ -128,7 +136,7 @@ impl Feed {
         if self.has_lost_head {
             return Ok(None);
         }
-        self.source.expect(Pattern::Sparse);
+        self.source.set_pattern(Pattern::Sparse);
         // The first attempt may coincide with the first write of the head.
         for _ in 0..2 {
             self.source.refresh()?;
@@ -176,7 +184,10 @@ fn read_group<'a>(
     let (mut records, mut is_intact, mut done) = (Vec::new(), true, group::LEN);
     for (record, batch) in head.group_records(position, len, bytes) {
         let (incarnation, batch_byte) = (record.incarnation, byte + record.batch.start as u64);
-        let at = At { journal: Some(incarnation), ..At::in_segment(file, batch_byte) };
+        let at = BatchLocation {
+            journal: Some(incarnation),
+            ..BatchLocation::in_segment(file, batch_byte)
+        };
         records.extend(batch.map(|batch| Record { group: position, incarnation, at, batch }));
         is_intact &= record.is_intact;
         done = record.batch.end;

@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::scan::walk::Verdict;
 use crate::source::discover::Segment;
 use crate::source::map::Pattern;
-use crate::source::{Access, Links, Source};
+use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// A journal file and what it holds.
 #[derive(Debug)]
@@ -63,27 +63,27 @@ pub(crate) struct Ring {
 
 impl Journal {
     /// Reads and verifies `file`.
-    pub(crate) fn read(file: &Segment, access: Access) -> Result<Journal, Failure> {
-        file.open_whole(access)?.again_if_cut(|source| {
-            let first = Journal::look(file, source, source.is_live())?;
+    pub(crate) fn read(file: &Segment, access: AccessOptions) -> Result<Journal, Failure> {
+        file.open_whole(access)?.retry_if_truncated(|source| {
+            let first = Journal::read_once(file, source, source.is_live())?;
             if first.is_live || first.verdict() == Verdict::Clean {
                 return Ok(first);
             }
             // The lock of an engine in another container is not visible, but damage does not move.
             source.refresh()?;
-            let second = Journal::look(file, source, false)?;
+            let second = Journal::read_once(file, source, false)?;
             if first.head == second.head && first.ring == second.ring {
                 return Ok(first);
             }
             source.refresh()?;
-            Journal::look(file, source, true)
+            Journal::read_once(file, source, true)
         })
     }
 
     /// A journal that the catalog lists and that is not at `path`.
     pub(crate) fn missing(path: PathBuf) -> Journal {
         let why = "the catalog lists this journal, but the file is missing or empty";
-        Journal::new(Segment::unnamed(path, Links::Refuse), Head::Lost(why.to_owned()))
+        Journal::new(Segment::unnamed(path, SymlinkPolicy::Refuse), Head::Lost(why.to_owned()))
     }
 
     fn new(file: Segment, head: Head) -> Journal {
@@ -100,12 +100,12 @@ impl Journal {
         }
     }
 
-    fn look(file: &Segment, source: &mut Source, is_live: bool) -> Result<Journal, Failure> {
+    fn read_once(file: &Segment, source: &mut Source, is_live: bool) -> Result<Journal, Failure> {
         let mut journal = Journal::new(file.clone(), read_head(file, source)?);
         (journal.bytes, journal.is_live) = (source.len(), is_live);
         if let Head::Valid(mut head) = journal.head {
             let ring = read_ring(file, source, &head)?;
-            source.intact()?;
+            source.check_not_truncated()?;
             source.refresh()?;
             if let Head::Valid(after) = read_head(file, source)? {
                 journal.is_live |= after != head;
@@ -168,14 +168,14 @@ impl Journal {
     pub(crate) fn with_batch<T>(
         &self,
         record: &JournalRecord,
-        access: Access,
+        access: AccessOptions,
         on: impl FnOnce(u64, Batch<'_>) -> Result<T, Failure>,
     ) -> Result<Option<T>, Failure> {
         let mut reader = self.reader.borrow_mut();
         if reader.is_none() {
-            match self.file.open(Access { map: false, progress: false, ..access }) {
+            match self.file.open(AccessOptions { map: false, progress: false, ..access }) {
                 Err(failure) if failure.is_not_found() => {}
-                opened => reader.insert(opened?).expect(Pattern::Sparse),
+                opened => reader.insert(opened?).set_pattern(Pattern::Sparse),
             }
         }
         let (Some(source), Some(head)) = (reader.as_mut(), self.valid_head()) else {
@@ -233,14 +233,14 @@ pub(super) fn read_head(file: &Segment, source: &mut Source) -> Result<Head, Fai
         let why = match picked {
             Ok(Some((head, _))) if head.is_plausible() => return Ok(Head::Valid(head)),
             Ok(Some(_)) => "the head holds values that no engine writes".to_owned(),
-            Ok(None) if source.zeros_to_end(0)? => return Ok(Head::Blank),
+            Ok(None) if source.is_zero_to_end(0)? => return Ok(Head::Blank),
             Ok(None) => "the head is zeroed, but the ring holds data".to_owned(),
             Err(why @ SlotError::UnknownVersion { .. }) => {
-                return Err(Failure::not_ours(&file.path, why.to_string()));
+                return Err(Failure::unusable_path(&file.path, why.to_string()));
             }
             Err(why) => why.to_string(),
         };
-        if !source.was_in_motion()? {
+        if !source.wait_if_being_written()? {
             return Ok(Head::Lost(why));
         }
     }

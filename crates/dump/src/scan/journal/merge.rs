@@ -10,40 +10,40 @@ use super::backlog::{Backlog, end_offset};
 use super::file::Journal;
 use crate::failure::Failure;
 use crate::scan::select::Selection;
-use crate::scan::visit::{At, OnBatch, Order, in_partition};
+use crate::scan::visit::{BatchLocation, OnBatch, Order, visit_partition};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::{self, Partition};
 
 /// The selected batches of a backlog that are still to be visited.
-pub(crate) struct Merge<'a> {
+pub(crate) struct BacklogMerge<'a> {
     partition: &'a Partition,
     /// In the order of the visit.
-    left: VecDeque<(Rc<Journal>, JournalRecord)>,
+    remaining: VecDeque<(Rc<Journal>, JournalRecord)>,
     selection: &'a Selection,
     order: Order,
     /// The offsets of the latest run of records that an engine overwrote before they were read.
     drained: Option<Range<u64>>,
 }
 
-impl<'a> Merge<'a> {
+impl<'a> BacklogMerge<'a> {
     pub(crate) fn new(
         partition: &'a Partition,
         backlog: Backlog,
         selection: &'a Selection,
         order: Order,
-    ) -> Merge<'a> {
-        let (mut left, offsets) = (backlog.records, &selection.offsets);
-        left.retain(|(_, it)| offsets.start < end_offset(it) && it.base_offset < offsets.end);
+    ) -> BacklogMerge<'a> {
+        let (mut remaining, offsets) = (backlog.records, &selection.offsets);
+        remaining.retain(|(_, it)| offsets.start < end_offset(it) && it.base_offset < offsets.end);
         if order == Order::Backwards {
-            left.reverse();
+            remaining.reverse();
         }
-        Merge { partition, left: left.into(), selection, order, drained: None }
+        BacklogMerge { partition, remaining: remaining.into(), selection, order, drained: None }
     }
 
     /// Visits what comes before the segment's batch at `offset`, or with `None` all that is left. A batch
     /// that has reached the segment since the journal was read is visited only there.
-    pub(crate) fn before(
+    pub(crate) fn visit_before(
         &mut self,
         session: &mut Session,
         offset: Option<u64>,
@@ -55,7 +55,9 @@ impl<'a> Merge<'a> {
             (Some(offset), Order::Forwards) => record.base_offset <= offset,
             (Some(offset), Order::Backwards) => record.base_offset >= offset,
         };
-        while let Some((journal, record)) = self.left.pop_front_if(|(_, record)| is_due(record)) {
+        while let Some((journal, record)) =
+            self.remaining.pop_front_if(|(_, record)| is_due(record))
+        {
             if offset == Some(record.base_offset) {
                 continue;
             }
@@ -64,8 +66,10 @@ impl<'a> Merge<'a> {
                     return Ok(Flow::Stop);
                 }
                 let (path, journal) = (&journal.file.path, Some(record.incarnation));
-                match selection.may_be_in(batch.header()) {
-                    true => on(session, At { path, position, journal, names: None }, batch),
+                match selection.may_match_batch(batch.header()) {
+                    true => {
+                        on(session, BatchLocation { path, position, journal, names: None }, batch)
+                    }
                     false => Ok(Flow::Continue),
                 }
             })?;
@@ -92,8 +96,8 @@ impl<'a> Merge<'a> {
         let selected = &self.selection.offsets;
         let offsets = run.start.max(selected.start)..run.end.min(selected.end);
         let selection = Selection { offsets, ..self.selection.clone() };
-        let relisted = discover::relisted(&self.partition.dir);
+        let relisted = discover::relist(&self.partition.dir);
         let now = relisted.as_ref().unwrap_or(self.partition);
-        in_partition(session, now, Backlog::default(), Some(run), &selection, self.order, on)
+        visit_partition(session, now, Backlog::default(), Some(run), &selection, self.order, on)
     }
 }

@@ -10,11 +10,11 @@ use corelog_format::{
 };
 
 use super::file::{Head, Journal};
-use crate::failure::{Failure, Shown};
+use crate::failure::{EscapedPath, Failure};
 use crate::scan::records;
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
-use crate::source::{Links, kind};
+use crate::source::{SymlinkPolicy, kind};
 
 /// The journals in one directory.
 #[derive(Debug, Default)]
@@ -26,17 +26,17 @@ pub(crate) struct Journals {
     pub(crate) ignored: Vec<String>,
     /// A file could not be read; that was reported.
     pub(crate) has_failed: bool,
-    was_loss_told: Cell<bool>,
+    was_loss_reported: Cell<bool>,
 }
 
 impl Journals {
     /// The journals of the data directory that `partition` is in. Files that were named have none.
-    pub(crate) fn around(
+    pub(crate) fn for_partition(
         session: &mut Session,
         partition: &Partition,
     ) -> Result<Rc<Journals>, Failure> {
-        match partition.whole.then(|| records::data_dir(&partition.dir)).flatten() {
-            Some(home) => Journals::in_dir(session, &home.join(JOURNAL_DIR)),
+        match partition.is_whole_dir.then(|| records::data_dir(&partition.dir)).flatten() {
+            Some(root) => Journals::in_dir(session, &root.join(JOURNAL_DIR)),
             None => Ok(Rc::default()),
         }
     }
@@ -73,7 +73,7 @@ impl Journals {
         for (entry, _) in discover::list(&self.dir)? {
             let (name, path) = (entry.file_name(), entry.path());
             let shard = match is_quarantine {
-                true => kind::journal_named(&path),
+                true => kind::journal_shard(&path),
                 false => name.to_str().and_then(parse_journal_file_name),
             };
             let why = match shard {
@@ -87,16 +87,19 @@ impl Journals {
                 }
                 None => "not a journal file name",
             };
-            self.ignored.push(format!("{}: ignored, {why}", Shown(&path)));
+            self.ignored.push(format!("{}: ignored, {why}", EscapedPath(&path)));
         }
         files.sort();
-        Ok(files.into_iter().map(|(_, path)| Segment::unnamed(path, Links::Refuse)).collect())
+        Ok(files
+            .into_iter()
+            .map(|(_, path)| Segment::unnamed(path, SymlinkPolicy::Refuse))
+            .collect())
     }
 
     /// All journals, with a lost one for each of the catalog's `count` that is missing or blank.
-    pub(crate) fn expecting(&self, count: u16) -> Vec<Rc<Journal>> {
+    pub(crate) fn including_missing(&self, count: u16) -> Vec<Rc<Journal>> {
         let is_listed = |journal: &Journal| {
-            kind::journal_named(&journal.file.path).is_some_and(|shard| shard < count.into())
+            kind::journal_shard(&journal.file.path).is_some_and(|shard| shard < count.into())
         };
         let present = self.all.iter().map(|journal| match journal.head {
             Head::Blank if is_listed(journal) => {
@@ -131,8 +134,8 @@ impl Journals {
     }
 
     /// Reports, once, the journals in which any partition may have lost batches.
-    pub(crate) fn tell_losses(&self, session: &mut Session) -> Result<(), Failure> {
-        if self.was_loss_told.replace(true) {
+    pub(crate) fn report_losses(&self, session: &mut Session) -> Result<(), Failure> {
+        if self.was_loss_reported.replace(true) {
             return Ok(());
         }
         for journal in self.all.iter().filter(|journal| journal.has_loss()) {
@@ -149,11 +152,11 @@ impl Journals {
 
 /// Reports that synced records of the journal at `path` are unreadable.
 pub(super) fn report_loss(session: &mut Session, path: &Path) -> Result<(), Failure> {
-    session.damage();
-    session.say(format_args!(
+    session.damage_found();
+    session.report(format_args!(
         "{}: damaged, so the last batches of its partitions may be missing; run corelog-dump \
          journal for details",
-        Shown(path)
+        EscapedPath(path)
     ))
 }
 
@@ -167,9 +170,9 @@ pub(crate) fn files_in(dir: &Path) -> Result<Vec<Segment>, Failure> {
 }
 
 /// The data directory whose journal directory is `dir`.
-pub(crate) fn home_of(dir: &Path) -> Option<PathBuf> {
+pub(crate) fn data_dir_of_journals(dir: &Path) -> Option<PathBuf> {
     // A directory that is a link to another disk shows its place only in the path as given.
     let mut spellings = [std::path::absolute(dir), dir.canonicalize()].into_iter().flatten();
     let dir = spellings.find(|dir| dir.file_name() == Some(OsStr::new(JOURNAL_DIR)))?;
-    dir.parent().filter(|home| discover::is_data_dir(home)).map(Path::to_path_buf)
+    dir.parent().filter(|root| discover::is_data_dir(root)).map(Path::to_path_buf)
 }

@@ -7,15 +7,15 @@ use corelog_format::{JournalRecord, SegmentNote};
 
 use super::backlog::end_offset;
 use crate::failure::Failure;
-use crate::scan::durable::{self, Durable};
-use crate::scan::walk::{Event, Flow, Start, walk_from};
-use crate::source::{Access, discover};
+use crate::scan::durable::{self, DurableState};
+use crate::scan::walk::{BatchBoundary, Flow, WalkEvent, walk_from};
+use crate::source::{AccessOptions, discover};
 
 /// The offset above which the `records` of the partition in `dir` belong to a former history.
 pub(super) fn superseded_from(
     dir: &Path,
-    durable: &Durable,
-    access: Access,
+    durable: &DurableState,
+    access: AccessOptions,
     records: &[JournalRecord],
     has_tears: bool,
 ) -> Result<Option<u64>, Failure> {
@@ -49,26 +49,34 @@ pub(super) fn superseded_from(
 /// The timestamp of the batch that holds `offset`, if a segment has it intact.
 fn timestamp_at(
     dir: &Path,
-    durable: &Durable,
-    access: Access,
+    durable: &DurableState,
+    access: AccessOptions,
     offset: u64,
 ) -> Result<Option<u64>, Failure> {
-    let Some(partition) = discover::relisted(dir) else { return Ok(None) };
+    let Some(partition) = discover::relist(dir) else { return Ok(None) };
     let mut segments = partition.segments.iter();
     let Some(segment) = segments.rfind(|it| it.named_offset.is_some_and(|first| first <= offset))
     else {
         return Ok(None);
     };
-    let (known, mut timestamp) = (durable::known(&partition, segment, durable), None);
-    segment.open(access)?.again_if_cut(|source| {
-        let walked = walk_from(source, known, Start::first(known), &mut |event| match event {
-            Event::Batch { batch, .. } if batch.header().end_offset() > Some(offset) => {
-                let header = batch.header();
-                timestamp = (header.base_offset <= offset).then_some(header.base_timestamp);
-                Ok(Flow::Stop)
-            }
-            _ => Ok(Flow::Continue),
-        });
+    let (facts, mut timestamp) = (durable::segment_facts(&partition, segment, durable), None);
+    segment.open(access)?.retry_if_truncated(|source| {
+        let walked =
+            walk_from(
+                source,
+                facts,
+                BatchBoundary::segment_start(facts),
+                &mut |event| match event {
+                    WalkEvent::Batch { batch, .. }
+                        if batch.header().end_offset() > Some(offset) =>
+                    {
+                        let header = batch.header();
+                        timestamp = (header.base_offset <= offset).then_some(header.base_timestamp);
+                        Ok(Flow::Stop)
+                    }
+                    _ => Ok(Flow::Continue),
+                },
+            );
         walked.map(drop)
     })?;
     Ok(timestamp)

@@ -8,12 +8,12 @@ use crate::limits::InvalidLimit;
 use crate::machine::Resources;
 
 /// The default size of each journal.
-const JOURNAL_BYTES: usize = 256 << 20;
+const DEFAULT_JOURNAL_BYTES: usize = 256 << 20;
 
 impl EngineBuilder {
     /// Partitions stay writable after a journal was lost, for a state machine that restores their batches.
     pub fn accept_journal_loss(mut self, accept: bool) -> Self {
-        self.rules.accept_journal_loss = accept;
+        self.open_rules.accept_journal_loss = accept;
         self
     }
 
@@ -65,7 +65,7 @@ impl EngineBuilder {
         shards: usize,
     ) -> Result<Option<JournalSettings>, InvalidLimit> {
         let (min, max) = (JOURNAL_BYTES_MIN as usize, JOURNAL_BYTES_MAX as usize);
-        let default = (resources.memory_bytes / 8 / shards).clamp(min, JOURNAL_BYTES);
+        let default = (resources.memory_bytes / 8 / shards).clamp(min, DEFAULT_JOURNAL_BYTES);
         let value = self.journal_bytes.unwrap_or(default);
         if !(min..=max).contains(&value) {
             let allowed = format!("a value from {min} (256 KiB) to {max} (4 GiB)");

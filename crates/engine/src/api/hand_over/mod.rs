@@ -1,9 +1,9 @@
 //! A planned move: runs an engine without clients until its bucket has everything. Blocks.
 
+mod monitored_store;
 mod objects;
 pub(crate) mod report;
 mod verify;
-mod watched;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -16,18 +16,18 @@ use corelog_storage::{Condition, Operation, Verdict};
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
-use self::objects::Objects;
+use self::monitored_store::MonitoredStore;
+use self::objects::ObjectVerifier;
 use self::report::{HandOverError, HandOverProgress};
-use self::verify::Unverified;
-use self::watched::Watched;
+use self::verify::VerifyError;
 use crate::api::builder::EngineBuilder;
 use crate::api::client::Client;
-use crate::api::losses::{Loss, Survey};
-use crate::lifecycle::tier::read_only::PARTITIONS_AT_ONCE;
+use crate::api::losses::{Loss, LossSurvey};
+use crate::lifecycle::tier::read_only::CONCURRENT_PARTITIONS_MAX;
 use crate::lifecycle::tier::settings::Tier;
 
 /// The pause after a check that found nothing new.
-const CHECK_EVERY: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Opens the engine of `builder` with `tier`, seals and uploads every segment, publishes the consumer
 /// offsets, the catalog and the embedder's files, and closes it. A [`restore`](crate::tier::restore)
@@ -61,9 +61,9 @@ pub fn hand_over_while(
     timeout: Duration,
     waits: impl FnMut(HandOverProgress, &str) -> bool,
 ) -> Result<HandOverProgress, HandOverError> {
-    let store = Watched::new(Arc::clone(&tier.store));
+    let store = MonitoredStore::new(Arc::clone(&tier.store));
     let mut tier = tier.clone().offsets_every(Duration::ZERO).local_bytes(u64::MAX).local_age(None);
-    (tier.store, tier.seals_at_once) = (Arc::new(store.clone()), true);
+    (tier.store, tier.seals_immediately) = (Arc::new(store.clone()), true);
     let engine = builder.one_off().open_lazily(false).tier(tier.clone()).open()?;
     let client = engine.client();
     if client.catalog().applied().is_some() {
@@ -72,16 +72,16 @@ pub fn hand_over_while(
     let entries = client.control.catalog.model().entries();
     let pending: VecDeque<_> =
         entries.into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
-    check_tails(&client, &pending, timeout)?;
+    reject_truncated_tails(&client, &pending, timeout)?;
     let progress = HandOverProgress { partitions: pending.len(), ..HandOverProgress::default() };
-    let lack = RefCell::new("the store does not respond".to_owned());
-    let run = Run {
-        objects: Objects::new(&tier),
+    let pending_reason = RefCell::new("the store does not respond".to_owned());
+    let run = HandOverRun {
+        object_verifier: ObjectVerifier::new(&tier),
         client,
         tier,
         store,
         progress: Cell::new(progress),
-        lack,
+        pending_reason,
     };
     block_on(or(run.verify(pending), run.supervise(timeout, waits)))?;
     engine.close_blocking()?;
@@ -89,14 +89,14 @@ pub fn hand_over_while(
 }
 
 /// Fails if recovery has truncated messages whose loss was not accepted: only this directory has their copy.
-fn check_tails(
+fn reject_truncated_tails(
     client: &Client,
     partitions: &VecDeque<(PartitionId, u64)>,
     timeout: Duration,
 ) -> Result<(), HandOverError> {
-    let survey = Survey::local(client, Some(timeout));
+    let survey = LossSurvey::without_bucket_check(client, Some(timeout));
     partitions.iter().try_for_each(|&(partition, incarnation)| {
-        let Some(Loss { cause, .. }) = survey.tails(partition, incarnation).pop() else { return Ok(()) };
+        let Some(Loss { cause, .. }) = survey.tail_losses(partition, incarnation).pop() else { return Ok(()) };
         let why = format!(
             "{cause}; run `corelog-broker losses` with the same --data and --tier to review and accept the loss"
         );
@@ -104,21 +104,21 @@ fn check_tails(
     })
 }
 
-struct Run {
+struct HandOverRun {
     client: Client,
     tier: Tier,
-    store: Watched,
-    objects: Objects,
+    store: MonitoredStore,
+    object_verifier: ObjectVerifier,
     progress: Cell<HandOverProgress>,
     /// What the last failed check has missed.
-    lack: RefCell<String>,
+    pending_reason: RefCell<String>,
 }
 
-impl Run {
+impl HandOverRun {
     fn progress(&self) -> HandOverProgress {
         let activity = self.store.activity();
         HandOverProgress {
-            uploaded_bytes: activity.bytes,
+            uploaded_bytes: activity.uploaded_bytes,
             downloaded_bytes: activity.read_bytes,
             ..self.progress.get()
         }
@@ -128,13 +128,14 @@ impl Run {
         self.check_conditions().await?;
         self.await_catalog().await?;
         while !pending.is_empty() {
-            let due: Vec<_> = pending.drain(..PARTITIONS_AT_ONCE.min(pending.len())).collect();
+            let due: Vec<_> =
+                pending.drain(..CONCURRENT_PARTITIONS_MAX.min(pending.len())).collect();
             let check = |&(id, incarnation): &_| {
-                verify::partition(&self.client, &self.tier, &self.objects, id, incarnation)
+                verify::partition(&self.client, &self.tier, &self.object_verifier, id, incarnation)
             };
             let mut progress = self.progress.get();
             for (partition, checked) in due.iter().zip(join_all(due.iter().map(check)).await) {
-                match self.passed(checked)? {
+                match self.handle_check_result(checked)? {
                     Some(damaged) => {
                         progress.verified += 1;
                         progress.damaged_segments += damaged;
@@ -143,11 +144,11 @@ impl Run {
                 }
             }
             if self.progress.replace(progress) == progress {
-                if self.client.control.keeper.as_ref().is_some_and(|it| it.status().is_fenced) {
+                if self.client.control.tiering.as_ref().is_some_and(|it| it.status().is_fenced) {
                     return Err(HandOverError::NotOwner);
                 }
                 self.check_conditions().await?;
-                Delay::new(CHECK_EVERY).await;
+                Delay::new(CHECK_INTERVAL).await;
             }
         }
         self.check_conditions().await?;
@@ -159,9 +160,9 @@ impl Run {
         let stats = loop {
             match self.client.stats().await {
                 Ok(stats) => break stats,
-                Err(error) => self.lack.replace(error.to_string()),
+                Err(error) => self.pending_reason.replace(error.to_string()),
             };
-            Delay::new(CHECK_EVERY).await;
+            Delay::new(CHECK_INTERVAL).await;
         };
         let mut partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
         partitions.try_for_each(|(id, it)| match it.verdict(Operation::HandOver) {
@@ -174,17 +175,22 @@ impl Run {
     }
 
     async fn await_catalog(&self) -> Result<(), HandOverError> {
-        while self.passed(verify::catalog(&self.client, &self.tier).await)?.is_none() {
-            Delay::new(CHECK_EVERY).await;
+        while self.handle_check_result(verify::catalog(&self.client, &self.tier).await)?.is_none() {
+            Delay::new(CHECK_INTERVAL).await;
         }
         Ok(())
     }
 
-    fn passed<T>(&self, checked: Result<T, Unverified>) -> Result<Option<T>, HandOverError> {
+    fn handle_check_result<T>(
+        &self,
+        checked: Result<T, VerifyError>,
+    ) -> Result<Option<T>, HandOverError> {
         match checked {
             Ok(value) => return Ok(Some(value)),
-            Err(Unverified::Failed(error)) => return Err(error),
-            Err(Unverified::Pending(lack)) => self.lack.replace(lack),
+            Err(VerifyError::Failed(error)) => return Err(error),
+            Err(VerifyError::Pending(pending_reason)) => {
+                self.pending_reason.replace(pending_reason)
+            }
         };
         Ok(None)
     }
@@ -205,11 +211,11 @@ impl Run {
                 None if !has_responded => format!("{} did not respond", self.tier.store.location()),
                 None => "the store reported no error; see the warnings in the log".to_owned(),
             };
-            let why = format!("{}; {cause}", self.lack.borrow());
+            let why = format!("{}; {cause}", self.pending_reason.borrow());
             if since.elapsed() >= timeout || !waits(last, &why) {
                 return Err(HandOverError::Stalled { timeout, why });
             }
-            Delay::new(CHECK_EVERY).await;
+            Delay::new(CHECK_INTERVAL).await;
             if self.progress() != last {
                 (last, since) = (self.progress(), Instant::now());
             }

@@ -11,25 +11,25 @@ use corelog_shard::PartitionId;
 use corelog_storage::TierError;
 
 use super::report::HandOverError;
-use super::verify::Unverified;
+use super::verify::VerifyError;
 use crate::api::client::Client;
 use crate::lifecycle::tier::download::{Downloader, first_uncovered};
 use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::settings::Tier;
 
-pub(super) struct Objects {
+pub(super) struct ObjectVerifier {
     tier: Tier,
     downloader: Downloader,
     /// By key, the offsets that each downloaded log lacks. A repair uses a new key.
-    lost: RefCell<HashMap<String, Vec<Range<u64>>>>,
+    lost_offsets: RefCell<HashMap<String, Vec<Range<u64>>>>,
 }
 
-impl Objects {
-    pub(super) fn new(tier: &Tier) -> Objects {
-        Objects {
-            tier: tier.for_procedure(),
+impl ObjectVerifier {
+    pub(super) fn new(tier: &Tier) -> ObjectVerifier {
+        ObjectVerifier {
+            tier: tier.with_retries(),
             downloader: Downloader::default(),
-            lost: RefCell::default(),
+            lost_offsets: RefCell::default(),
         }
     }
 
@@ -40,46 +40,46 @@ impl Objects {
         id: PartitionId,
         log: &LocalLog,
         manifest: &RemoteManifest,
-    ) -> Result<(), Unverified> {
-        let given_up = || log.gaps.iter().cloned().chain(once(0..manifest.start));
+    ) -> Result<(), VerifyError> {
+        let accepted_losses = || log.gaps.iter().cloned().chain(once(0..manifest.start));
         let listed = manifest.segments.iter().map(|segment| segment.base..segment.end);
         let all = manifest.start..manifest.end();
-        let hole = first_uncovered(&[all], listed.chain(given_up()));
+        let hole = first_uncovered(&[all], listed.chain(accepted_losses()));
         let mut loss = hole.map(|offsets| (manifest_key(manifest.incarnation), offsets));
         let mut repaired = None;
         for segment in &manifest.segments {
             let key = segment.key(manifest.incarnation, FileKind::Log);
             let (lost, is_suspect) =
-                self.examine((manifest.incarnation, id.partition), segment).await?;
-            let is_repairable = log.has_any(&lost).await.map_err(TierError::from)?;
+                self.check_object((manifest.incarnation, id.partition), segment).await?;
+            let is_repairable = log.has_any_offset(&lost).await.map_err(TierError::from)?;
             if is_suspect || is_repairable {
                 // The bucket shows the result.
-                let _ = client.shard.scrub(id, segment.base, u64::MAX).await;
+                let _ = client.shard_client.scrub(id, segment.base, u64::MAX).await;
                 repaired = Some(key);
             } else if !lost.is_empty()
-                && let Some(offsets) = first_uncovered(&lost, given_up())
+                && let Some(offsets) = first_uncovered(&lost, accepted_losses())
             {
                 loss.get_or_insert((key, offsets));
             }
         }
         if let Some(key) = repaired {
-            return Err(Unverified::Pending(format!(
+            return Err(VerifyError::Pending(format!(
                 "the damaged object `{key}` of {id} is not replaced"
             )));
         }
         let Some((key, offsets)) = loss else { return Ok(()) };
         let object = format!("{}/{key}", self.tier.store.location());
-        Err(Unverified::Failed(HandOverError::Lost { partition: id, offsets, object }))
+        Err(VerifyError::Failed(HandOverError::Lost { partition: id, offsets, object }))
     }
 
     /// The offsets that an object lacks, and whether this call has found a fault in it or its index.
-    async fn examine(
+    async fn check_object(
         &self,
         of: (u64, u32),
         segment: &RemoteSegment,
     ) -> Result<(Vec<Range<u64>>, bool), TierError> {
         let key = segment.key(of.0, FileKind::Log);
-        if let Some(lost) = self.lost.borrow().get(&key) {
+        if let Some(lost) = self.lost_offsets.borrow().get(&key) {
             return Ok((lost.clone(), false));
         }
         let read =
@@ -87,11 +87,11 @@ impl Objects {
         let mut object = read().await?;
         // A store that is misrouted for a moment reports sound objects as missing. A loss is therefore
         // remembered only if it is found again after the store has shown the manifest.
-        if !object.lost.is_empty() {
+        if !object.lost_offsets.is_empty() {
             self.tier.store.get_range(&manifest_key(of.0), 0..1).await?;
             object = read().await?;
         }
-        self.lost.borrow_mut().insert(key, object.lost.clone());
-        Ok((object.lost, !object.is_intact || segment.is_damaged))
+        self.lost_offsets.borrow_mut().insert(key, object.lost_offsets.clone());
+        Ok((object.lost_offsets, !object.is_intact || segment.is_damaged))
     }
 }

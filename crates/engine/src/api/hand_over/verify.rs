@@ -6,47 +6,47 @@ use corelog_format::gap_file_name;
 use corelog_shard::PartitionId;
 use corelog_storage::{ConsumerKey, TierError};
 
-use super::objects::Objects;
+use super::objects::ObjectVerifier;
 use super::report::HandOverError;
 use crate::api::client::Client;
 use crate::catalog::CatalogCopy;
-use crate::data_dir::{Contents, read_small};
-use crate::lifecycle::tier::compare::{Verdict, compare};
+use crate::data_dir::{DirContents, read_small};
+use crate::lifecycle::tier::compare::{LogComparison, compare_logs};
 use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::read_only::{is_unconfirmed, read_catalog, read_manifest};
 use crate::lifecycle::tier::settings::Tier;
 
 /// Why a check did not pass.
-pub(super) enum Unverified {
+pub(super) enum VerifyError {
     /// What the bucket lacks so far.
     Pending(String),
     Failed(HandOverError),
 }
 
-impl From<TierError> for Unverified {
+impl From<TierError> for VerifyError {
     fn from(error: TierError) -> Self {
-        Unverified::Pending(error.to_string())
+        VerifyError::Pending(error.to_string())
     }
 }
 
-fn require(holds: bool, lack: impl FnOnce() -> String) -> Result<(), Unverified> {
-    if holds { Ok(()) } else { Err(Unverified::Pending(lack())) }
+fn require(holds: bool, describe_missing: impl FnOnce() -> String) -> Result<(), VerifyError> {
+    if holds { Ok(()) } else { Err(VerifyError::Pending(describe_missing())) }
 }
 
 /// Checks the owner, the catalog's rows and the embedder's files.
-pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), Unverified> {
+pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), VerifyError> {
     let (dir, outdated) =
-        (client.control.works.dir(), || "the bucket's catalog is not current".to_owned());
-    let not_owner = || Unverified::Failed(HandOverError::NotOwner);
-    let status = client.control.keeper.as_ref().map(|keeper| keeper.status()).unwrap_or_default();
+        (client.control.reconciler.dir(), || "the bucket's catalog is not current".to_owned());
+    let not_owner = || VerifyError::Failed(HandOverError::NotOwner);
+    let status = client.control.tiering.as_ref().map(|keeper| keeper.status()).unwrap_or_default();
     if status.needs_restore || (status.is_new && status.is_fenced) {
-        return Err(Unverified::Failed(TierError::NotRestored.into()));
+        return Err(VerifyError::Failed(TierError::NotRestored.into()));
     }
     if status.is_fenced || status.is_read_only {
         return Err(not_owner());
     }
     if status.is_outdated {
-        return Err(Unverified::Failed(TierError::Outdated.into()));
+        return Err(VerifyError::Failed(TierError::Outdated.into()));
     }
     require(status.is_current, outdated)?;
     let stored = read_catalog(tier).await?.value.ok_or(TierError::NoCatalog)?;
@@ -56,7 +56,7 @@ pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), Unverifi
         return Err(not_owner());
     }
     require(
-        CatalogCopy::of(&client.control.catalog.model()).to_remote().rows == stored.rows,
+        CatalogCopy::from_model(&client.control.catalog.model()).to_remote().rows == stored.rows,
         outdated,
     )?;
     for name in &tier.files {
@@ -73,9 +73,12 @@ pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), Unverifi
 ///
 /// The bucket's manifest may list more: after a take-over, a segment that is still active here. The partition
 /// withdraws that one and uploads it again, so the bucket would lack it if the engine were closed in between.
-async fn settled_end(client: &Client, id: PartitionId) -> Result<u64, Unverified> {
-    let snapshot =
-        client.shard.snapshot(id).await.map_err(|why| Unverified::Pending(why.to_string()))?;
+async fn published_end(client: &Client, id: PartitionId) -> Result<u64, VerifyError> {
+    let snapshot = client
+        .shard_client
+        .snapshot(id)
+        .await
+        .map_err(|why| VerifyError::Pending(why.to_string()))?;
     Ok(snapshot.remote().map_or(0, |known| known.end()).min(snapshot.end().segment))
 }
 
@@ -84,17 +87,17 @@ async fn settled_end(client: &Client, id: PartitionId) -> Result<u64, Unverified
 pub(super) async fn partition(
     client: &Client,
     tier: &Tier,
-    objects: &Objects,
+    objects: &ObjectVerifier,
     id: PartitionId,
     incarnation: u64,
-) -> Result<usize, Unverified> {
-    let failed = |why: String| Unverified::Failed(HandOverError::Partition { partition: id, why });
-    let dir = client.control.works.dir();
-    if dir.contents(id).map_err(TierError::from)? == Contents::Nothing {
-        if client.control.catalog.model().is_unmade(incarnation) {
+) -> Result<usize, VerifyError> {
+    let failed = |why: String| VerifyError::Failed(HandOverError::Partition { partition: id, why });
+    let dir = client.control.reconciler.dir();
+    if dir.contents(id).map_err(TierError::from)? == DirContents::Empty {
+        if client.control.catalog.model().is_directory_pending(incarnation) {
             return Ok(0);
         }
-        let path = dir.partition(id).display().to_string();
+        let path = dir.partition_dir(id).display().to_string();
         return Err(failed(format!(
             "{path} is missing or empty; put it back, or give up what was not uploaded with \
              `corelog-broker losses`"
@@ -105,7 +108,7 @@ pub(super) async fn partition(
     if bounds.end == 0 {
         return Ok(0);
     }
-    let settled = settled_end(client, id).await?;
+    let settled = published_end(client, id).await?;
     let manifest = read_manifest(tier, incarnation).await?.value.unwrap_or_default();
     let (ours, theirs) = (bounds.start..bounds.end, manifest.start..manifest.end());
     require(ours == theirs, || format!("{id} has the offsets {ours:?}, the bucket {theirs:?}"))?;
@@ -123,10 +126,10 @@ pub(super) async fn partition(
         let key = format!("{incarnation}/{}", gap_file_name(gap));
         require(keys.contains(&key), || format!("the bucket lacks `{key}` of {id}"))?;
     }
-    if let Some(base) = log.first_unlisted(&manifest) {
-        return Err(Unverified::Pending(format!("the bucket lacks segment {base} of {id}")));
+    if let Some(base) = log.first_unlisted_segment(&manifest) {
+        return Err(VerifyError::Pending(format!("the bucket lacks segment {base} of {id}")));
     }
-    if let Verdict::Diverged(fork) = compare(&*tier.store, &log, &manifest).await? {
+    if let LogComparison::Diverged(fork) = compare_logs(&*tier.store, &log, &manifest).await? {
         return Err(failed(TierError::Diverged { offset: fork.offset }.to_string()));
     }
     let verified = objects.verify(client, id, &log, &manifest).await;

@@ -24,7 +24,7 @@ use std::{fmt, io};
 use corelog_io::IoError;
 use corelog_shard::{ControlError, PartitionId};
 
-pub(crate) use self::survey::Survey;
+pub(crate) use self::survey::LossSurvey;
 use crate::api::client::Client;
 use crate::api::error::ReopenError;
 
@@ -86,7 +86,7 @@ impl Loss {
     }
 
     /// Notes that `copy` could not be read, in place of any other result for it.
-    fn with_unread(mut self, copy: &str, why: &dyn fmt::Display) -> Loss {
+    fn with_unreadable_copy(mut self, copy: &str, why: &dyn fmt::Display) -> Loss {
         self.tried.retain(|tried| !tried.starts_with(copy));
         self.tried.push(format!("{copy} (unavailable: {why})"));
         Loss { is_uncertain: true, ..self }
@@ -156,7 +156,7 @@ pub fn survey_losses(
     reads_all: bool,
     timeout: Option<Duration>,
 ) -> Result<Vec<Loss>, ControlError> {
-    Survey::begin(client, timeout)?.all(reads_all)
+    LossSurvey::begin(client, timeout)?.all_losses(reads_all)
 }
 
 /// Checks a loss again and records that it is accepted. No data is changed or deleted. Polls skip accepted messages
@@ -183,5 +183,5 @@ pub fn accept_losses(
     timeout: Option<Duration>,
     before_recreating: impl Fn(PartitionId) -> io::Result<()>,
 ) -> Result<Vec<Result<Effective, AcceptError>>, ControlError> {
-    Ok(Survey::begin(client, timeout)?.accept(decisions, &before_recreating))
+    Ok(LossSurvey::begin(client, timeout)?.accept(decisions, &before_recreating))
 }

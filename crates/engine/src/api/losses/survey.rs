@@ -17,13 +17,13 @@ use futures_timer::Delay;
 use super::{Loss, LossId, LossState};
 use crate::api::client::Client;
 use crate::catalog::now_us;
-use crate::data_dir::{Contents, DataDir, list};
-use crate::lifecycle::decision::Marker;
-use crate::lifecycle::tier::bucket_check::{Unread, before};
-use crate::limits::{BUSY_WAIT, FOREVER};
+use crate::data_dir::{DataDir, DirContents, list};
+use crate::lifecycle::decision::DecisionMarker;
+use crate::lifecycle::tier::bucket_check::{BucketCheckError, block_on_until};
+use crate::limits::{BUSY_RETRY_DELAY, FOREVER};
 
 /// Partitions that are searched at a time.
-const AT_ONCE: usize = 8;
+const CONCURRENT_PARTITIONS: usize = 8;
 /// A search ends with the partition in which it has found this many.
 const LOSSES_MAX: usize = 10_000;
 
@@ -31,16 +31,16 @@ const LOSSES_MAX: usize = 10_000;
 pub(super) type Response<T> = Option<Result<T, ControlError>>;
 
 /// The context of one listing or acceptance.
-pub(crate) struct Survey<'a> {
+pub(crate) struct LossSurvey<'a> {
     pub(super) client: &'a Client,
     pub(super) dir: &'a DataDir,
     pub(super) deadline: Instant,
     /// While the bucket cannot be read, no loss of any kind is certain.
-    pub(super) bucket: Result<(), Unread>,
-    shards: corelog_shard::Client,
+    pub(super) bucket_status: Result<(), BucketCheckError>,
+    shard_client: corelog_shard::Client,
 }
 
-impl<'a> Survey<'a> {
+impl<'a> LossSurvey<'a> {
     pub(super) fn begin(
         client: &'a Client,
         timeout: Option<Duration>,
@@ -48,37 +48,52 @@ impl<'a> Survey<'a> {
         if ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        let (control, survey) = (&*client.control, Survey::local(client, timeout));
+        let (control, survey) =
+            (&*client.control, LossSurvey::without_bucket_check(client, timeout));
         let mut incarnations = Vec::from_iter(control.catalog.model().incarnations().into_keys());
         incarnations.sort_unstable();
-        let bucket = control.works.opener().bucket.verify(&incarnations, survey.deadline);
-        Ok(Survey { bucket, ..survey })
+        let bucket_status =
+            control.reconciler.opener().bucket.verify(&incarnations, survey.deadline);
+        Ok(LossSurvey { bucket_status, ..survey })
     }
 
     /// A survey that has not checked the bucket, so it must not accept anything.
-    pub(crate) fn local(client: &'a Client, timeout: Option<Duration>) -> Self {
+    pub(crate) fn without_bucket_check(client: &'a Client, timeout: Option<Duration>) -> Self {
         let control = &*client.control;
         let deadline = Instant::now() + timeout.unwrap_or(FOREVER).min(FOREVER);
         // Pinned, so that no request reaches a later partition with the same id.
-        let shards = control.shards.client(&ClientLimits::default()).pinned();
-        Survey { client, dir: control.works.dir(), deadline, bucket: Ok(()), shards }
+        let shard_client = control.shards.client(&ClientLimits::default()).pinned();
+        LossSurvey {
+            client,
+            dir: control.reconciler.dir(),
+            deadline,
+            bucket_status: Ok(()),
+            shard_client,
+        }
     }
 
-    pub(super) fn all(&self, reads_all: bool) -> Result<Vec<Loss>, ControlError> {
-        let (mut losses, partitions) = (self.journals(), self.client.control.used_partitions());
-        if self.bucket == Err(Unread::Silent) {
+    pub(super) fn all_losses(&self, reads_all: bool) -> Result<Vec<Loss>, ControlError> {
+        let (mut losses, partitions) =
+            (self.journal_losses(), self.client.control.used_partitions());
+        if self.bucket_status == Err(BucketCheckError::TimedOut) {
             // Each partition would wait for the store again.
-            losses.extend(partitions.into_iter().map(|(id, _)| unverified(id, &Unread::Silent)));
+            losses.extend(
+                partitions
+                    .into_iter()
+                    .map(|(id, _)| unverified_loss(id, &BucketCheckError::TimedOut)),
+            );
             return Ok(losses);
         }
         let query = if reads_all { LossQuery::All } else { LossQuery::Known };
         let (mut waiting, mut sent) = (partitions.into_iter(), VecDeque::new());
         while losses.len() < LOSSES_MAX {
-            let next = waiting.by_ref().take(AT_ONCE - sent.len());
-            sent.extend(next.map(|it| (it, self.send(|| self.shards.losses(it.0, query.clone())))));
+            let next = waiting.by_ref().take(CONCURRENT_PARTITIONS - sent.len());
+            sent.extend(
+                next.map(|it| (it, self.send(|| self.shard_client.losses(it.0, query.clone())))),
+            );
             let Some(((id, incarnation), call)) = sent.pop_front() else { break };
-            let response = self.wait(call, || self.shards.losses(id, query.clone()));
-            let found = self.partition(id, response);
+            let response = self.wait(call, || self.shard_client.losses(id, query.clone()));
+            let found = self.partition_losses(id, response);
             if !self.client.control.is_deleted(id, incarnation) {
                 losses.extend(found?);
             }
@@ -97,10 +112,10 @@ impl<'a> Survey<'a> {
         again: impl Fn() -> Call<T, ControlError>,
     ) -> Response<T> {
         let call = call?;
-        before(self.deadline, async {
+        block_on_until(self.deadline, async {
             let mut result = call.await;
             while let Err(ControlError::Unavailable(Unavailable::Busy)) = result {
-                Delay::new(BUSY_WAIT).await;
+                Delay::new(BUSY_RETRY_DELAY).await;
                 result = again().await;
             }
             result
@@ -112,7 +127,7 @@ impl<'a> Survey<'a> {
     }
 
     pub(super) fn query(&self, id: PartitionId, query: &LossQuery) -> Response<Vec<LostRange>> {
-        self.call(|| self.shards.losses(id, query.clone()))
+        self.call(|| self.shard_client.losses(id, query.clone()))
     }
 
     pub(super) fn incarnation(&self, id: PartitionId) -> Option<u64> {
@@ -121,8 +136,8 @@ impl<'a> Survey<'a> {
 
     /// Adds the copies that every kind of loss depends on: the bucket, and the volume that holds `dir`.
     fn check_copies(&self, mut loss: Loss, dir: &Path) -> Loss {
-        if let Err(why) = &self.bucket {
-            loss = loss.with_unread("bucket", why);
+        if let Err(why) = &self.bucket_status {
+            loss = loss.with_unreadable_copy("bucket", why);
         }
         let is_dangling = |path: &&Path| path.is_symlink() && !path.exists();
         if let Some(link) = dir.ancestors().find(is_dangling) {
@@ -131,24 +146,28 @@ impl<'a> Survey<'a> {
                 fs::read_link(link).unwrap_or_default().display(),
                 link.display()
             );
-            loss = loss.with_unread("linked directory", &why);
+            loss = loss.with_unreadable_copy("linked directory", &why);
         }
         loss
     }
 
     /// One entry for each partition that a lost journal makes read-only.
-    pub(super) fn journals(&self) -> Vec<Loss> {
-        let (all, dir) = (&self.client.control.works.journals().losses, self.dir.journals());
+    pub(super) fn journal_losses(&self) -> Vec<Loss> {
+        let (all, dir) =
+            (&self.client.control.reconciler.journals().losses, self.dir.journal_dir());
         let evidence = Vec::from_iter(all.iter().map(|it| &*it.evidence)).join("\n");
-        let is_back = all.iter().any(|journal| journal.is_replaced());
+        let is_restored = all.iter().any(|journal| journal.is_replaced());
         let mut losses = Vec::new();
         for journal in all.iter().filter(|journal| !journal.is_applied) {
-            let state = match Marker::of_loss(&dir).covers(&journal.evidence) {
-                _ if is_back => LossState::Returned,
+            let state = match DecisionMarker::for_loss(&dir).covers(&journal.evidence) {
+                _ if is_restored => LossState::Returned,
                 true => LossState::Accepted,
                 false => LossState::Lost,
             };
-            let live = journal.victims.iter().filter(|it| self.incarnation(it.0) == Some(it.1));
+            let live = journal
+                .affected_partitions
+                .iter()
+                .filter(|it| self.incarnation(it.0) == Some(it.1));
             let mut partitions = Vec::from_iter(live.map(|it| Some(it.0)));
             partitions.extend(partitions.is_empty().then_some(None));
             for partition in partitions {
@@ -167,60 +186,66 @@ impl<'a> Survey<'a> {
     }
 
     /// The losses of a partition, given its response to a query.
-    pub(super) fn partition(
+    pub(super) fn partition_losses(
         &self,
         id: PartitionId,
         response: Response<Vec<LostRange>>,
     ) -> Result<Vec<Loss>, ControlError> {
         let Some(incarnation) = self.incarnation(id) else { return Ok(Vec::new()) };
         let losses = match response {
-            None => vec![unverified(id, &"the time ran out; raise --timeout")],
+            None => vec![unverified_loss(id, &"the time ran out; raise --timeout")],
             Some(Ok(ranges)) => match ranges.first() {
                 Some(lost) if lost.offsets.end == u64::MAX => {
-                    vec![self.directory(id, incarnation, Some(lost.offsets.start))]
+                    vec![self.directory_loss(id, incarnation, Some(lost.offsets.start))]
                 }
-                _ => [self.messages(id, ranges), self.tails(id, incarnation)].concat(),
+                _ => [self.message_losses(id, ranges), self.tail_losses(id, incarnation)].concat(),
             },
             Some(Err(ControlError::Unavailable(Unavailable::UnknownPartition(_)))) => Vec::new(),
             Some(Err(ControlError::Unavailable(Unavailable::PartitionFailed(failure)))) => {
                 match &failure.reason {
                     FailureReason::Open(error) if matches!(**error, OpenError::Missing { .. }) => {
-                        vec![self.directory(id, incarnation, None)]
+                        vec![self.directory_loss(id, incarnation, None)]
                     }
-                    _ => vec![unverified(id, &failure)],
+                    _ => vec![unverified_loss(id, &failure)],
                 }
             }
             Some(Err(error)) => return Err(error),
         };
-        let dir = self.dir.partition(id);
+        let dir = self.dir.partition_dir(id);
         Ok(losses.into_iter().map(|loss| self.check_copies(loss, &dir)).collect())
     }
 
     /// `served_end` is the end of the log, if the partition serves the bucket's messages.
-    fn directory(&self, id: PartitionId, incarnation: u64, served_end: Option<u64>) -> Loss {
+    fn directory_loss(&self, id: PartitionId, incarnation: u64, served_end: Option<u64>) -> Loss {
         let cause = "the directory is missing or empty";
         let mut loss = Loss::from_offset(LossId::Directory(id), served_end.unwrap_or(0), cause);
         match self.dir.contents(id) {
-            Ok(Contents::Nothing) => {}
+            Ok(DirContents::Empty) => {}
             Ok(_) => return Loss { state: LossState::Returned, ..loss },
-            Err(error) => return unverified(id, &error),
+            Err(error) => return unverified_loss(id, &error),
         }
-        let bucket = &self.client.control.works.opener().bucket;
-        match self.bucket.clone().and_then(|()| bucket.lost_directory(incarnation, self.deadline)) {
+        let bucket = &self.client.control.reconciler.opener().bucket;
+        match self
+            .bucket_status
+            .clone()
+            .and_then(|()| bucket.describe_lost_directory(incarnation, self.deadline))
+        {
             Ok((end, evidence)) => {
                 (loss.offsets.start, loss.evidence) = (end.max(loss.offsets.start), evidence);
             }
-            Err(why) => return loss.with_unread("bucket", &why),
+            Err(why) => return loss.with_unreadable_copy("bucket", &why),
         }
         loss.tried.extend(bucket.has_bucket().then(|| "bucket (not stored there)".to_owned()));
         // An unserved partition stays listed, so that another acceptance retries opening it.
-        if served_end.is_some() && Marker::of_loss(&self.dir.partition(id)).covers(&loss.evidence) {
+        if served_end.is_some()
+            && DecisionMarker::for_loss(&self.dir.partition_dir(id)).covers(&loss.evidence)
+        {
             loss.state = LossState::Accepted;
         }
         loss
     }
 
-    fn messages(&self, id: PartitionId, ranges: Vec<LostRange>) -> Vec<Loss> {
+    fn message_losses(&self, id: PartitionId, ranges: Vec<LostRange>) -> Vec<Loss> {
         if ranges.is_empty() {
             return Vec::new();
         }
@@ -229,8 +254,8 @@ impl<'a> Survey<'a> {
             |LostRange {
                  offsets, cause, tried, is_uncertain, absent_from, is_returned, ..
              }| {
-                let is_back = |from| files.has_new(from..offsets.end);
-                let state = match is_returned || absent_from.is_some_and(is_back) {
+                let is_restored = |from| files.changed_file_begins_in(from..offsets.end);
+                let state = match is_returned || absent_from.is_some_and(is_restored) {
                     true => LossState::Returned,
                     false if is_uncertain && tried.is_empty() => LossState::Unverified,
                     false => LossState::Lost,
@@ -243,14 +268,14 @@ impl<'a> Survey<'a> {
     }
 
     pub(super) fn segment_files(&self, id: PartitionId) -> SegmentFiles {
-        let started_us = self.client.control.works.opener().started_us;
+        let started_us = self.client.control.reconciler.opener().started_us;
         let segment = |entry: &fs::DirEntry| {
             let (base, kind) = parse_file_name(entry.file_name().to_str()?)?;
             let file = entry.metadata().ok().filter(|it| kind == FileKind::Log && it.len() > 0)?;
             let changed_us = file.ctime() * 1_000_000 + file.ctime_nsec() / 1000;
             Some((base, (started_us..=now_us()).contains(&(changed_us as u64))))
         };
-        let entries = list(&self.dir.partition(id)).unwrap_or_default();
+        let entries = list(&self.dir.partition_dir(id)).unwrap_or_default();
         let files = entries.iter().filter_map(segment).collect();
         SegmentFiles { incarnation: self.incarnation(id).unwrap_or(0), files }
     }
@@ -271,18 +296,20 @@ impl SegmentFiles {
     }
 
     /// True if a file that may hold some of `offsets` has changed since the engine started.
-    pub(super) fn may_have_new(&self, offsets: Range<u64>) -> bool {
+    pub(super) fn changed_file_may_hold(&self, offsets: Range<u64>) -> bool {
         let bases = self.files.iter().map(|(base, _)| *base);
-        self.has_new(bases.filter(|base| *base <= offsets.start).max().unwrap_or(0)..offsets.end)
+        self.changed_file_begins_in(
+            bases.filter(|base| *base <= offsets.start).max().unwrap_or(0)..offsets.end,
+        )
     }
 
     /// True if a file that startup has not seen begins within `offsets`.
-    fn has_new(&self, offsets: Range<u64>) -> bool {
+    fn changed_file_begins_in(&self, offsets: Range<u64>) -> bool {
         self.files.iter().any(|(base, is_new)| *is_new && offsets.contains(base))
     }
 }
 
-pub(super) fn unverified(id: PartitionId, why: &dyn std::fmt::Display) -> Loss {
+pub(super) fn unverified_loss(id: PartitionId, why: &dyn std::fmt::Display) -> Loss {
     let loss = Loss::from_offset(LossId::Directory(id), 0, &format!("not verified: {why}"));
     Loss { state: LossState::Unverified, is_uncertain: true, ..loss }
 }

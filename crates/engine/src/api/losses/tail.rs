@@ -16,47 +16,59 @@ use corelog_io::IoError;
 use corelog_shard::{PartitionId, PollError};
 use futures_timer::Delay;
 
-use super::survey::{Survey, unverified};
+use super::survey::{LossSurvey, unverified_loss};
 use super::{Loss, LossId};
 use crate::api::poll::Poll;
 use crate::data_dir::quarantine::Quarantine;
 use crate::data_dir::{durable, list};
-use crate::lifecycle::tier::bucket_check::before;
-use crate::limits::BUSY_WAIT;
+use crate::lifecycle::tier::bucket_check::block_on_until;
+use crate::limits::BUSY_RETRY_DELAY;
 
-impl Survey<'_> {
-    pub(crate) fn tails(&self, id: PartitionId, incarnation: u64) -> Vec<Loss> {
+impl LossSurvey<'_> {
+    pub(crate) fn tail_losses(&self, id: PartitionId, incarnation: u64) -> Vec<Loss> {
         // A cluster refills its committed offsets, or lists them as lost messages.
-        if self.client.control.works.opener().rules.state_machine {
+        if self.client.control.reconciler.opener().rules.state_machine {
             return Vec::new();
         }
         let losses = Quarantine::new(self.dir.root()).altered(id).and_then(|offsets| {
-            offsets.into_iter().map(|at| self.tails_at(id, incarnation, at)).collect()
+            offsets.into_iter().map(|at| self.tail_losses_at(id, incarnation, at)).collect()
         });
         losses.map(|all: Vec<_>| all.concat()).unwrap_or_else(|why| {
-            vec![unverified(id, &format!("cannot read its quarantine: {why}"))]
+            vec![unverified_loss(id, &format!("cannot read its quarantine: {why}"))]
         })
     }
 
     /// The tails that were truncated at one offset. They share their id and evidence.
-    fn tails_at(&self, id: PartitionId, incarnation: u64, offset: u64) -> io::Result<Vec<Loss>> {
+    fn tail_losses_at(
+        &self,
+        id: PartitionId,
+        incarnation: u64,
+        offset: u64,
+    ) -> io::Result<Vec<Loss>> {
         let (mut evidence, mut causes) = (format!("incarnation {incarnation}"), Vec::new());
         for path in self.copies_of_tail(id, offset).map_err(io::Error::other)? {
             let file = fs::metadata(&path)?;
             evidence +=
                 &format!(", {} bytes at {}.{}", file.len(), file.mtime(), file.mtime_nsec());
-            causes.extend(self.cause(id, offset, &path)?);
+            causes.extend(self.describe_tail_loss(id, offset, &path)?);
         }
         let loss = |cause: &String| Loss::from_offset(LossId::Tail(id, offset), offset, cause);
         Ok(causes.iter().map(|cause| Loss { evidence: evidence.clone(), ..loss(cause) }).collect())
     }
 
     /// `None` if the messages of the copy are back in the log, or would have been deleted by now.
-    fn cause(&self, id: PartitionId, offset: u64, path: &Path) -> io::Result<Option<String>> {
+    fn describe_tail_loss(
+        &self,
+        id: PartitionId,
+        offset: u64,
+        path: &Path,
+    ) -> io::Result<Option<String>> {
         let last = last_header(path, id, offset)?;
         let end = last.and_then(|last| last.end_offset()).unwrap_or(offset.saturating_add(1));
         let bounds = self.call(|| self.client.log(id).bounds()).and_then(Result::ok);
-        if bounds.is_some_and(|it| it.start >= end) || last.is_some_and(|it| self.holds(id, &it)) {
+        if bounds.is_some_and(|it| it.start >= end)
+            || last.is_some_and(|it| self.log_contains_batch(id, &it))
+        {
             return Ok(None);
         }
         Ok(Some(format!(
@@ -67,11 +79,11 @@ impl Survey<'_> {
     }
 
     /// True if the log has this batch, for example from the journal. A later one has a later timestamp.
-    fn holds(&self, id: PartitionId, batch: &BatchHeader) -> bool {
-        let first = before(self.deadline, async {
+    fn log_contains_batch(&self, id: PartitionId, batch: &BatchHeader) -> bool {
+        let first = block_on_until(self.deadline, async {
             loop {
                 match self.client.poll(id, Poll::offset(batch.base_offset).max_messages(1)).await {
-                    Err(PollError::Busy) => Delay::new(BUSY_WAIT).await,
+                    Err(PollError::Busy) => Delay::new(BUSY_RETRY_DELAY).await,
                     polled => {
                         let records = polled.ok()?;
                         let first = records.iter().next()?.ok()?;
@@ -85,7 +97,7 @@ impl Survey<'_> {
 
     /// The numbered copies of earlier truncations at `offset`, then the copy of the last one.
     fn copies_of_tail(&self, id: PartitionId, offset: u64) -> Result<Vec<PathBuf>, IoError> {
-        let dir = self.dir.partition(id).join(QUARANTINE_DIR);
+        let dir = self.dir.partition_dir(id).join(QUARANTINE_DIR);
         let earlier = earlier_altered_stem(offset) + ".";
         let is_earlier =
             |it: &&fs::DirEntry| it.file_name().to_string_lossy().starts_with(&earlier);

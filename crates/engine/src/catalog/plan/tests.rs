@@ -18,31 +18,34 @@ fn options(partitions: u32) -> TopicOptions {
 }
 
 /// Plans and takes the rows in.
-fn make<T>(model: &mut Model, plan: impl FnOnce(&Model) -> Planned<T>) -> (T, Plan) {
-    let (answer, plan) = plan(model).unwrap();
+fn apply_change<T>(
+    model: &mut CatalogModel,
+    plan: impl FnOnce(&CatalogModel) -> PlanResult<T>,
+) -> (T, ChangePlan) {
+    let (value, plan) = plan(model).unwrap();
     for row in &plan.rows {
         model.apply(row.clone()).unwrap();
     }
-    (answer, plan)
+    (value, plan)
 }
 
 /// Stream "s" with topic "t" of three partitions.
-fn with_a_topic() -> Model {
-    let mut model = Model::default();
-    make(&mut model, |m| m.create_stream("s", 5));
-    make(&mut model, |m| m.create_topic(name("s"), "t", &options(3), 6));
+fn model_with_a_topic() -> CatalogModel {
+    let mut model = CatalogModel::default();
+    apply_change(&mut model, |m| m.create_stream("s", 5));
+    apply_change(&mut model, |m| m.create_topic(name("s"), "t", &options(3), 6));
     model
 }
 
-fn refused<T: std::fmt::Debug>(planned: Planned<T>, words: &[&str]) {
+fn assert_rejected<T: std::fmt::Debug>(planned: PlanResult<T>, words: &[&str]) {
     let text = planned.unwrap_err().to_string();
     assert!(words.iter().all(|word| text.contains(word)), "{text} should have {words:?}");
 }
 
 #[test]
-fn ids_and_names_both_lead_there() {
-    let mut model = with_a_topic();
-    make(&mut model, |m| m.create_stream("0", 7));
+fn lookups_by_id_and_by_name_find_the_same_item() {
+    let mut model = model_with_a_topic();
+    apply_change(&mut model, |m| m.create_stream("0", 7));
     for stream in [id(0), name("s")] {
         for topic in [id(0), name("t")] {
             assert_eq!(model.partition(stream, topic, 2), Some(PartitionId::new(0, 0, 2)));
@@ -59,97 +62,100 @@ fn ids_and_names_both_lead_there() {
 
 #[test]
 fn names_are_free_text_of_one_to_255_bytes_and_unique() {
-    let mut model = with_a_topic();
+    let mut model = model_with_a_topic();
     for good in ["../x", ".", "..", "a/b", "/abs", "C:x", "new\nline", "nul\0", "-rf", "LOCK", "S"]
     {
-        make(&mut model, |m| m.create_stream(good, 1));
+        apply_change(&mut model, |m| m.create_stream(good, 1));
     }
     let (long, longer) = ("x".repeat(255), "x".repeat(256));
-    make(&mut model, |m| m.create_stream(&long, 1));
-    refused(model.create_stream(&longer, 1), &["256", "255"]);
-    refused(model.create_stream("", 1), &["name"]);
-    refused(model.create_stream("s", 1), &["stream 0", "\"s\"", "choose another"]);
-    refused(model.rename_stream(id(1), "s"), &["stream 0"]);
-    refused(model.create_topic(id(0), "t", &options(1), 1), &["topic 0", "\"t\""]);
-    refused(model.create_group(id(0), id(0), &longer, 1), &["256"]);
+    apply_change(&mut model, |m| m.create_stream(&long, 1));
+    assert_rejected(model.create_stream(&longer, 1), &["256", "255"]);
+    assert_rejected(model.create_stream("", 1), &["name"]);
+    assert_rejected(model.create_stream("s", 1), &["stream 0", "\"s\"", "choose another"]);
+    assert_rejected(model.rename_stream(id(1), "s"), &["stream 0"]);
+    assert_rejected(model.create_topic(id(0), "t", &options(1), 1), &["topic 0", "\"t\""]);
+    assert_rejected(model.create_group(id(0), id(0), &longer, 1), &["256"]);
     // The same name in another stream is another topic's.
-    make(&mut model, |m| m.create_topic(id(1), "t", &options(1), 1));
-    make(&mut model, |m| m.rename_stream(id(0), "s"));
-    make(&mut model, |m| m.rename_stream(id(0), "free"));
+    apply_change(&mut model, |m| m.create_topic(id(1), "t", &options(1), 1));
+    apply_change(&mut model, |m| m.rename_stream(id(0), "s"));
+    apply_change(&mut model, |m| m.rename_stream(id(0), "free"));
     assert_eq!(model.find_stream(name("free")).unwrap().0, 0);
     assert!(model.find_stream(name("s")).is_none());
 }
 
 #[test]
-fn what_is_not_there_is_named() {
-    let model = with_a_topic();
-    refused(model.delete_stream(name("x")), &["no stream \"x\""]);
-    refused(model.delete_topic(id(0), id(7)), &["no topic 7"]);
-    refused(model.purge_topic(id(9), id(0)), &["no stream 9"]);
-    refused(model.delete_group(id(0), id(0), name("g")), &["no consumer group \"g\""]);
+fn the_error_for_a_missing_item_names_the_item() {
+    let model = model_with_a_topic();
+    assert_rejected(model.delete_stream(name("x")), &["no stream \"x\""]);
+    assert_rejected(model.delete_topic(id(0), id(7)), &["no topic 7"]);
+    assert_rejected(model.purge_topic(id(9), id(0)), &["no stream 9"]);
+    assert_rejected(model.delete_group(id(0), id(0), name("g")), &["no consumer group \"g\""]);
 }
 
 #[test]
-fn partitions_come_behind_and_go_from_the_end() {
-    let mut model = with_a_topic();
-    let (_, added) = make(&mut model, |m| m.add_partitions(id(0), id(0), 2, 9));
-    let numbers: Vec<_> = added.begun.iter().map(|entry| entry.id.partition).collect();
+fn partitions_are_added_and_removed_at_the_end() {
+    let mut model = model_with_a_topic();
+    let (_, added) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 9));
+    let numbers: Vec<_> = added.created.iter().map(|entry| entry.id.partition).collect();
     assert_eq!((numbers, added.ended), (vec![3, 4], vec![]));
-    let (_, removed) = make(&mut model, |m| m.remove_partitions(id(0), id(0), 4));
+    let (_, removed) = apply_change(&mut model, |m| m.remove_partitions(id(0), id(0), 4));
     let numbers: Vec<_> = removed.ended.iter().map(|ended| ended.id.partition).collect();
-    assert_eq!((numbers, removed.begun), (vec![1, 2, 3, 4], vec![]));
+    assert_eq!((numbers, removed.created), (vec![1, 2, 3, 4], vec![]));
     assert_eq!(model.entries().len(), 1);
-    refused(
+    assert_rejected(
         model.remove_partitions(id(0), id(0), 2),
         &["cannot delete 2 partitions", "the topic has 1"],
     );
     for count in [0, 1_001] {
-        refused(model.add_partitions(id(0), id(0), count, 1), &["1 to 1000"]);
-        refused(model.remove_partitions(id(0), id(0), count), &["1 to 1000"]);
+        assert_rejected(model.add_partitions(id(0), id(0), count, 1), &["1 to 1000"]);
+        assert_rejected(model.remove_partitions(id(0), id(0), count), &["1 to 1000"]);
     }
-    refused(model.create_topic(id(0), "u", &options(1_001), 1), &["1001", "0 to 1000"]);
-    let (_, empty) = make(&mut model, |m| m.create_topic(id(0), "none", &options(0), 1));
-    assert!(empty.begun.is_empty());
+    assert_rejected(model.create_topic(id(0), "u", &options(1_001), 1), &["1001", "0 to 1000"]);
+    let (_, empty) = apply_change(&mut model, |m| m.create_topic(id(0), "none", &options(0), 1));
+    assert!(empty.created.is_empty());
 }
 
 /// A topic's size is shared by its partitions, but none keeps less than a segment and a batch.
 #[test]
-fn each_partition_has_its_part_of_the_topics_size() {
-    let mut model = Model::default();
-    make(&mut model, |m| m.create_stream("s", 5));
+fn a_topic_size_limit_is_divided_among_its_partitions() {
+    let mut model = CatalogModel::default();
+    apply_change(&mut model, |m| m.create_stream("s", 5));
     let config =
         TopicConfig { partitions: 2, max_topic_size: Some(8 << 30), ..TopicConfig::default() };
-    make(&mut model, |m| m.create_topic(id(0), "t", &config.clone().into(), 6));
-    let parts = |plan: &Plan| -> Vec<_> {
-        plan.follows.iter().map(|(_, follow)| follow.retention.sealed_bytes.unwrap()).collect()
+    apply_change(&mut model, |m| m.create_topic(id(0), "t", &config.clone().into(), 6));
+    let parts = |plan: &ChangePlan| -> Vec<_> {
+        plan.topic_updates
+            .iter()
+            .map(|(_, follow)| follow.retention.sealed_bytes.unwrap())
+            .collect()
     };
     let entries = model.entries();
-    assert!(entries.iter().all(|entry| entry.follow.retention.sealed_bytes == Some(4 << 30)));
-    let (_, more) = make(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
+    assert!(entries.iter().all(|entry| entry.topic_state.retention.sealed_bytes == Some(4 << 30)));
+    let (_, more) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
     assert_eq!(parts(&more), [2 << 30; 4]);
-    let (_, many) = make(&mut model, |m| m.add_partitions(id(0), id(0), 996, 1));
+    let (_, many) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 996, 1));
     assert!(parts(&many).iter().all(|part| *part > 1 << 30), "at least a segment");
-    let (_, fewer) = make(&mut model, |m| m.remove_partitions(id(0), id(0), 999));
+    let (_, fewer) = apply_change(&mut model, |m| m.remove_partitions(id(0), id(0), 999));
     assert_eq!(parts(&fewer), [8 << 30]);
 }
 
 /// Otherwise, creating a topic's partitions in steps would take quadratic time.
 #[test]
-fn without_a_size_limit_only_new_partitions_are_told_of_a_resize() {
-    let mut model = with_a_topic();
-    make(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
-    let (_, more) = make(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
-    let told: Vec<_> = more.follows.iter().map(|(id, _)| id.partition).collect();
-    assert_eq!(told, [3, 4]);
-    assert!(more.follows.iter().all(|(_, follow)| *follow.groups == [0]));
-    let (_, fewer) = make(&mut model, |m| m.remove_partitions(id(0), id(0), 1));
-    assert!(fewer.follows.is_empty());
+fn without_a_size_limit_only_new_partitions_are_notified_of_a_resize() {
+    let mut model = model_with_a_topic();
+    apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
+    let (_, more) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
+    let notified: Vec<_> = more.topic_updates.iter().map(|(id, _)| id.partition).collect();
+    assert_eq!(notified, [3, 4]);
+    assert!(more.topic_updates.iter().all(|(_, follow)| *follow.groups == [0]));
+    let (_, fewer) = apply_change(&mut model, |m| m.remove_partitions(id(0), id(0), 1));
+    assert!(fewer.topic_updates.is_empty());
 }
 
 /// Keys and hashes of iggy-behaviour, section 5 and its vectors.
 #[test]
-fn batches_go_to_the_named_the_hashed_or_the_next_partition() {
-    let model = with_a_topic();
+fn batches_are_routed_by_partition_id_by_key_hash_or_round_robin() {
+    let model = model_with_a_topic();
     let route = |partitioning: &Partitioning<'_>| {
         model.route(id(0), name("t"), partitioning).map(|found| found.partition)
     };
@@ -160,8 +166,8 @@ fn batches_go_to_the_named_the_hashed_or_the_next_partition() {
     let round: Vec<_> = (0..7).map(|_| route(&Partitioning::Balanced).unwrap()).collect();
     assert_eq!(round, [0, 1, 2, 0, 1, 2, 0]);
     assert_eq!(model.route(id(0), id(5), &Partitioning::Balanced), None);
-    let mut model = with_a_topic();
-    make(&mut model, |m| m.create_topic(id(0), "none", &options(0), 1));
+    let mut model = model_with_a_topic();
+    apply_change(&mut model, |m| m.create_topic(id(0), "none", &options(0), 1));
     for partitioning in [Partitioning::Balanced, key(b"a"), Partitioning::PartitionId(0)] {
         assert_eq!(model.route(id(0), name("none"), &partitioning), None);
     }
@@ -169,88 +175,92 @@ fn batches_go_to_the_named_the_hashed_or_the_next_partition() {
 
 #[test]
 fn a_topic_has_at_most_a_million_partitions() {
-    let mut model = with_a_topic();
+    let mut model = model_with_a_topic();
     let record =
         model.streams.get(0).unwrap().topics.get(0).unwrap().record.with_partitions(999_999);
     model.apply(Row::Topic { stream: 0, id: 0, record: Some(record) }).unwrap();
-    refused(model.add_partitions(id(0), id(0), 2, 1), &["1000000 partitions per topic"]);
+    assert_rejected(model.add_partitions(id(0), id(0), 2, 1), &["1000000 partitions per topic"]);
 }
 
 #[test]
-fn there_are_at_most_so_many_topics_and_streams() {
-    let mut model = with_a_topic();
+fn the_numbers_of_topics_and_streams_are_limited() {
+    let mut model = model_with_a_topic();
     for number in 1..TOPICS_MAX {
-        make(&mut model, |m| m.create_topic(id(0), &number.to_string(), &options(0), 1));
+        apply_change(&mut model, |m| m.create_topic(id(0), &number.to_string(), &options(0), 1));
     }
-    refused(model.create_topic(id(0), "more", &options(0), 1), &["4096 topics per stream"]);
-    make(&mut model, |m| m.delete_topic(id(0), id(17)));
-    let ((_, topic), _) = make(&mut model, |m| m.create_topic(id(0), "more", &options(0), 1));
+    assert_rejected(model.create_topic(id(0), "more", &options(0), 1), &["4096 topics per stream"]);
+    apply_change(&mut model, |m| m.delete_topic(id(0), id(17)));
+    let ((_, topic), _) =
+        apply_change(&mut model, |m| m.create_topic(id(0), "more", &options(0), 1));
     assert_eq!(topic, 17);
     for number in 1..STREAMS_MAX {
         let record = Some(StreamRecord { created_us: 1, name: number.to_string().into() });
         model.apply(Row::Stream { id: number, record }).unwrap();
     }
-    refused(model.create_stream("more", 1), &["1048576 streams"]);
+    assert_rejected(model.create_stream("more", 1), &["1048576 streams"]);
 }
 
 #[test]
-fn a_purge_begins_new_lives_and_keeps_the_rest() {
-    let mut model = with_a_topic();
-    make(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
+fn a_purge_creates_new_incarnations_and_keeps_groups_and_creation_times() {
+    let mut model = model_with_a_topic();
+    apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
     let before = model.entries();
-    let (_, purge) = make(&mut model, |m| m.purge_stream(id(0)));
+    let (_, purge) = apply_change(&mut model, |m| m.purge_stream(id(0)));
     assert_eq!(purge.ended.len(), 3);
-    for (old, new) in before.iter().zip(&purge.begun) {
+    for (old, new) in before.iter().zip(&purge.created) {
         assert!(new.incarnation > before[2].incarnation && new.id == old.id);
     }
-    assert_eq!(model.entries(), purge.begun);
+    assert_eq!(model.entries(), purge.created);
     assert_eq!(model.group_infos(id(0), id(0)).unwrap().len(), 1);
     let created = model.topic_info(id(0), id(0)).unwrap().partitions;
     assert_eq!(created, [6; 3]);
 }
 
 #[test]
-fn a_groups_id_is_never_used_again() {
-    let mut model = with_a_topic();
+fn a_group_id_is_never_reused() {
+    let mut model = model_with_a_topic();
     for number in 0..3 {
-        let (made, _) = make(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
+        let (made, _) = apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
         assert_eq!(made, (0, 0, number));
-        let (_, gone) = make(&mut model, |m| m.delete_group(id(0), id(0), name("g")));
-        assert_eq!(gone.follows.len(), 3, "all partitions forget what was stored for it");
-        assert!(gone.follows.iter().all(|(_, follow)| follow.groups.is_empty()));
+        let (_, gone) = apply_change(&mut model, |m| m.delete_group(id(0), id(0), name("g")));
+        assert_eq!(gone.topic_updates.len(), 3, "all partitions forget what was stored for it");
+        assert!(gone.topic_updates.iter().all(|(_, follow)| follow.groups.is_empty()));
     }
-    make(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
-    refused(model.create_group(id(0), id(0), "g", 1), &["consumer group 3"]);
-    let (_, gone) = make(&mut model, |m| m.delete_topic(id(0), id(0)));
+    apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
+    assert_rejected(model.create_group(id(0), id(0), "g", 1), &["consumer group 3"]);
+    let (_, gone) = apply_change(&mut model, |m| m.delete_topic(id(0), id(0)));
     assert!(gone.rows.iter().any(|row| matches!(row, Row::Group { id: 3, record: None, .. })));
 }
 
 #[test]
-fn an_update_is_a_patch() {
-    let mut model = with_a_topic();
-    make(&mut model, |m| m.create_topic(id(0), "other", &options(1), 6));
+fn a_topic_update_changes_only_the_options_in_the_patch() {
+    let mut model = model_with_a_topic();
+    apply_change(&mut model, |m| m.create_topic(id(0), "other", &options(1), 6));
     let mut patch = OptionsBuilder::new();
     patch.push("message_expiry", HeaderValue::Uint64(5)).unwrap();
-    make(&mut model, |m| m.update_topic(id(0), id(0), "renamed", &patch.block()));
+    apply_change(&mut model, |m| m.update_topic(id(0), id(0), "renamed", &patch.block()));
     let info = model.topic_info(id(0), name("renamed")).unwrap();
     let (_, again) = model.update_topic(id(0), id(0), "renamed", &patch.block()).unwrap();
-    assert_eq!(again.follows.len(), 3);
-    for (_, follow) in again.follows {
+    assert_eq!(again.topic_updates.len(), 3);
+    for (_, follow) in again.topic_updates {
         assert_eq!(follow.retention.expiry.unwrap().as_micros(), 5);
     }
     assert_eq!(info.options.config().message_expiry.unwrap().as_micros(), 5);
     let nothing = OptionsBuilder::new();
-    make(&mut model, |m| m.update_topic(id(0), id(0), "renamed", &nothing.block()));
+    apply_change(&mut model, |m| m.update_topic(id(0), id(0), "renamed", &nothing.block()));
     assert_eq!(model.topic_info(id(0), id(0)).unwrap(), info);
-    refused(model.update_topic(id(0), id(0), "other", &nothing.block()), &["topic 1"]);
+    assert_rejected(model.update_topic(id(0), id(0), "other", &nothing.block()), &["topic 1"]);
     let mut fixed = OptionsBuilder::new();
     fixed.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
-    refused(model.update_topic(id(0), id(0), "t", &fixed.block()), &["enforce_fsync", "fixed"]);
+    assert_rejected(
+        model.update_topic(id(0), id(0), "t", &fixed.block()),
+        &["enforce_fsync", "fixed"],
+    );
 }
 
 /// Each of these rows fits into no catalog.
 #[test]
-fn rows_that_no_catalog_has_are_refused() {
+fn inconsistent_rows_are_rejected() {
     let stream = |name: &str| StreamRecord { created_us: 1, name: name.into() };
     let partition = Some(PartitionRecord { incarnation: 1, created_us: 1 });
     let at = |stream, topic, partition| PartitionId::new(stream, topic, partition);
@@ -264,15 +274,15 @@ fn rows_that_no_catalog_has_are_refused() {
         Row::Partition { id: at(0, 0, 1), record: None },
         Row::Group { stream: 0, topic: 0, id: 0, record: None },
     ] {
-        let error = with_a_topic().apply(row.clone()).unwrap_err();
+        let error = model_with_a_topic().apply(row.clone()).unwrap_err();
         assert!(!error.is_empty(), "{row:?}");
     }
     // A topic says how many partitions it has.
-    let topic = with_a_topic().streams.get(0).unwrap().topics.get(0).unwrap().record.clone();
+    let topic = model_with_a_topic().streams.get(0).unwrap().topics.get(0).unwrap().record.clone();
     let rows = [
         Row::Stream { id: 0, record: Some(stream("s")) },
         Row::Topic { stream: 0, id: 0, record: Some(topic) },
     ];
-    let error = Model::load(rows, Arc::default()).unwrap_err();
+    let error = CatalogModel::load(rows, Arc::default()).unwrap_err();
     assert!(error.contains("0 of 3 partitions"), "{error}");
 }

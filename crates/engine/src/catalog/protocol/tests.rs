@@ -6,39 +6,39 @@ use corelog_format::Identifier;
 
 use super::*;
 use crate::catalog::error::ChangeError;
-use crate::catalog::plan::Plan;
+use crate::catalog::plan::ChangePlan;
 use crate::catalog::row::Row;
 use crate::topic::{TopicConfig, TopicOptions};
 
 /// A machine: what is durable, and what is served. A directory is the life that its manifest names.
 #[derive(Default)]
-struct Machine {
+struct SimulatedMachine {
     rows: Vec<Row>,
     dirs: BTreeMap<PartitionId, u64>,
     trash: Vec<u64>,
     served: BTreeMap<PartitionId, u64>,
 }
 
-impl Machine {
-    fn new() -> Machine {
+impl SimulatedMachine {
+    fn new() -> SimulatedMachine {
         let rows = vec![Row::FirstIncarnation(100), Row::NextIncarnation(100)];
-        Machine { rows, ..Machine::default() }
+        SimulatedMachine { rows, ..SimulatedMachine::default() }
     }
 
     /// The catalog as the rows in their history make it, checked as an opening checks it.
-    fn model(&self) -> Model {
-        let mut model = Model::default();
+    fn model(&self) -> CatalogModel {
+        let mut model = CatalogModel::default();
         for row in &self.rows {
             model.apply(row.clone()).unwrap();
         }
         model
     }
 
-    fn take(&mut self, step: Step) {
+    fn execute(&mut self, step: DirectoryStep) {
         match step {
-            Step::Close(id) => drop(self.served.remove(&id)),
-            Step::MoveAway(ended) => self.throw_away(ended.id, ended.incarnation),
-            Step::Open(entry) => {
+            DirectoryStep::Close(id) => drop(self.served.remove(&id)),
+            DirectoryStep::MoveToTrash(ended) => self.move_to_trash(ended.id, ended.incarnation),
+            DirectoryStep::Open(entry) => {
                 let found = self.dirs.insert(entry.id, entry.incarnation);
                 assert!(found.is_none_or(|found| found == entry.incarnation), "no tombstone");
                 self.served.insert(entry.id, entry.incarnation);
@@ -46,7 +46,7 @@ impl Machine {
         }
     }
 
-    fn throw_away(&mut self, id: PartitionId, incarnation: u64) {
+    fn move_to_trash(&mut self, id: PartitionId, incarnation: u64) {
         assert!(!self.served.contains_key(&id), "{id} is moved away while it is served");
         if self.dirs.get(&id) == Some(&incarnation) {
             self.dirs.remove(&id);
@@ -58,14 +58,14 @@ impl Machine {
     fn crash_and_open(&mut self) {
         self.served.clear();
         let model = self.model();
-        for step in opening(&model) {
-            self.take(step);
+        for step in startup_steps(&model) {
+            self.execute(step);
         }
     }
 
     /// What is served is what the catalog has, each in the life that the catalog says, and nothing
     /// else has a directory.
-    fn check(&self, why: &str) {
+    fn assert_consistent(&self, why: &str) {
         let model = self.model();
         let wanted: BTreeMap<_, _> =
             model.entries().into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
@@ -77,13 +77,17 @@ impl Machine {
     }
 }
 
-type Change = fn(&Model) -> Result<Plan, ChangeError>;
+type Change = fn(&CatalogModel) -> Result<ChangePlan, ChangeError>;
 
 fn id(number: u32) -> Identifier<'static> {
     Identifier::Numeric(number)
 }
 
-fn topic(model: &Model, name: &str, partitions: u32) -> Result<Plan, ChangeError> {
+fn plan_topic(
+    model: &CatalogModel,
+    name: &str,
+    partitions: u32,
+) -> Result<ChangePlan, ChangeError> {
     let options = TopicOptions::from(TopicConfig { partitions, ..TopicConfig::default() });
     model.create_topic(id(0), name, &options, 1).map(|(_, plan)| plan)
 }
@@ -91,8 +95,8 @@ fn topic(model: &Model, name: &str, partitions: u32) -> Result<Plan, ChangeError
 /// One change after the other, each of a kind of its own.
 const CHANGES: [(&str, Change); 14] = [
     ("create a stream", |m| m.create_stream("a", 1).map(|(_, plan)| plan)),
-    ("create a topic", |m| topic(m, "x", 3)),
-    ("create a second one", |m| topic(m, "y", 2)),
+    ("create a topic", |m| plan_topic(m, "x", 3)),
+    ("create a second one", |m| plan_topic(m, "y", 2)),
     ("create a group", |m| m.create_group(id(0), id(1), "g", 1).map(|(_, plan)| plan)),
     ("add partitions", |m| m.add_partitions(id(0), id(0), 2, 1).map(|(_, plan)| plan)),
     ("purge a topic", |m| m.purge_topic(id(0), id(0)).map(|(_, plan)| plan)),
@@ -100,7 +104,7 @@ const CHANGES: [(&str, Change); 14] = [
     ("add them again", |m| m.add_partitions(id(0), id(0), 3, 1).map(|(_, plan)| plan)),
     ("rename the stream", |m| m.rename_stream(id(0), "b").map(|(_, plan)| plan)),
     ("delete a topic", |m| m.delete_topic(id(0), id(0)).map(|(_, plan)| plan)),
-    ("create one in its place", |m| topic(m, "x", 1)),
+    ("create one in its place", |m| plan_topic(m, "x", 1)),
     ("purge the stream", |m| m.purge_stream(id(0)).map(|(_, plan)| plan)),
     ("delete the stream", |m| m.delete_stream(id(0)).map(|(_, plan)| plan)),
     ("create one in its place", |m| m.create_stream("c", 1).map(|(_, plan)| plan)),
@@ -108,16 +112,16 @@ const CHANGES: [(&str, Change); 14] = [
 
 /// Runs all changes; the one numbered `crash_in` crashes when it has taken `taken` steps (0: before
 /// its rows were durable, 1: behind that). False where it has fewer.
-fn run(crash_in: usize, taken: usize) -> bool {
-    let mut machine = Machine::new();
+fn run_with_crash(crash_in: usize, taken: usize) -> bool {
+    let mut machine = SimulatedMachine::new();
     let mut crashed = false;
     for (number, (what, change)) in CHANGES.iter().enumerate() {
         let plan = change(&machine.model()).unwrap_or_else(|error| panic!("{what}: {error}"));
-        let steps = after(&plan);
+        let steps = steps_after_change(&plan);
         if number != crash_in {
             machine.rows.extend(plan.rows);
-            steps.into_iter().for_each(|step| machine.take(step));
-            machine.check(what);
+            steps.into_iter().for_each(|step| machine.execute(step));
+            machine.assert_consistent(what);
             continue;
         }
         if taken > 1 + steps.len() {
@@ -126,31 +130,31 @@ fn run(crash_in: usize, taken: usize) -> bool {
         crashed = true;
         if taken > 0 {
             machine.rows.extend(plan.rows.clone());
-            steps.into_iter().take(taken - 1).for_each(|step| machine.take(step));
+            steps.into_iter().take(taken - 1).for_each(|step| machine.execute(step));
         }
         machine.crash_and_open();
-        machine.check(what);
+        machine.assert_consistent(what);
         // An opening that crashed may be done again.
         machine.crash_and_open();
-        machine.check(what);
+        machine.assert_consistent(what);
         if taken == 0 {
             // It was not made: it can be made now.
             let plan = change(&machine.model()).unwrap();
-            let steps = after(&plan);
+            let steps = steps_after_change(&plan);
             machine.rows.extend(plan.rows);
-            steps.into_iter().for_each(|step| machine.take(step));
-            machine.check(what);
+            steps.into_iter().for_each(|step| machine.execute(step));
+            machine.assert_consistent(what);
         }
     }
     crashed
 }
 
 #[test]
-fn a_crash_behind_any_step_leaves_nothing_half_done() {
+fn startup_restores_consistency_after_a_crash_at_any_step() {
     let mut crashes = 0;
     for change in 0..CHANGES.len() {
         let mut taken = 0;
-        while run(change, taken) {
+        while run_with_crash(change, taken) {
             taken += 1;
         }
         assert!(taken >= 2, "before and behind the commit, at least");
@@ -160,13 +164,13 @@ fn a_crash_behind_any_step_leaves_nothing_half_done() {
 }
 
 #[test]
-fn only_what_has_a_tombstone_goes() {
-    let mut machine = Machine::new();
+fn only_directories_with_a_tombstone_are_deleted() {
+    let mut machine = SimulatedMachine::new();
     for (_, change) in &CHANGES[..2] {
         let plan = change(&machine.model()).unwrap();
-        let steps = after(&plan);
+        let steps = steps_after_change(&plan);
         machine.rows.extend(plan.rows);
-        steps.into_iter().for_each(|step| machine.take(step));
+        steps.into_iter().for_each(|step| machine.execute(step));
     }
     machine.dirs.insert(PartitionId::new(0, 0, 7), 101);
     machine.dirs.insert(PartitionId::new(9, 9, 9), 99);
@@ -174,6 +178,6 @@ fn only_what_has_a_tombstone_goes() {
     machine.rows.extend(plan.rows);
     machine.crash_and_open();
     assert_eq!((&machine.trash[..], machine.dirs.len()), (&[102][..], 4));
-    machine.rows.extend(Plan::default().forgetting(plan.ended).rows);
-    assert_eq!(machine.model().deleted().count(), 0);
+    machine.rows.extend(ChangePlan::default().with_tombstones_dropped(plan.ended).rows);
+    assert_eq!(machine.model().directory_tombstones().count(), 0);
 }

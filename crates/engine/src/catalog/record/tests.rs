@@ -20,13 +20,13 @@ fn topic_record() -> TopicRecord {
     };
     let mut block = OptionsBuilder::new();
     block.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
-    let options = TopicOptions::stored(config, &block.block()).unwrap();
-    let options = options.with_legacy(Legacy { expiry: true, size: true });
+    let options = TopicOptions::from_stored(config, &block.block()).unwrap();
+    let options = options.with_legacy(LegacyRetention { expiry: true, size: true });
     TopicRecord { created_us: 9, name: "té".into(), options: Arc::new(options), next_group: 12 }
 }
 
 /// The rows of a table in docs/format.md: places from here, words from there.
-fn documented(record: &str, fields: &[(Field, &str)]) {
+fn assert_documented(record: &str, fields: &[(Field, &str)]) {
     let document = include_str!("../../../../../docs/format.md");
     let marker = format!("<!-- catalog: {record} -->\n");
     let (_, section) = document.split_once(&marker).expect("the table is in the document");
@@ -45,9 +45,9 @@ fn documented(record: &str, fields: &[(Field, &str)]) {
 }
 
 #[test]
-fn the_document_has_the_same_places() {
+fn the_format_document_matches_the_field_positions() {
     for record in ["stream", "consumer group"] {
-        documented(
+        assert_documented(
             record,
             &[
                 (named::VERSION, "version"),
@@ -57,7 +57,7 @@ fn the_document_has_the_same_places() {
             ],
         );
     }
-    documented(
+    assert_documented(
         "topic",
         &[
             (topic::VERSION, "version"),
@@ -65,20 +65,20 @@ fn the_document_has_the_same_places() {
             (topic::PARTITIONS, "partitions"),
             (topic::CREATED_US, "created_us"),
             (topic::SEGMENT_BYTES, "segment_bytes"),
-            (topic::MESSAGES, "messages_required_to_save"),
+            (topic::MESSAGES_REQUIRED_TO_SAVE, "messages_required_to_save"),
             (topic::NAME_LEN, "name_length"),
             (topic::COMPRESSION, "compression"),
             (topic::RESERVED, "reserved"),
-            (topic::BYTES, "size_of_messages_required_to_save"),
+            (topic::BYTES_REQUIRED_TO_SAVE, "size_of_messages_required_to_save"),
             (topic::FLUSH_AFTER_US, "flush_after_us"),
             (topic::INDEX_STEP, "index_step"),
             (topic::MESSAGE_EXPIRY_US, "message_expiry_us"),
             (topic::MAX_TOPIC_SIZE, "max_topic_size"),
             (topic::NEXT_GROUP, "next_group"),
-            (topic::EXPLICIT_LEN, "explicit_length"),
+            (topic::EXPLICIT_OPTIONS_LEN, "explicit_length"),
         ],
     );
-    documented(
+    assert_documented(
         "partition",
         &[
             (partition::VERSION, "version"),
@@ -91,7 +91,7 @@ fn the_document_has_the_same_places() {
 
 /// The bytes of version 2, written down by hand: what is on disks must stay readable.
 #[test]
-fn version_two_is_these_bytes() {
+fn version_two_records_encode_to_the_expected_bytes() {
     let mut topic = vec![2, 0, 5, 0, 4, 3, 10, 0];
     for number in [9_u64, 1 << 20] {
         topic.extend(number.to_le_bytes());
@@ -126,7 +126,7 @@ fn version_two_is_these_bytes() {
 }
 
 #[test]
-fn every_wrong_record_is_refused() {
+fn invalid_records_fail_to_decode() {
     let good = topic_record().encode();
     for len in 0..good.len() {
         assert!(TopicRecord::decode(&good[..len]).is_err(), "{len} bytes");

@@ -11,32 +11,32 @@
 //!
 //! The generation counts all of it, so that a client sees that what it knows is old.
 
-mod deal;
+mod rebalance;
 
 use std::collections::HashMap;
 
-use super::flight::{Flight, Stored};
+use super::progress::{PartitionProgress, StoredOffsetState};
 use super::{Assignment, ClientId, MemberInfo};
 
 /// No slot: the owner of a partition in a group without members.
-const NOBODY: u32 = u32::MAX;
+const NO_OWNER: u32 = u32::MAX;
 
 /// A consumer group at work.
 #[derive(Debug)]
 pub(crate) struct Group {
     /// By slot, which is the member's id.
     members: Vec<Option<Member>>,
-    slots: HashMap<ClientId, u32>,
+    slots_by_client: HashMap<ClientId, u32>,
     /// How many partitions the topic has.
-    count: u32,
+    partition_count: u32,
     /// Those, as long as there are members.
-    parts: Vec<Part>,
+    partition_states: Vec<PartitionState>,
     generation: u64,
     /// Number of the last turn that began.
-    turns: u64,
+    last_epoch: u64,
     /// When the first of the leaving partitions has to go; `u64::MAX` where none leaves.
-    due_us: u64,
-    timeout_us: u64,
+    next_deadline_us: u64,
+    handover_timeout_us: u64,
 }
 
 #[derive(Debug)]
@@ -45,58 +45,58 @@ struct Member {
     /// In the order in which they came, those that leave included.
     owned: Vec<u32>,
     /// What will come, once it has left its owner.
-    coming: Vec<u32>,
+    incoming: Vec<u32>,
 }
 
 #[derive(Debug)]
-struct Part {
+struct PartitionState {
     owner: u32,
-    leaving: Option<Leaving>,
-    flight: Flight,
+    handover: Option<PendingHandover>,
+    progress: PartitionProgress,
     /// Which owner's time this is: what began in an earlier turn has no say in this one.
-    turn: u64,
+    epoch: u64,
 }
 
 /// A partition that its owner may not poll any more, and keeps until it is done with it.
 #[derive(Debug, Clone, Copy)]
-struct Leaving {
+struct PendingHandover {
     to: u32,
     since_us: u64,
 }
 
 /// Why a member may not do something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fence {
+pub(crate) enum FencingReason {
     NotMember,
     NotOwner,
     /// Its own, but about to go to another member.
-    Leaving,
+    PendingHandover,
 }
 
 /// An owner's time with a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Turn(u64);
+pub(crate) struct OwnershipEpoch(u64);
 
 /// The state of a partition that is not being reassigned. Its owner's polls and stores need no more.
-pub(super) struct Stable {
+pub(super) struct StablePartition {
     pub(super) owner: ClientId,
-    pub(super) turn: Turn,
-    pub(super) flight: Flight,
+    pub(super) epoch: OwnershipEpoch,
+    pub(super) progress: PartitionProgress,
 }
 
 impl Group {
     /// A group without members of a topic with `partitions` partitions. A leaving partition stays
     /// at most `timeout_us`.
-    pub(crate) fn new(partitions: u32, timeout_us: u64) -> Group {
+    pub(crate) fn new(partitions: u32, handover_timeout_us: u64) -> Group {
         Group {
             members: Vec::new(),
-            slots: HashMap::new(),
-            count: partitions,
-            parts: Vec::new(),
+            slots_by_client: HashMap::new(),
+            partition_count: partitions,
+            partition_states: Vec::new(),
             generation: 0,
-            turns: 0,
-            due_us: u64::MAX,
-            timeout_us,
+            last_epoch: 0,
+            next_deadline_us: u64::MAX,
+            handover_timeout_us,
         }
     }
 
@@ -104,113 +104,124 @@ impl Group {
         self.generation
     }
 
-    pub(crate) fn partitions(&self) -> u32 {
-        self.count
+    pub(crate) fn partition_count(&self) -> u32 {
+        self.partition_count
     }
 
-    pub(crate) fn has(&self, client: ClientId) -> bool {
-        self.slots.contains_key(&client)
+    pub(crate) fn has_member(&self, client: ClientId) -> bool {
+        self.slots_by_client.contains_key(&client)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.slots.is_empty()
+        self.slots_by_client.is_empty()
     }
 
     pub(crate) fn clients(&self) -> impl Iterator<Item = ClientId> + '_ {
-        self.slots.keys().copied()
+        self.slots_by_client.keys().copied()
     }
 
     /// Makes `client` a member, in the lowest free slot. Nothing happens where it is one.
     pub(crate) fn join(&mut self, client: ClientId, now_us: u64) {
-        if self.has(client) {
+        if self.has_member(client) {
             return;
         }
         if self.is_empty() {
-            self.parts.extend((0..self.count).map(|_| Part::default()));
+            self.partition_states
+                .extend((0..self.partition_count).map(|_| PartitionState::default()));
         }
         let free = self.members.iter().position(Option::is_none).unwrap_or(self.members.len());
         if free == self.members.len() {
             self.members.push(None);
         }
         let slot = u32::try_from(free).expect("members are limited");
-        self.members[free] = Some(Member { client, owned: Vec::new(), coming: Vec::new() });
-        self.slots.insert(client, slot);
+        self.members[free] = Some(Member { client, owned: Vec::new(), incoming: Vec::new() });
+        self.slots_by_client.insert(client, slot);
         self.generation += 1;
-        self.deal_cooperatively(now_us);
+        self.rebalance_cooperatively(now_us);
     }
 
     /// Ends a membership; false where there is none.
     pub(crate) fn leave(&mut self, client: ClientId) -> bool {
-        let Some(slot) = self.slots.remove(&client) else { return false };
+        let Some(slot) = self.slots_by_client.remove(&client) else { return false };
         self.members[slot as usize] = None;
         while self.members.last().is_some_and(Option::is_none) {
             self.members.pop();
         }
-        self.deal_anew();
+        self.reassign_all();
         true
     }
 
     /// Ends all memberships.
     pub(crate) fn clear(&mut self) {
         self.members.clear();
-        self.slots.clear();
-        self.deal_anew();
+        self.slots_by_client.clear();
+        self.reassign_all();
     }
 
     /// The topic has so many partitions now; those that came or went are the last ones.
     pub(crate) fn set_partitions(&mut self, count: u32) {
-        self.count = count;
+        self.partition_count = count;
         if !self.is_empty() {
-            self.parts.resize_with(count as usize, Part::default);
+            self.partition_states.resize_with(count as usize, PartitionState::default);
         }
-        self.deal_anew();
+        self.reassign_all();
     }
 
     /// A partition was emptied, and what was stored for it is gone.
-    pub(crate) fn purged(&mut self, partition: u32) {
-        self.turns += 1;
-        if let Some(part) = self.parts.get_mut(partition as usize) {
-            part.flight.empty();
-            part.turn = self.turns;
-            self.settle(partition);
+    pub(crate) fn on_purge(&mut self, partition: u32) {
+        self.last_epoch += 1;
+        if let Some(entry) = self.partition_states.get_mut(partition as usize) {
+            entry.progress.reset_after_purge();
+            entry.epoch = self.last_epoch;
+            self.complete_handover_if_idle(partition);
         }
     }
 
     /// Time has passed: what had to leave until now is gone when this returns.
-    pub(crate) fn tick(&mut self, now_us: u64) {
-        if now_us < self.due_us {
+    pub(crate) fn expire_handovers(&mut self, now_us: u64) {
+        if now_us < self.next_deadline_us {
             return;
         }
-        let is_due = |part: &Part| {
-            part.leaving.is_some_and(|l| l.since_us.saturating_add(self.timeout_us) <= now_us)
+        let is_due = |entry: &PartitionState| {
+            entry
+                .handover
+                .is_some_and(|l| l.since_us.saturating_add(self.handover_timeout_us) <= now_us)
         };
-        let due: Vec<u32> = (0..self.count).filter(|p| is_due(&self.parts[*p as usize])).collect();
+        let due: Vec<u32> = (0..self.partition_count)
+            .filter(|p| is_due(&self.partition_states[*p as usize]))
+            .collect();
         for partition in due {
-            self.complete(partition);
+            self.complete_handover(partition);
         }
-        self.drop_given_away();
-        let since = self.parts.iter().filter_map(|part| part.leaving).map(|l| l.since_us).min();
-        self.due_us = since.map_or(u64::MAX, |since| since.saturating_add(self.timeout_us));
+        self.prune_member_lists();
+        let since = self
+            .partition_states
+            .iter()
+            .filter_map(|entry| entry.handover)
+            .map(|l| l.since_us)
+            .min();
+        self.next_deadline_us =
+            since.map_or(u64::MAX, |since| since.saturating_add(self.handover_timeout_us));
     }
 
     /// What `client` may poll, as of which generation.
-    pub(crate) fn sync(&self, client: ClientId) -> Result<Assignment, Fence> {
-        let member = *self.slots.get(&client).ok_or(Fence::NotMember)?;
+    pub(crate) fn assignment(&self, client: ClientId) -> Result<Assignment, FencingReason> {
+        let member = *self.slots_by_client.get(&client).ok_or(FencingReason::NotMember)?;
         let owned = self.member(member).owned.iter().copied();
-        let stays = |partition: &u32| self.parts[*partition as usize].leaving.is_none();
+        let stays = |partition: &u32| self.partition_states[*partition as usize].handover.is_none();
         let partitions = owned.filter(stays).collect();
         Ok(Assignment { member, generation: self.generation, partitions })
     }
 
     /// All members, by id.
-    pub(crate) fn infos(&self) -> Vec<MemberInfo> {
-        let seated = self.members.iter().flatten();
+    pub(crate) fn member_infos(&self) -> Vec<MemberInfo> {
+        let members = self.members.iter().flatten();
         let info = |member: &Member| MemberInfo {
-            id: self.slots[&member.client],
+            id: self.slots_by_client[&member.client],
             client: member.client,
             partitions: member.owned.clone(),
         };
-        seated.map(info).collect()
+        members.map(info).collect()
     }
 
     /// `client` polls `partition`, or may not. What is stored there is told by [`Group::learn`]
@@ -219,18 +230,23 @@ impl Group {
         &mut self,
         client: ClientId,
         partition: u32,
-    ) -> Result<(Turn, bool), Fence> {
-        let part = self.owned(client, partition)?;
-        if part.leaving.is_some() {
-            return Err(Fence::Leaving);
+    ) -> Result<(OwnershipEpoch, bool), FencingReason> {
+        let entry = self.owned_partition(client, partition)?;
+        if entry.handover.is_some() {
+            return Err(FencingReason::PendingHandover);
         }
-        Ok((Turn(part.turn), part.flight.begin_poll()))
+        Ok((OwnershipEpoch(entry.epoch), entry.progress.begin_poll()))
     }
 
     /// What was stored for the group when a poll of this turn began.
-    pub(crate) fn learn(&mut self, partition: u32, turn: Turn, stored: Option<u64>) {
-        if let Some(part) = self.in_turn(partition, turn) {
-            part.flight.learn(stored);
+    pub(crate) fn record_offset_lookup(
+        &mut self,
+        partition: u32,
+        epoch: OwnershipEpoch,
+        stored: Option<u64>,
+    ) {
+        if let Some(entry) = self.partition_in_epoch(partition, epoch) {
+            entry.progress.record_offset_lookup(stored);
         }
     }
 
@@ -240,47 +256,64 @@ impl Group {
     pub(crate) fn end_poll(
         &mut self,
         partition: u32,
-        turn: Turn,
+        epoch: OwnershipEpoch,
         last: Option<u64>,
         has_stored: bool,
     ) -> bool {
-        let Some(part) = self.in_turn(partition, turn) else {
+        let Some(entry) = self.partition_in_epoch(partition, epoch) else {
             return false;
         };
-        part.flight.end_poll(last, has_stored);
-        self.settle(partition);
+        entry.progress.end_poll(last, has_stored);
+        self.complete_handover_if_idle(partition);
         true
     }
 
     /// `client` stores or deletes an offset of `partition`, or may not.
-    pub(crate) fn begin_store(&mut self, client: ClientId, partition: u32) -> Result<Turn, Fence> {
-        self.owned(client, partition).map(|part| Turn(part.turn))
+    pub(crate) fn begin_store(
+        &mut self,
+        client: ClientId,
+        partition: u32,
+    ) -> Result<OwnershipEpoch, FencingReason> {
+        self.owned_partition(client, partition).map(|entry| OwnershipEpoch(entry.epoch))
     }
 
     /// What such a store has come to; `None` where nobody knows.
-    pub(crate) fn end_store(&mut self, partition: u32, turn: Turn, stored: Option<Option<u64>>) {
-        let stored = match self.in_turn(partition, turn) {
-            Some(_) => stored.map_or(Stored::Unknown, Stored::from),
+    pub(crate) fn end_store(
+        &mut self,
+        partition: u32,
+        epoch: OwnershipEpoch,
+        stored: Option<Option<u64>>,
+    ) {
+        let stored = match self.partition_in_epoch(partition, epoch) {
+            Some(_) => stored.map_or(StoredOffsetState::Unknown, StoredOffsetState::from),
             // It may have crossed the next owner's.
-            None => Stored::Unknown,
+            None => StoredOffsetState::Unknown,
         };
-        if let Some(part) = self.parts.get_mut(partition as usize) {
-            part.flight.set_stored(stored);
-            self.settle(partition);
+        if let Some(entry) = self.partition_states.get_mut(partition as usize) {
+            entry.progress.set_stored(stored);
+            self.complete_handover_if_idle(partition);
         }
     }
 
     /// A copy of the partition's state, if it is stable. [`Group::check_in`] must return it before a change
     /// of members or partitions, and before any call that names this partition.
-    pub(super) fn check_out(&self, partition: u32) -> Option<Stable> {
-        let part = self.parts.get(partition as usize).filter(|part| part.leaving.is_none())?;
-        let owner = self.member(part.owner).client;
-        Some(Stable { owner, turn: Turn(part.turn), flight: part.flight })
+    pub(super) fn check_out(&self, partition: u32) -> Option<StablePartition> {
+        let entry = self
+            .partition_states
+            .get(partition as usize)
+            .filter(|entry| entry.handover.is_none())?;
+        let owner = self.member(entry.owner).client;
+        Some(StablePartition {
+            owner,
+            epoch: OwnershipEpoch(entry.epoch),
+            progress: entry.progress,
+        })
     }
 
-    pub(super) fn check_in(&mut self, partition: u32, state: &Stable) {
-        let part = self.in_turn(partition, state.turn);
-        part.expect("a partition is not reassigned while it is checked out").flight = state.flight;
+    pub(super) fn check_in(&mut self, partition: u32, state: &StablePartition) {
+        let entry = self.partition_in_epoch(partition, state.epoch);
+        entry.expect("a partition is not reassigned while it is checked out").progress =
+            state.progress;
     }
 
     fn member(&self, slot: u32) -> &Member {
@@ -292,71 +325,84 @@ impl Group {
     }
 
     /// The partition, where `client` owns it.
-    fn owned(&mut self, client: ClientId, partition: u32) -> Result<&mut Part, Fence> {
-        let slot = *self.slots.get(&client).ok_or(Fence::NotMember)?;
-        let part = self.parts.get_mut(partition as usize);
-        part.filter(|part| part.owner == slot).ok_or(Fence::NotOwner)
+    fn owned_partition(
+        &mut self,
+        client: ClientId,
+        partition: u32,
+    ) -> Result<&mut PartitionState, FencingReason> {
+        let slot = *self.slots_by_client.get(&client).ok_or(FencingReason::NotMember)?;
+        let entry = self.partition_states.get_mut(partition as usize);
+        entry.filter(|entry| entry.owner == slot).ok_or(FencingReason::NotOwner)
     }
 
-    fn in_turn(&mut self, partition: u32, turn: Turn) -> Option<&mut Part> {
-        self.parts.get_mut(partition as usize).filter(|part| part.turn == turn.0)
+    fn partition_in_epoch(
+        &mut self,
+        partition: u32,
+        epoch: OwnershipEpoch,
+    ) -> Option<&mut PartitionState> {
+        self.partition_states.get_mut(partition as usize).filter(|entry| entry.epoch == epoch.0)
     }
 
     /// Lets a leaving partition go where nothing is under way in it any more.
-    fn settle(&mut self, partition: u32) {
-        let part = &self.parts[partition as usize];
-        if part.leaving.is_none() || part.flight.is_busy() {
+    fn complete_handover_if_idle(&mut self, partition: u32) {
+        let entry = &self.partition_states[partition as usize];
+        if entry.handover.is_none() || entry.progress.has_uncommitted_work() {
             return;
         }
-        let owner = part.owner;
-        let to = self.complete(partition);
-        remove(&mut self.member_mut(owner).owned, partition);
-        remove(&mut self.member_mut(to).coming, partition);
+        let owner = entry.owner;
+        let to = self.complete_handover(partition);
+        remove_partition(&mut self.member_mut(owner).owned, partition);
+        remove_partition(&mut self.member_mut(to).incoming, partition);
     }
 
     /// A leaving partition goes to whom this answers. The lists that it leaves have it still.
-    fn complete(&mut self, partition: u32) -> u32 {
-        let leaving = self.parts[partition as usize].leaving.take();
-        let Leaving { to, .. } = leaving.expect("only a leaving partition goes");
+    fn complete_handover(&mut self, partition: u32) -> u32 {
+        let handover = self.partition_states[partition as usize].handover.take();
+        let PendingHandover { to, .. } = handover.expect("only a leaving partition goes");
         self.generation += 1;
-        self.give(partition, to);
+        self.assign(partition, to);
         to
     }
 
     /// `to` owns it from now on, in a turn of its own.
-    fn give(&mut self, partition: u32, to: u32) {
-        self.begin_turn(partition, to);
+    fn assign(&mut self, partition: u32, to: u32) {
+        self.begin_epoch(partition, to);
         self.member_mut(to).owned.push(partition);
     }
 
-    fn begin_turn(&mut self, partition: u32, owner: u32) {
-        self.turns += 1;
-        let part = &mut self.parts[partition as usize];
-        part.owner = owner;
-        part.turn = self.turns;
-        part.flight.hand_over();
+    fn begin_epoch(&mut self, partition: u32, owner: u32) {
+        self.last_epoch += 1;
+        let entry = &mut self.partition_states[partition as usize];
+        entry.owner = owner;
+        entry.epoch = self.last_epoch;
+        entry.progress.reset_for_new_owner();
     }
 
     /// Takes out of all lists what is another member's by now, or is to become another's.
-    fn drop_given_away(&mut self) {
-        let parts = &self.parts;
+    fn prune_member_lists(&mut self) {
+        let parts = &self.partition_states;
         for (slot, member) in (0..).zip(&mut self.members) {
             let Some(member) = member else { continue };
             member.owned.retain(|p| parts[*p as usize].owner == slot);
-            member.coming.retain(|p| parts[*p as usize].leaving.is_some_and(|l| l.to == slot));
+            member.incoming.retain(|p| parts[*p as usize].handover.is_some_and(|l| l.to == slot));
         }
     }
 }
 
 /// What goes next stands near the end.
-fn remove(list: &mut Vec<u32>, partition: u32) {
-    let place = list.iter().rposition(|other| *other == partition);
-    list.remove(place.expect("what goes is in the lists of both"));
+fn remove_partition(list: &mut Vec<u32>, partition: u32) {
+    let index = list.iter().rposition(|other| *other == partition);
+    list.remove(index.expect("what goes is in the lists of both"));
 }
 
-impl Default for Part {
+impl Default for PartitionState {
     fn default() -> Self {
-        Part { owner: NOBODY, leaving: None, flight: Flight::default(), turn: 0 }
+        PartitionState {
+            owner: NO_OWNER,
+            handover: None,
+            progress: PartitionProgress::default(),
+            epoch: 0,
+        }
     }
 }
 

@@ -7,20 +7,20 @@ use super::*;
 const TIMEOUT_US: u64 = 100;
 
 /// A group, and polls and stores that have begun there.
-struct World {
+struct GroupHarness {
     rng: Rng,
     group: Group,
     now_us: u64,
-    polls: Vec<(u32, Turn)>,
-    stores: Vec<(u32, Turn)>,
+    polls: Vec<(u32, OwnershipEpoch)>,
+    stores: Vec<(u32, OwnershipEpoch)>,
     generation: u64,
 }
 
-impl World {
-    fn new(seed: u64) -> World {
+impl GroupHarness {
+    fn new(seed: u64) -> GroupHarness {
         let mut rng = Rng::with_seed(seed);
         let group = Group::new(rng.u32(..12), TIMEOUT_US);
-        World { rng, group, now_us: 0, polls: vec![], stores: vec![], generation: 0 }
+        GroupHarness { rng, group, now_us: 0, polls: vec![], stores: vec![], generation: 0 }
     }
 
     fn step(&mut self) {
@@ -28,13 +28,13 @@ impl World {
         let partition = self.rng.u32(..12);
         match self.rng.u64(..30) {
             0..=2 => {
-                let before = (self.group.has(client), self.group.generation());
+                let before = (self.group.has_member(client), self.group.generation());
                 self.group.join(client, self.now_us);
                 let counted = self.group.generation() - before.1;
                 assert_eq!(counted, u64::from(!before.0), "a second join is none");
             }
             3 => {
-                let was = self.group.has(client);
+                let was = self.group.has_member(client);
                 assert_eq!(self.group.leave(client), was);
             }
             4 if self.rng.u64(..4) == 0 => {
@@ -43,50 +43,52 @@ impl World {
             }
             4..=12 => {
                 // Mostly what it may poll.
-                let told = self.group.sync(client).map(|told| told.partitions);
-                let partition = pick(&mut self.rng, &mut told.unwrap_or_default());
+                let assigned = self.group.assignment(client).map(|assigned| assigned.partitions);
+                let partition = take_random(&mut self.rng, &mut assigned.unwrap_or_default());
                 let partition = partition.unwrap_or(11);
-                if let Ok((turn, _)) = self.group.begin_poll(client, partition) {
-                    self.polls.push((partition, turn));
+                if let Ok((epoch, _)) = self.group.begin_poll(client, partition) {
+                    self.polls.push((partition, epoch));
                 }
             }
             13..=20 => {
-                if let Some((partition, turn)) = pick(&mut self.rng, &mut self.polls) {
+                if let Some((partition, epoch)) = take_random(&mut self.rng, &mut self.polls) {
                     let last = (self.rng.u64(..3) > 0).then(|| self.rng.u64(..50));
                     let has_stored = self.rng.u64(..4) == 0;
-                    self.group.end_poll(partition, turn, last, has_stored);
+                    self.group.end_poll(partition, epoch, last, has_stored);
                 }
             }
             21..=23 => {
-                if let Ok(turn) = self.group.begin_store(client, partition) {
-                    self.stores.push((partition, turn));
+                if let Ok(epoch) = self.group.begin_store(client, partition) {
+                    self.stores.push((partition, epoch));
                 }
             }
             24..=26 => {
-                if let Some((partition, turn)) = pick(&mut self.rng, &mut self.stores) {
+                if let Some((partition, epoch)) = take_random(&mut self.rng, &mut self.stores) {
                     let stored = match self.rng.u64(..8) {
                         0 => None,
                         1 => Some(None),
                         _ => Some(Some(self.rng.u64(..50))),
                     };
-                    self.group.end_store(partition, turn, stored);
+                    self.group.end_store(partition, epoch, stored);
                 }
             }
-            27 if self.rng.u64(..8) == 0 => self.group.purged(partition),
+            27 if self.rng.u64(..8) == 0 => self.group.on_purge(partition),
             _ => self.now_us += self.rng.u64(..TIMEOUT_US / 4),
         }
-        self.group.tick(self.now_us);
+        self.group.expire_handovers(self.now_us);
     }
 
     /// Everything that has to be true at any time.
-    fn check(&mut self) {
-        let Group { members, slots, parts, count, generation, .. } = &self.group;
+    fn check_invariants(&mut self) {
+        let Group {
+            members, slots_by_client, partition_states, partition_count, generation, ..
+        } = &self.group;
         assert!(*generation >= self.generation, "the generation never goes back");
         self.generation = *generation;
         assert!(!members.last().is_some_and(Option::is_none), "no slot is kept for nobody");
-        let want = if slots.is_empty() { 0 } else { *count as usize };
-        assert_eq!(parts.len(), want, "partitions are owned where there are members");
-        for (client, slot) in slots {
+        let want = if slots_by_client.is_empty() { 0 } else { *partition_count as usize };
+        assert_eq!(partition_states.len(), want, "partitions are owned where there are members");
+        for (client, slot) in slots_by_client {
             assert_eq!(members[*slot as usize].as_ref().map(|member| member.client), Some(*client));
         }
         // Each partition is in one list, its owner's; one that leaves is in its target's as well.
@@ -98,18 +100,18 @@ impl World {
             all.sort_unstable();
             all
         };
-        let numbered = || (0u32..).zip(parts);
+        let numbered = || (0u32..).zip(partition_states);
         let owners: Vec<_> = numbered().map(|(number, part)| (number, part.owner)).collect();
         assert_eq!(lists(|member| &member.owned), owners);
         let leaving: Vec<_> =
-            numbered().filter_map(|(number, part)| part.leaving.map(|l| (number, l.to))).collect();
-        assert_eq!(lists(|member| &member.coming), leaving);
-        for part in parts {
-            let Some(Leaving { to, since_us }) = part.leaving else { continue };
+            numbered().filter_map(|(number, part)| part.handover.map(|l| (number, l.to))).collect();
+        assert_eq!(lists(|member| &member.incoming), leaving);
+        for part in partition_states {
+            let Some(PendingHandover { to, since_us }) = part.handover else { continue };
             assert_ne!(to, part.owner);
-            assert!(part.flight.is_busy(), "nothing holds it");
+            assert!(part.progress.has_uncommitted_work(), "nothing holds it");
             assert!(self.now_us < since_us + TIMEOUT_US, "its time is up");
-            assert!(self.group.due_us <= since_us + TIMEOUT_US, "nobody would look");
+            assert!(self.group.next_deadline_us <= since_us + TIMEOUT_US, "nobody would look");
         }
     }
 
@@ -118,13 +120,13 @@ impl World {
         let clients: Vec<_> = self.group.clients().collect();
         let mut pollable = vec![0; 12];
         for client in clients {
-            let told = self.group.sync(client).expect("it is a member").partitions;
+            let assigned = self.group.assignment(client).expect("it is a member").partitions;
             for partition in 0..12 {
                 let begun = self.group.begin_poll(client, partition);
-                assert_eq!(begun.is_ok(), told.contains(&partition), "{client:?}, {partition}");
-                if let Ok((turn, _)) = begun {
+                assert_eq!(begun.is_ok(), assigned.contains(&partition), "{client:?}, {partition}");
+                if let Ok((epoch, _)) = begun {
                     pollable[partition as usize] += 1;
-                    self.group.end_poll(partition, turn, None, false);
+                    self.group.end_poll(partition, epoch, None, false);
                 }
             }
         }
@@ -132,35 +134,38 @@ impl World {
     }
 
     /// Once nothing leaves any more, members are level within one.
-    fn check_rest(&mut self) {
+    fn check_balanced_after_timeout(&mut self) {
         self.now_us += TIMEOUT_US;
-        self.group.tick(self.now_us);
-        assert_eq!(self.group.due_us, u64::MAX, "nothing leaves");
-        let owned = self.group.infos().into_iter().map(|info| info.partitions.len());
+        self.group.expire_handovers(self.now_us);
+        assert_eq!(self.group.next_deadline_us, u64::MAX, "nothing leaves");
+        let owned = self.group.member_infos().into_iter().map(|info| info.partitions.len());
         let (min, max) = (owned.clone().min(), owned.max());
-        assert!(max.unwrap_or(0) - min.unwrap_or(0) <= 1, "{:?}", self.group.infos());
+        assert!(max.unwrap_or(0) - min.unwrap_or(0) <= 1, "{:?}", self.group.member_infos());
     }
 }
 
-fn pick<T>(rng: &mut Rng, from: &mut Vec<T>) -> Option<T> {
-    let place = (!from.is_empty()).then(|| rng.usize(..from.len()))?;
-    Some(from.swap_remove(place))
+fn take_random<T>(rng: &mut Rng, from: &mut Vec<T>) -> Option<T> {
+    let index = (!from.is_empty()).then(|| rng.usize(..from.len()))?;
+    Some(from.swap_remove(index))
 }
 
 #[test]
-fn what_must_be_true_is_true_after_every_step_of_many_groups() {
-    let mut left = 0;
+fn invariants_hold_after_every_random_operation() {
+    let mut steps_with_handover = 0;
     for seed in 1..=500 {
-        let mut world = World::new(seed);
+        let mut harness = GroupHarness::new(seed);
         for _ in 0..200 {
-            world.step();
-            world.check();
-            world.check_polls();
-            left += u64::from(world.group.due_us != u64::MAX);
-            if world.rng.u64(..60) == 0 {
-                world.check_rest();
+            harness.step();
+            harness.check_invariants();
+            harness.check_polls();
+            steps_with_handover += u64::from(harness.group.next_deadline_us != u64::MAX);
+            if harness.rng.u64(..60) == 0 {
+                harness.check_balanced_after_timeout();
             }
         }
     }
-    assert!(left > 5_000, "partitions that leave are what this is about: {left}");
+    assert!(
+        steps_with_handover > 5_000,
+        "partitions that leave are what this is about: {steps_with_handover}"
+    );
 }

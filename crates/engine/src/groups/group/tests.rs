@@ -29,36 +29,36 @@ use Step::{Join, Leave, Partitions, Poll, Purge, Store, Time};
 /// A step, the generation after it, and what the members may poll then.
 type Row<'a> = (Step, u64, &'a [(ClientId, &'a [u32])]);
 
-fn take(group: &mut Group, step: Step, now_us: &mut u64) {
+fn apply_step(group: &mut Group, step: Step, now_us: &mut u64) {
     match step {
         Join(client) => group.join(client, *now_us),
         Leave(client) => assert!(group.leave(client), "{client:?} is a member"),
         Partitions(count) => group.set_partitions(count),
         Poll(client, partition, last) => {
-            let (turn, _) = group.begin_poll(client, partition).expect("it is the member's");
-            assert!(group.end_poll(partition, turn, Some(last), false));
+            let (epoch, _) = group.begin_poll(client, partition).expect("it is the member's");
+            assert!(group.end_poll(partition, epoch, Some(last), false));
         }
         Store(client, partition, offset) => {
-            let turn = group.begin_store(client, partition).expect("it is the member's");
-            group.end_store(partition, turn, Some(Some(offset)));
+            let epoch = group.begin_store(client, partition).expect("it is the member's");
+            group.end_store(partition, epoch, Some(Some(offset)));
         }
-        Purge(partition) => group.purged(partition),
+        Purge(partition) => group.on_purge(partition),
         Time(us) => {
             *now_us = us;
-            group.tick(us);
+            group.expire_handovers(us);
         }
     }
 }
 
-fn check(name: &str, partitions: u32, rows: &[Row<'_>]) {
+fn check_steps(name: &str, partitions: u32, rows: &[Row<'_>]) {
     let (mut group, mut now_us) = (Group::new(partitions, TIMEOUT_US), 0);
     for (number, (step, generation, want)) in rows.iter().enumerate() {
-        take(&mut group, *step, &mut now_us);
+        apply_step(&mut group, *step, &mut now_us);
         let at = format!("{name}, step {number}: {step:?}");
         assert_eq!(group.generation(), *generation, "{at}");
-        assert_eq!(group.infos().len(), want.len(), "{at}");
+        assert_eq!(group.member_infos().len(), want.len(), "{at}");
         for (client, partitions) in *want {
-            let assignment = group.sync(*client).expect("it is a member");
+            let assignment = group.assignment(*client).expect("it is a member");
             assert_eq!((*client, &assignment.partitions[..]), (*client, *partitions), "{at}");
         }
     }
@@ -66,14 +66,14 @@ fn check(name: &str, partitions: u32, rows: &[Row<'_>]) {
 
 /// The worked example of iggy-behaviour.md, section 11.
 #[test]
-fn the_worked_example() {
+fn joins_and_leaves_rebalance_as_in_the_documented_example() {
     let rows: &[Row<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Join(B), 2, &[(A, &[0, 1]), (B, &[3, 2])]),
         (Join(C), 3, &[(A, &[0, 1]), (B, &[3]), (C, &[2])]),
         (Leave(A), 4, &[(B, &[0, 2]), (C, &[1, 3])]),
     ];
-    check("the worked example", 4, rows);
+    check_steps("the worked example", 4, rows);
 }
 
 #[test]
@@ -83,11 +83,11 @@ fn a_second_join_of_a_client_changes_nothing() {
         (Join(B), 2, &[(A, &[0]), (B, &[1])]),
         (Join(A), 2, &[(A, &[0]), (B, &[1])]),
     ];
-    check("idempotent", 2, rows);
+    check_steps("idempotent", 2, rows);
 }
 
 #[test]
-fn members_beyond_the_partitions_wait_and_empty_topics_have_none() {
+fn members_get_no_partitions_if_the_topic_has_too_few() {
     let rows: &[Row<'_>] = &[
         (Join(A), 1, &[(A, &[])]),
         (Partitions(1), 2, &[(A, &[0])]),
@@ -101,27 +101,27 @@ fn members_beyond_the_partitions_wait_and_empty_topics_have_none() {
         (Partitions(2), 10, &[]),
         (Join(C), 11, &[(C, &[0, 1])]),
     ];
-    check("few partitions", 0, rows);
+    check_steps("few partitions", 0, rows);
 }
 
 /// The lowest free slot is taken, and slots give the order.
 #[test]
-fn slots_are_used_again() {
+fn a_new_member_reuses_the_lowest_free_slot() {
     let mut group = Group::new(3, TIMEOUT_US);
     for client in [A, B, C] {
         group.join(client, 0);
     }
     group.leave(A);
     group.join(D, 0);
-    let ids: Vec<_> = group.infos().iter().map(|info| (info.id, info.client)).collect();
+    let ids: Vec<_> = group.member_infos().iter().map(|info| (info.id, info.client)).collect();
     assert_eq!(ids, [(0, D), (1, B), (2, C)]);
     group.leave(B);
-    assert_eq!(group.sync(D).map(|a| (a.member, a.partitions)), Ok((0, vec![0, 2])));
-    assert_eq!(group.sync(C).map(|a| (a.member, a.partitions)), Ok((2, vec![1])));
+    assert_eq!(group.assignment(D).map(|a| (a.member, a.partitions)), Ok((0, vec![0, 2])));
+    assert_eq!(group.assignment(C).map(|a| (a.member, a.partitions)), Ok((2, vec![1])));
 }
 
 #[test]
-fn what_was_polled_and_not_stored_stays_until_it_is_stored() {
+fn a_handover_waits_until_polled_messages_are_committed() {
     let rows: &[Row<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
@@ -132,11 +132,11 @@ fn what_was_polled_and_not_stored_stays_until_it_is_stored() {
         (Store(A, 2, 8), 2, &[(A, &[0, 1]), (B, &[3])]),
         (Store(A, 2, 9), 3, &[(A, &[0, 1]), (B, &[3, 2])]),
     ];
-    check("stored", 4, rows);
+    check_steps("stored", 4, rows);
 }
 
 #[test]
-fn what_is_never_stored_goes_when_its_time_is_up() {
+fn a_handover_completes_on_timeout_without_a_commit() {
     let rows: &[Row<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
@@ -147,12 +147,12 @@ fn what_is_never_stored_goes_when_its_time_is_up() {
         // Each that goes counts.
         (Time(130), 4, &[(A, &[0, 1]), (B, &[2, 3])]),
     ];
-    check("timeout", 4, rows);
+    check_steps("timeout", 4, rows);
 }
 
 /// One who comes while partitions leave gets a part of those, and their time runs on.
 #[test]
-fn a_leaving_partition_gets_another_target() {
+fn a_join_can_retarget_a_pending_handover() {
     let rows: &[Row<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
@@ -163,11 +163,11 @@ fn a_leaving_partition_gets_another_target() {
         (Store(A, 3, 9), 4, &[(A, &[0, 1]), (B, &[3]), (C, &[])]),
         (Time(30), 5, &[(A, &[0, 1]), (B, &[3]), (C, &[2])]),
     ];
-    check("another target", 4, rows);
+    check_steps("another target", 4, rows);
 }
 
 #[test]
-fn who_leaves_takes_everything_that_is_leaving_along() {
+fn a_leaving_member_cancels_all_pending_handovers() {
     let rows: &[Row<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1])]),
         (Poll(A, 1, 9), 1, &[(A, &[0, 1])]),
@@ -178,11 +178,11 @@ fn who_leaves_takes_everything_that_is_leaving_along() {
         (Leave(A), 5, &[(C, &[0, 1])]),
         (Time(1_000), 5, &[(C, &[0, 1])]),
     ];
-    check("leaving", 2, rows);
+    check_steps("leaving", 2, rows);
 }
 
 #[test]
-fn a_purge_ends_what_is_under_way() {
+fn a_purge_completes_the_partitions_pending_handover() {
     let rows: &[Row<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1])]),
         (Poll(A, 1, 9), 1, &[(A, &[0, 1])]),
@@ -190,29 +190,29 @@ fn a_purge_ends_what_is_under_way() {
         (Purge(0), 2, &[(A, &[0]), (B, &[])]),
         (Purge(1), 3, &[(A, &[0]), (B, &[1])]),
     ];
-    check("purge", 2, rows);
+    check_steps("purge", 2, rows);
 }
 
 /// Members A and B; 0 is A's, 1 is A's and leaves for B.
-fn with_a_leaving_partition() -> Group {
+fn group_with_pending_handover() -> Group {
     let mut group = Group::new(2, TIMEOUT_US);
     let mut now_us = 0;
     for step in [Join(A), Poll(A, 1, 9), Join(B)] {
-        take(&mut group, step, &mut now_us);
+        apply_step(&mut group, step, &mut now_us);
     }
     group
 }
 
 #[test]
-fn fences() {
-    let mut group = with_a_leaving_partition();
+fn polls_and_stores_are_fenced_by_membership_and_ownership() {
+    let mut group = group_with_pending_handover();
     let polls = [
         (A, 0, None),
-        (A, 1, Some(Fence::Leaving)),
-        (A, 2, Some(Fence::NotOwner)),
-        (B, 0, Some(Fence::NotOwner)),
-        (B, 1, Some(Fence::NotOwner)),
-        (C, 0, Some(Fence::NotMember)),
+        (A, 1, Some(FencingReason::PendingHandover)),
+        (A, 2, Some(FencingReason::NotOwner)),
+        (B, 0, Some(FencingReason::NotOwner)),
+        (B, 1, Some(FencingReason::NotOwner)),
+        (C, 0, Some(FencingReason::NotMember)),
     ];
     for (client, partition, want) in polls {
         let got = group.begin_poll(client, partition).err();
@@ -221,79 +221,83 @@ fn fences() {
     let stores = [
         (A, 0, None),
         (A, 1, None),
-        (A, 2, Some(Fence::NotOwner)),
-        (B, 1, Some(Fence::NotOwner)),
-        (C, 0, Some(Fence::NotMember)),
+        (A, 2, Some(FencingReason::NotOwner)),
+        (B, 1, Some(FencingReason::NotOwner)),
+        (C, 0, Some(FencingReason::NotMember)),
     ];
     for (client, partition, want) in stores {
         let got = group.begin_store(client, partition).err();
         assert_eq!(got, want, "{client:?} stores in {partition}");
     }
-    assert_eq!(group.sync(C), Err(Fence::NotMember));
+    assert_eq!(group.assignment(C), Err(FencingReason::NotMember));
     assert!(!group.leave(C));
 }
 
 /// A poll that runs may be served messages: its partition stays until it is over.
 #[test]
-fn a_running_poll_holds_its_partition() {
+fn a_running_poll_delays_the_handover_of_its_partition() {
     let mut group = Group::new(2, TIMEOUT_US);
     group.join(A, 0);
     let (first, _) = group.begin_poll(A, 1).expect("it is A's");
     let (second, _) = group.begin_poll(A, 1).expect("it is A's");
     group.join(B, 0);
     assert!(group.end_poll(1, first, None, false));
-    assert_eq!(group.sync(B).map(|a| a.partitions), Ok(vec![]));
+    assert_eq!(group.assignment(B).map(|a| a.partitions), Ok(vec![]));
     // Served, and stored as done with it.
     assert!(group.end_poll(1, second, Some(3), true));
-    assert_eq!(group.sync(B).map(|a| a.partitions), Ok(vec![1]));
+    assert_eq!(group.assignment(B).map(|a| a.partitions), Ok(vec![1]));
     assert_eq!(group.generation(), 3);
 }
 
 #[test]
-fn what_began_before_the_partition_went_has_no_say_any_more() {
+fn polls_and_stores_from_before_a_handover_are_ignored() {
     let mut group = Group::new(2, TIMEOUT_US);
     group.join(A, 0);
     let (poll, _) = group.begin_poll(A, 1).expect("it is A's");
     let store = group.begin_store(A, 1).expect("it is A's");
     group.join(B, 0);
-    group.tick(TIMEOUT_US);
-    let (later, ask) = group.begin_poll(B, 1).expect("its time is up");
-    assert!(ask, "nobody knows what is stored");
-    group.learn(1, poll, Some(100));
+    group.expire_handovers(TIMEOUT_US);
+    let (later, needs_lookup) = group.begin_poll(B, 1).expect("its time is up");
+    assert!(needs_lookup, "nobody knows what is stored");
+    group.record_offset_lookup(1, poll, Some(100));
     assert!(!group.end_poll(1, poll, Some(9), false), "the messages come again");
     assert!(group.end_poll(1, later, Some(3), false));
     // Would it count, 1 could go to C at once.
     group.end_store(1, store, Some(Some(9)));
     group.leave(A);
     group.join(C, TIMEOUT_US);
-    assert_eq!(group.sync(C).map(|a| a.partitions), Ok(vec![]));
+    assert_eq!(group.assignment(C).map(|a| a.partitions), Ok(vec![]));
 }
 
 /// A poll from an explicit offset may serve what is stored as done long since.
 #[test]
-fn what_was_stored_before_counts_once_it_is_known() {
-    for (stored, goes) in [(Some(9), true), (Some(8), false), (None, false)] {
+fn an_earlier_commit_allows_a_handover_once_it_is_looked_up() {
+    for (stored, is_handed_over) in [(Some(9), true), (Some(8), false), (None, false)] {
         let mut group = Group::new(2, TIMEOUT_US);
         group.join(A, 0);
-        let (turn, ask) = group.begin_poll(A, 1).expect("it is A's");
-        assert!(ask);
-        group.learn(1, turn, stored);
-        assert!(group.end_poll(1, turn, Some(9), false));
-        let (turn, ask) = group.begin_poll(A, 1).expect("it is A's");
-        assert!(!ask, "it is known");
-        assert!(group.end_poll(1, turn, None, false));
+        let (epoch, needs_lookup) = group.begin_poll(A, 1).expect("it is A's");
+        assert!(needs_lookup);
+        group.record_offset_lookup(1, epoch, stored);
+        assert!(group.end_poll(1, epoch, Some(9), false));
+        let (epoch, needs_lookup) = group.begin_poll(A, 1).expect("it is A's");
+        assert!(!needs_lookup, "it is known");
+        assert!(group.end_poll(1, epoch, None, false));
         group.join(B, 0);
-        assert_eq!(group.sync(B).map(|a| !a.partitions.is_empty()), Ok(goes), "{stored:?}");
+        assert_eq!(
+            group.assignment(B).map(|a| !a.partitions.is_empty()),
+            Ok(is_handed_over),
+            "{stored:?}"
+        );
     }
 }
 
 #[test]
-fn a_store_of_which_nobody_knows_is_looked_up_again() {
+fn a_store_with_an_unknown_outcome_causes_another_offset_lookup() {
     let mut group = Group::new(1, TIMEOUT_US);
     group.join(A, 0);
-    let turn = group.begin_store(A, 0).expect("it is A's");
-    group.end_store(0, turn, Some(Some(1)));
+    let epoch = group.begin_store(A, 0).expect("it is A's");
+    group.end_store(0, epoch, Some(Some(1)));
     assert_eq!(group.begin_poll(A, 0).map(|(_, ask)| ask), Ok(false));
-    group.end_store(0, turn, None);
+    group.end_store(0, epoch, None);
     assert_eq!(group.begin_poll(A, 0).map(|(_, ask)| ask), Ok(true));
 }

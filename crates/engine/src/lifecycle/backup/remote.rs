@@ -19,21 +19,23 @@ use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
 use super::BackupError;
-use crate::catalog::Entry;
+use crate::catalog::PartitionEntry;
 use crate::data_dir::{create_dirs, read_small};
-use crate::lifecycle::copy::{Copier, INDEX_BYTES_MAX, failed, write};
-use crate::lifecycle::tier::download::{Downloaded, Downloader, first_uncovered, summary};
+use crate::lifecycle::copy::{Copier, INDEX_BYTES_MAX, to_io_error, write_new_file};
+use crate::lifecycle::tier::download::{
+    DownloadedSegment, Downloader, first_uncovered, segment_verifier,
+};
 
 /// A long sync would stall appends on the same file system.
 const SYNC_BYTES: u64 = 16 << 20;
 /// How often a wait for the store checks whether the engine was closed.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The messages and the known bytes of `snapshot` that are only in the bucket.
-pub(super) fn omitted(snapshot: &Snapshot) -> (u64, u64) {
-    let unlisted = unlisted(snapshot);
-    let missing = published(snapshot, snapshot.remote())
-        .filter_map(|segment| Some((segment, absent_end(snapshot, segment)?)));
+pub(super) fn count_omitted(snapshot: &Snapshot) -> (u64, u64) {
+    let unlisted = unlisted_offsets(snapshot);
+    let missing = published_segments(snapshot, snapshot.remote())
+        .filter_map(|segment| Some((segment, missing_prefix_end(snapshot, segment)?)));
     missing.fold(
         (unlisted.end.saturating_sub(unlisted.start), 0),
         |(messages, bytes), (it, end)| {
@@ -44,8 +46,8 @@ pub(super) fn omitted(snapshot: &Snapshot) -> (u64, u64) {
 
 /// The end of the first part of `segment`, if no local file holds that part. A replica's files need not
 /// begin and end with its objects.
-fn absent_end(snapshot: &Snapshot, segment: &RemoteSegment) -> Option<u64> {
-    let end = local_files(snapshot, segment).first().copied().unwrap_or(segment.end);
+fn missing_prefix_end(snapshot: &Snapshot, segment: &RemoteSegment) -> Option<u64> {
+    let end = local_segments_within(snapshot, segment).first().copied().unwrap_or(segment.end);
     (segment.base < end && snapshot.lacks_all(&(segment.base..end))).then_some(end)
 }
 
@@ -53,7 +55,7 @@ fn absent_end(snapshot: &Snapshot, segment: &RemoteSegment) -> Option<u64> {
 /// position, the rest counts as lost.
 fn truncate_log(
     path: &Path,
-    object: &mut Downloaded,
+    object: &mut DownloadedSegment,
     Range { start, end }: Range<u64>,
 ) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;
@@ -70,15 +72,16 @@ fn truncate_log(
         next += u64::from(batch.message_count);
         position += batch.batch_length;
     }
-    let lost = object.lost.iter().map(|it| it.start..it.end.min(end)).chain(once(next..end));
-    object.lost = lost.filter(|it| !it.is_empty()).collect();
+    let lost =
+        object.lost_offsets.iter().map(|it| it.start..it.end.min(end)).chain(once(next..end));
+    object.lost_offsets = lost.filter(|it| !it.is_empty()).collect();
     object.bytes = object.bytes.min(position);
     file.set_len(object.bytes)?;
     file.sync_all()
 }
 
 /// The segments of `known` that are sealed in `snapshot`.
-fn published<'a>(
+fn published_segments<'a>(
     snapshot: &'a Snapshot,
     known: Option<&'a RemoteManifest>,
 ) -> impl Iterator<Item = &'a RemoteSegment> {
@@ -87,27 +90,27 @@ fn published<'a>(
 }
 
 /// Evicted offsets that only the bucket's manifest lists. The local copy lags on a full disk.
-fn unlisted(snapshot: &Snapshot) -> Range<u64> {
+fn unlisted_offsets(snapshot: &Snapshot) -> Range<u64> {
     let evicted = snapshot.evicted();
     snapshot.remote().map_or(0, RemoteManifest::end).max(evicted.start)..evicted.end
 }
 
 /// The local segments that begin within `segment`.
-fn local_files<'a>(snapshot: &'a Snapshot, segment: &RemoteSegment) -> &'a [u64] {
+fn local_segments_within<'a>(snapshot: &'a Snapshot, segment: &RemoteSegment) -> &'a [u64] {
     let below = |offset| snapshot.sealed().partition_point(|base| *base < offset);
     &snapshot.sealed()[below(segment.base)..below(segment.end)]
 }
 
 /// The download of one partition.
-pub(super) struct Download<'a> {
+pub(super) struct PartitionDownload<'a> {
     pub(super) store: Option<&'a (dyn ObjectStore + Send + Sync)>,
-    pub(super) entry: &'a Entry,
+    pub(super) entry: &'a PartitionEntry,
     /// The partition's directory in the backup.
     pub(super) to: &'a Path,
     pub(super) is_closed: &'a dyn Fn() -> bool,
 }
 
-impl Download<'_> {
+impl PartitionDownload<'_> {
     /// Downloads the published segments whose files in `from` are missing or damaged, and returns their
     /// bytes. Afterwards `snapshot` does not refer to the bucket.
     pub(super) fn run(
@@ -117,7 +120,7 @@ impl Download<'_> {
         copier: &mut Copier<'_>,
     ) -> Result<u64, BackupError> {
         create_dirs(self.to)?;
-        let unlisted = self.look_up(unlisted(snapshot))?;
+        let unlisted = self.fetch_segment_list(unlisted_offsets(snapshot))?;
         let (mut bytes, mut unordered_end) = (0, 0);
         // Without a tier, a partition that has evicted nothing does not keep this in memory.
         let known = snapshot.remote().cloned().or_else(|| {
@@ -125,30 +128,31 @@ impl Download<'_> {
                 read_small(&from.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize).ok()?;
             RemoteManifest::decode(&bytes, self.entry.incarnation).ok()
         });
-        let segments = || published(snapshot, known.as_ref()).chain(&unlisted);
+        let segments = || published_segments(snapshot, known.as_ref()).chain(&unlisted);
         let listed = segments().map(|segment| segment.base..segment.end);
         if let Some(hole) =
             first_uncovered(&[snapshot.evicted()], listed.chain(snapshot.given_up()))
         {
-            return Err(self.unusable(&manifest_key(self.entry.incarnation), hole));
+            return Err(self.object_error(&manifest_key(self.entry.incarnation), hole));
         }
         for segment in &segments().copied().collect::<Vec<_>>() {
-            let local = local_files(snapshot, segment);
+            let local = local_segments_within(snapshot, segment);
             let path = from.join(segment_file_name(segment.base));
             // A file that has grown may hold batches that the object lacks.
             let is_replaced = local == [segment.base]
                 && self.store.is_some()
                 && !fs::metadata(&path).is_ok_and(|file| file.len() > segment.bytes)
                 && copier.checksum(&path).ok() != Some(segment.checksum);
-            let Some(end) = absent_end(snapshot, segment).or(is_replaced.then_some(segment.end))
+            let Some(end) =
+                missing_prefix_end(snapshot, segment).or(is_replaced.then_some(segment.end))
             else {
                 continue;
             };
             let copy = self.to.join(segment_file_name(segment.base));
-            let mut object = self.log(segment, &copy)?;
+            let mut object = self.download_log(segment, &copy)?;
             if end < segment.end {
                 truncate_log(&copy, &mut object, segment.base..end)
-                    .map_err(failed(IoOp::Write, &copy))?;
+                    .map_err(to_io_error(IoOp::Write, &copy))?;
             }
             let beyond = |lost: &[Range<u64>], other: &[Range<u64>]| {
                 first_uncovered(lost, other.iter().cloned().chain(snapshot.given_up()))
@@ -156,25 +160,25 @@ impl Download<'_> {
             // Of two damaged copies, the backup needs one that has all that the other has.
             let mut lost_here = Vec::new();
             if is_replaced
-                && !object.lost.is_empty()
-                && let Some(lost) = self.lost_in_file(segment, from, copier)
+                && !object.lost_offsets.is_empty()
+                && let Some(lost) = self.offsets_lost_locally(segment, from, copier)
             {
-                if beyond(&lost, &object.lost).is_none() {
-                    fs::remove_file(&copy).map_err(failed(IoOp::Remove, &copy))?;
+                if beyond(&lost, &object.lost_offsets).is_none() {
+                    fs::remove_file(&copy).map_err(to_io_error(IoOp::Remove, &copy))?;
                     snapshot.set_verified(&(segment.base..segment.end), lost);
                     continue;
                 }
                 lost_here = lost;
             }
-            if let Some(lost) = beyond(&object.lost, &lost_here) {
+            if let Some(lost) = beyond(&object.lost_offsets, &lost_here) {
                 return Err(
-                    self.unusable(&segment.key(self.entry.incarnation, FileKind::Log), lost)
+                    self.object_error(&segment.key(self.entry.incarnation, FileKind::Log), lost)
                 );
             }
             let index: Vec<u8> = object.index.iter().flat_map(IndexEntry::encode).collect();
-            write(&self.to.join(index_file_name(segment.base)), &index)?;
+            write_new_file(&self.to.join(index_file_name(segment.base)), &index)?;
             bytes += object.bytes;
-            snapshot.set_verified(&(segment.base..end), object.lost);
+            snapshot.set_verified(&(segment.base..end), object.lost_offsets);
             unordered_end = if segment.time_goes_back { segment.end } else { unordered_end };
         }
         snapshot.make_self_contained(unordered_end);
@@ -182,61 +186,69 @@ impl Download<'_> {
     }
 
     /// The segments of `offsets` in the bucket's manifest.
-    fn look_up(&self, offsets: Range<u64>) -> Result<Vec<RemoteSegment>, BackupError> {
+    fn fetch_segment_list(&self, offsets: Range<u64>) -> Result<Vec<RemoteSegment>, BackupError> {
         if offsets.is_empty() {
             return Ok(Vec::new());
         }
         let key = manifest_key(self.entry.incarnation);
         let stored = self
-            .wait(async { Ok(found(self.store()?.get(&key).await)?) })?
+            .wait_unless_closed(async { Ok(found(self.store()?.get(&key).await)?) })?
             .and_then(|(bytes, _)| RemoteManifest::decode(&bytes, self.entry.incarnation).ok())
             .filter(|m| !m.is_ended && m.start <= offsets.start && m.end() >= offsets.end)
-            .ok_or_else(|| self.unusable(&key, offsets.clone()))?;
+            .ok_or_else(|| self.object_error(&key, offsets.clone()))?;
         Ok(stored.from(offsets.start).iter().filter(|s| s.base < offsets.end).copied().collect())
     }
 
     /// Downloads the log to `path`, with any damage.
-    fn log(&self, segment: &RemoteSegment, path: &Path) -> Result<Downloaded, BackupError> {
+    fn download_log(
+        &self,
+        segment: &RemoteSegment,
+        path: &Path,
+    ) -> Result<DownloadedSegment, BackupError> {
         let (store, of) = (self.store()?, (self.entry.incarnation, self.entry.id.partition));
-        let file = File::create(path).map_err(failed(IoOp::Open, path))?;
+        let file = File::create(path).map_err(to_io_error(IoOp::Open, path))?;
         let write = |bytes: &[u8], at: u64| {
             if at > 0 && at.is_multiple_of(SYNC_BYTES) {
-                file.sync_data().map_err(failed(IoOp::Sync, path))?;
+                file.sync_data().map_err(to_io_error(IoOp::Sync, path))?;
             }
-            Ok(file.write_all_at(bytes, at).map_err(failed(IoOp::Write, path))?)
+            Ok(file.write_all_at(bytes, at).map_err(to_io_error(IoOp::Write, path))?)
         };
-        let object = self.wait(Downloader::default().read(store, of, segment, write))?;
-        file.set_len(object.bytes).map_err(failed(IoOp::Write, path))?;
-        file.sync_all().map_err(failed(IoOp::Sync, path))?;
+        let object =
+            self.wait_unless_closed(Downloader::default().read(store, of, segment, write))?;
+        file.set_len(object.bytes).map_err(to_io_error(IoOp::Write, path))?;
+        file.sync_all().map_err(to_io_error(IoOp::Sync, path))?;
         Ok(object)
     }
 
     /// The offsets that the segment's file in `from` lacks; `None` if it cannot be read.
-    fn lost_in_file(
+    fn offsets_lost_locally(
         &self,
         segment: &RemoteSegment,
         from: &Path,
         copier: &mut Copier<'_>,
     ) -> Option<Vec<Range<u64>>> {
         let index = read_small(&from.join(index_file_name(segment.base)), INDEX_BYTES_MAX as usize);
-        let mut summary = summary(self.entry.id.partition, segment, &index.unwrap_or_default());
+        let mut summary =
+            segment_verifier(self.entry.id.partition, segment, &index.unwrap_or_default());
         let feed = |bytes: &[u8]| {
             summary.feed(bytes);
             Ok(())
         };
-        copier.read(&from.join(segment_file_name(segment.base)), segment.bytes, feed).ok()?;
+        copier
+            .read_chunks(&from.join(segment_file_name(segment.base)), segment.bytes, feed)
+            .ok()?;
         summary.finish();
         Some(summary.lost_offsets)
     }
 
     /// Runs `work` unless the engine is closed first.
-    fn wait<T>(
+    fn wait_unless_closed<T>(
         &self,
         work: impl Future<Output = Result<T, BackupError>>,
     ) -> Result<T, BackupError> {
         let closed = async {
             while !(self.is_closed)() {
-                Delay::new(CHECK_EVERY).await;
+                Delay::new(CLOSE_CHECK_INTERVAL).await;
             }
             Err(BackupError::Closed)
         };
@@ -247,7 +259,7 @@ impl Download<'_> {
         self.store.ok_or(BackupError::NoTier { partition: self.entry.id })
     }
 
-    fn unusable(&self, key: &str, offsets: Range<u64>) -> BackupError {
+    fn object_error(&self, key: &str, offsets: Range<u64>) -> BackupError {
         let object = format!("{}/{key}", self.store.map_or("", |store| store.location()));
         BackupError::Object { partition: self.entry.id, offsets, object }
     }

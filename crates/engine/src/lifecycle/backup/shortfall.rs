@@ -7,7 +7,7 @@ use std::ops::Range;
 use corelog_shard::PartitionId;
 
 /// A message names at most this many ranges.
-const NAMED_MAX: usize = 20;
+const LISTED_RANGES_MAX: usize = 20;
 
 /// What a replication layer knows about a data directory, and the partitions' files do not show.
 #[derive(Debug, Clone, Default)]
@@ -35,7 +35,7 @@ impl fmt::Display for Shortfall {
             u64::MAX => format!("any offsets from {start} on of {id}"),
             end => format!("offsets {start} to {} of {id}", end.saturating_sub(1)),
         };
-        let mut names: Vec<_> = self.missing.iter().take(NAMED_MAX).map(name).collect();
+        let mut names: Vec<_> = self.missing.iter().take(LISTED_RANGES_MAX).map(name).collect();
         let others = self.missing.len() - names.len();
         names.extend((others > 0).then(|| format!("and {others} more ranges")));
         let missing = (!names.is_empty()).then(|| {

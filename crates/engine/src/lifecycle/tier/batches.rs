@@ -13,7 +13,7 @@ use corelog_io::{IoError, IoOp};
 use corelog_storage::TierError;
 
 use crate::data_dir::read_small;
-use crate::lifecycle::copy::failed;
+use crate::lifecycle::copy::to_io_error;
 
 /// The first read of a search. Later ones double.
 const READ_BYTES_MIN: u64 = 128 << 10;
@@ -21,34 +21,34 @@ const READ_BYTES_MAX: u64 = 2 << 20;
 const INDEX_BYTES_MAX: usize = 16 << 20;
 
 /// The offset after a verified batch.
-pub(super) fn end_of(batch: &BatchHeader) -> u64 {
+pub(super) fn batch_end(batch: &BatchHeader) -> u64 {
     batch.end_offset().unwrap_or(u64::MAX)
 }
 
 /// The last sound batch that begins before `below` in the local segment `base`.
-pub(super) async fn last_in_file(
+pub(super) async fn last_batch_in_file(
     dir: &Path,
     partition: u32,
     base: u64,
     below: u64,
 ) -> Result<Option<BatchHeader>, IoError> {
     let path = dir.join(segment_file_name(base));
-    let file = File::open(&path).map_err(failed(IoOp::Open, &path))?;
-    let bytes = file.metadata().map_err(failed(IoOp::Read, &path))?.len();
+    let file = File::open(&path).map_err(to_io_error(IoOp::Open, &path))?;
+    let bytes = file.metadata().map_err(to_io_error(IoOp::Read, &path))?.len();
     let index = read_small(&dir.join(index_file_name(base)), INDEX_BYTES_MAX).unwrap_or_default();
     let read = async |range: Range<u64>| {
         let mut buffer = vec![0; (range.end - range.start) as usize];
-        match file.read_exact_at(&mut buffer, range.start).map_err(failed(IoOp::Read, &path)) {
+        match file.read_exact_at(&mut buffer, range.start).map_err(to_io_error(IoOp::Read, &path)) {
             Err(error) if !error.is_unreadable() => Err(error),
             // Unreadable bytes fail verification.
             _ => Ok(buffer.into()),
         }
     };
-    search(partition, base..below, bytes, &index, read).await
+    find_last_batch(partition, base..below, bytes, &index, read).await
 }
 
 /// The last sound batch that begins before `below` in an uploaded segment.
-pub(super) async fn last_in_object(
+pub(super) async fn last_batch_in_object(
     store: &dyn ObjectStore,
     (incarnation, partition): (u64, u32),
     segment: &RemoteSegment,
@@ -60,11 +60,11 @@ pub(super) async fn last_in_object(
         false => Bytes::new(),
     };
     let read = async |range| Ok(found(store.get_range(&log, range).await)?.unwrap_or_default());
-    search(partition, segment.base..below, segment.bytes, &index, read).await
+    find_last_batch(partition, segment.base..below, segment.bytes, &index, read).await
 }
 
 /// Searches from the nearest index entry, and from the start if that finds nothing.
-async fn search<E>(
+async fn find_last_batch<E>(
     partition: u32,
     offsets: Range<u64>,
     bytes: u64,
@@ -85,7 +85,7 @@ async fn search<E>(
             }
             walk.feed(&piece, &mut |found| {
                 if let Found::Batch(batch, _) = found {
-                    reached = end_of(&batch);
+                    reached = batch_end(&batch);
                     last = Some(batch).filter(|batch| batch.base_offset < offsets.end).or(last);
                 }
             });

@@ -23,7 +23,7 @@ const MANIFESTS_MAX: usize = 16;
 
 /// Why the contents of the bucket are unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unread {
+pub(crate) enum BucketCheckError {
     #[error("this directory is tiered, but no bucket is configured; restart with --tier")]
     NotConfigured,
     #[error(
@@ -31,15 +31,15 @@ pub(crate) enum Unread {
          bucket is lost, run `corelog-broker tier claim` and restart the broker; a backup needs \
          `corelog-broker tier take-over --keep-local`"
     )]
-    Foreign(String),
+    WrongBucket(String),
     #[error("the store does not respond in time; check it, or raise a short --timeout")]
-    Silent,
+    TimedOut,
     #[error("{0}")]
     Failed(String),
 }
 
 /// Blocks until `work` completes. `None` if the deadline passes first.
-pub(crate) fn before<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
+pub(crate) fn block_on_until<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
     block_on(or(async { Some(work.await) }, async {
         Delay::new(deadline.checked_duration_since(Instant::now())?).await;
         None
@@ -65,11 +65,15 @@ impl BucketCheck {
     }
 
     /// Succeeds if the directory has no bucket, or the store knows the directory or one of its `incarnations`.
-    pub(crate) fn verify(&self, incarnations: &[u64], deadline: Instant) -> Result<(), Unread> {
+    pub(crate) fn verify(
+        &self,
+        incarnations: &[u64],
+        deadline: Instant,
+    ) -> Result<(), BucketCheckError> {
         if !self.has_bucket() {
             return Ok(());
         }
-        let store = self.store.as_ref().ok_or(Unread::NotConfigured)?;
+        let store = self.store.as_ref().ok_or(BucketCheckError::NotConfigured)?;
         let owner = owner_file::read(&self.dir).ok().flatten().map(|it| it.id);
         let catalog =
             self.get(CATALOG_KEY, deadline)?.and_then(|it| RemoteCatalog::decode(&it).ok());
@@ -84,15 +88,15 @@ impl BucketCheck {
                 return Ok(());
             }
         }
-        Err(Unread::Foreign(store.location().to_owned()))
+        Err(BucketCheckError::WrongBucket(store.location().to_owned()))
     }
 
     /// The offset at which the bucket's copy of a lost directory ends, and the evidence of that loss.
-    pub(crate) fn lost_directory(
+    pub(crate) fn describe_lost_directory(
         &self,
         incarnation: u64,
         deadline: Instant,
-    ) -> Result<(u64, String), Unread> {
+    ) -> Result<(u64, String), BucketCheckError> {
         let end = match self.published_end(incarnation, deadline)? {
             Some(end) => end,
             None => self.verify(&[incarnation], deadline).map(|()| 0)?,
@@ -100,15 +104,22 @@ impl BucketCheck {
         Ok((end, format!("incarnation {incarnation} is lost from offset {end}")))
     }
 
-    fn published_end(&self, incarnation: u64, deadline: Instant) -> Result<Option<u64>, Unread> {
+    fn published_end(
+        &self,
+        incarnation: u64,
+        deadline: Instant,
+    ) -> Result<Option<u64>, BucketCheckError> {
         let bytes = self.get(&manifest_key(incarnation), deadline)?;
         Ok(bytes.and_then(|it| Some(RemoteManifest::decode(&it, incarnation).ok()?.end())))
     }
 
-    fn get(&self, key: &str, deadline: Instant) -> Result<Option<bytes::Bytes>, Unread> {
+    fn get(&self, key: &str, deadline: Instant) -> Result<Option<bytes::Bytes>, BucketCheckError> {
         let Some(store) = &self.store else { return Ok(None) };
         let deadline = deadline.min(Instant::now() + STORE_TIMEOUT);
-        let object = found(before(deadline, store.get(key)).ok_or(Unread::Silent)?);
-        Ok(object.map_err(|error| Unread::Failed(error.to_string()))?.map(|(bytes, _)| bytes))
+        let object =
+            found(block_on_until(deadline, store.get(key)).ok_or(BucketCheckError::TimedOut)?);
+        Ok(object
+            .map_err(|error| BucketCheckError::Failed(error.to_string()))?
+            .map(|(bytes, _)| bytes))
     }
 }

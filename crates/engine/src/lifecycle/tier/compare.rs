@@ -8,30 +8,32 @@ use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
 use corelog_io::store::ObjectStore;
 use corelog_storage::TierError;
 
-use super::batches::{end_of, last_in_object};
+use super::batches::{batch_end, last_batch_in_object};
 use super::local_log::LocalLog;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum LogComparison {
     /// Both have the batch that ends at `end` and was stamped at `timestamp`.
     Same { end: u64, timestamp: u64 },
     /// They have no sound batch at a common offset, and nothing shows that they differ.
-    Unproven,
+    Inconclusive,
     /// The local history leaves the bucket's here.
     Diverged(Fork),
 }
 
-pub(crate) async fn compare(
+pub(crate) async fn compare_logs(
     store: &dyn ObjectStore,
     local: &LocalLog,
     remote: &RemoteManifest,
-) -> Result<Verdict, TierError> {
-    let logs = Logs { store, local, remote };
-    let verdict = logs.last_common(remote.end()).await?;
-    let proven = match verdict {
-        Verdict::Diverged(fork) => return logs.first_difference(fork).await.map(Verdict::Diverged),
-        Verdict::Same { end, .. } => end,
-        Verdict::Unproven => 0,
+) -> Result<LogComparison, TierError> {
+    let logs = LogPair { store, local, remote };
+    let comparison = logs.compare_last_common_batch(remote.end()).await?;
+    let proven = match comparison {
+        LogComparison::Diverged(fork) => {
+            return logs.first_difference(fork).await.map(LogComparison::Diverged);
+        }
+        LogComparison::Same { end, .. } => end,
+        LogComparison::Inconclusive => 0,
     };
     let is_crossed = |fork: &&Fork| {
         let next = remote.from(fork.offset).first();
@@ -41,48 +43,48 @@ pub(crate) async fn compare(
             })
     };
     if let Some(fork) = local.forks.iter().filter(is_crossed).min() {
-        return Ok(Verdict::Diverged(*fork));
+        return Ok(LogComparison::Diverged(*fork));
     }
-    if verdict == Verdict::Unproven
+    if comparison == LogComparison::Inconclusive
         && let Some(last) = remote.segments.last().filter(|last| !last.time_goes_back)
-        && let Some(next) = local.last_below(local.first.max(last.end) + 1).await?
+        && let Some(next) = local.last_batch_before(local.local_start.max(last.end) + 1).await?
         && next.base_offset >= last.end
         && next.base_timestamp < last.last_timestamp
     {
-        return Ok(Verdict::Diverged(Fork { offset: last.base, epoch: next.base_timestamp }));
+        return Ok(LogComparison::Diverged(Fork { offset: last.base, epoch: next.base_timestamp }));
     }
-    Ok(verdict)
+    Ok(comparison)
 }
 
-struct Logs<'a> {
+struct LogPair<'a> {
     store: &'a dyn ObjectStore,
     local: &'a LocalLog,
     remote: &'a RemoteManifest,
 }
 
-impl Logs<'_> {
+impl LogPair<'_> {
     /// Compares the last batch before `below` of which both sides have a sound copy.
-    async fn last_common(&self, mut below: u64) -> Result<Verdict, TierError> {
+    async fn compare_last_common_batch(&self, mut below: u64) -> Result<LogComparison, TierError> {
         loop {
-            let ours = match self.local.last_below(below).await? {
+            let ours = match self.local.last_batch_before(below).await? {
                 Some(ours) => ours,
                 // The directory's evicted messages are the objects that it knows.
                 None => {
-                    let known = &self.local.known.segments;
+                    let known = &self.local.manifest_copy.segments;
                     let Some(known) = known.iter().rfind(|known| known.base < below) else { break };
                     let Some(theirs) = self.remote.from(known.base).first() else { break };
                     if (theirs.end, theirs.checksum) == (known.end, known.checksum) {
-                        return Ok(Verdict::Same {
+                        return Ok(LogComparison::Same {
                             end: known.end,
                             timestamp: known.last_timestamp,
                         });
                     }
-                    let Some(ours) = self.in_object(known, below).await? else { break };
+                    let Some(ours) = self.last_remote_batch(known, below).await? else { break };
                     ours
                 }
             };
             let (offset, timestamp) = (ours.base_offset, ours.base_timestamp);
-            let diverged = Verdict::Diverged(Fork { offset, epoch: timestamp });
+            let diverged = LogComparison::Diverged(Fork { offset, epoch: timestamp });
             let segment = self.remote.from(offset).first();
             let sound = segment.filter(|segment| !segment.is_damaged);
             let latest = sound.map_or(self.remote.last_timestamp, |sound| sound.last_timestamp);
@@ -90,20 +92,20 @@ impl Logs<'_> {
                 return Ok(if (1..timestamp).contains(&latest) {
                     diverged
                 } else {
-                    Verdict::Unproven
+                    LogComparison::Inconclusive
                 });
             };
-            below = match self.in_object(segment, offset + 1).await? {
+            below = match self.last_remote_batch(segment, offset + 1).await? {
                 Some(theirs) if theirs == ours => {
-                    return Ok(Verdict::Same { end: end_of(&ours), timestamp });
+                    return Ok(LogComparison::Same { end: batch_end(&ours), timestamp });
                 }
-                Some(theirs) if end_of(&theirs) > offset => return Ok(diverged),
+                Some(theirs) if batch_end(&theirs) > offset => return Ok(diverged),
                 _ if (1..timestamp).contains(&latest) => return Ok(diverged),
-                Some(earlier) => end_of(&earlier),
+                Some(earlier) => batch_end(&earlier),
                 None => segment.base,
             };
         }
-        Ok(Verdict::Unproven)
+        Ok(LogComparison::Inconclusive)
     }
 
     /// Bisects the offsets before a known difference.
@@ -111,20 +113,25 @@ impl Logs<'_> {
         let mut low = self.local.start;
         while low < fork.offset {
             let middle = low.midpoint(fork.offset);
-            match self.last_common(middle + 1).await? {
-                Verdict::Diverged(earlier) => fork = earlier,
+            match self.compare_last_common_batch(middle + 1).await? {
+                LogComparison::Diverged(earlier) => fork = earlier,
                 _ => low = middle + 1,
             }
         }
         Ok(fork)
     }
 
-    async fn in_object(
+    async fn last_remote_batch(
         &self,
         segment: &RemoteSegment,
         below: u64,
     ) -> Result<Option<BatchHeader>, TierError> {
-        last_in_object(self.store, (self.remote.incarnation, self.local.partition), segment, below)
-            .await
+        last_batch_in_object(
+            self.store,
+            (self.remote.incarnation, self.local.partition),
+            segment,
+            below,
+        )
+        .await
     }
 }

@@ -14,11 +14,11 @@ const RANGE_BYTES: u64 = 1 << 20;
 const RANGES_IN_FLIGHT: usize = 16;
 
 /// What a download has found.
-pub(crate) struct Downloaded {
+pub(crate) struct DownloadedSegment {
     /// The log and its index have the checksums of their upload.
     pub(crate) is_intact: bool,
     /// The offsets without a sound batch.
-    pub(crate) lost: Vec<Range<u64>>,
+    pub(crate) lost_offsets: Vec<Range<u64>>,
     pub(crate) index: Vec<IndexEntry>,
     pub(crate) bytes: u64,
 }
@@ -38,14 +38,15 @@ impl Downloader {
         (incarnation, partition): (u64, u32),
         segment: &RemoteSegment,
         mut write: impl FnMut(&[u8], u64) -> Result<(), E>,
-    ) -> Result<Downloaded, E> {
+    ) -> Result<DownloadedSegment, E> {
         let (running, len) = (Rc::clone(&self.running), segment.bytes);
         let [key, index] =
             [FileKind::Log, FileKind::Index].map(|kind| segment.key(incarnation, kind));
         let index = found(store.get(&index).await)?.unzip().0;
         let index = index.filter(|bytes| xxh3(bytes) == segment.index_checksum);
         let mut read = async || {
-            let mut summary = summary(partition, segment, index.as_deref().unwrap_or_default());
+            let mut summary =
+                segment_verifier(partition, segment, index.as_deref().unwrap_or_default());
             let mut requests = (0..len)
                 .step_by(RANGE_BYTES as usize)
                 .map(|at| store.get_range(&key, at..len.min(at + RANGE_BYTES)));
@@ -64,9 +65,9 @@ impl Downloader {
             (false, _) => read().await?,
             intact => intact,
         };
-        Ok(Downloaded {
+        Ok(DownloadedSegment {
             is_intact: has_checksum && index.is_some(),
-            lost: if has_checksum && !segment.is_damaged {
+            lost_offsets: if has_checksum && !segment.is_damaged {
                 Vec::new()
             } else {
                 summary.lost_offsets
@@ -78,7 +79,7 @@ impl Downloader {
 }
 
 /// Begins to verify a copy of `segment`. Its `index` locates the batches after damage.
-pub(crate) fn summary(partition: u32, segment: &RemoteSegment, index: &[u8]) -> Summary {
+pub(crate) fn segment_verifier(partition: u32, segment: &RemoteSegment, index: &[u8]) -> Summary {
     let hints = index.as_chunks().0.iter().map(IndexEntry::decode).collect();
     Summary::new(Walk::new(partition, segment.base..segment.end, 0..segment.bytes, hints))
 }
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loss_is_covered_only_by_ranges_without_a_hole() {
+    fn first_uncovered_finds_the_first_hole_in_the_covering_ranges() {
         let lost = [2..4, 10..20];
         assert_eq!(first_uncovered(&lost, [15..20, 0..15]), None);
         assert_eq!(first_uncovered(&lost, [16..20, 0..15]), Some(15..16));

@@ -14,7 +14,7 @@ use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 
-use super::batches::{end_of, last_in_file};
+use super::batches::{batch_end, last_batch_in_file};
 use crate::data_dir::{DataDir, list, read_small};
 use crate::lifecycle::journals;
 
@@ -24,16 +24,16 @@ pub(crate) struct LocalLog {
     /// The first retained offset of either tier.
     pub(super) start: u64,
     /// The first offset with local files.
-    pub(super) first: u64,
+    pub(super) local_start: u64,
     pub(super) end: u64,
     /// First offsets of the segment files, ascending.
     pub(super) segments: Vec<u64>,
     /// The directory's copy of the bucket's manifest; empty if there is none.
-    pub(super) known: RemoteManifest,
+    pub(super) manifest_copy: RemoteManifest,
     pub(super) forks: Vec<Fork>,
     /// Offsets whose loss a repair has accepted.
     pub(crate) gaps: Vec<Range<u64>>,
-    journaled: Vec<BatchHeader>,
+    journaled_batches: Vec<BatchHeader>,
 }
 
 impl LocalLog {
@@ -41,9 +41,9 @@ impl LocalLog {
         dir: &DataDir,
         id: PartitionId,
         incarnation: u64,
-        journaled: Vec<BatchHeader>,
+        journaled_batches: Vec<BatchHeader>,
     ) -> Result<LocalLog, IoError> {
-        let (path, mut segments, mut forks) = (dir.partition(id), Vec::new(), Vec::new());
+        let (path, mut segments, mut forks) = (dir.partition_dir(id), Vec::new(), Vec::new());
         let mut gaps = Vec::new();
         for entry in list(&path)?.iter().filter(|entry| entry.path().is_file()) {
             let name = entry.file_name().into_string().unwrap_or_default();
@@ -56,45 +56,53 @@ impl LocalLog {
         segments.sort_unstable();
         let slots = read_small(&path.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
-        let (start, first, marked) = match TieredManifest::pick(a, b) {
+        let (start, local_start, marked) = match TieredManifest::pick(a, b) {
             Ok(Some((TieredManifest { local, log_start }, _))) => {
                 (log_start, local.first_offset, local.mark.next_offset)
             }
             _ => (0, segments.first().copied().unwrap_or(0), 0),
         };
-        let known = read_small(&path.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)?;
-        let known = RemoteManifest::decode(&known, incarnation).unwrap_or_default();
+        let manifest_copy =
+            read_small(&path.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)?;
+        let manifest_copy = RemoteManifest::decode(&manifest_copy, incarnation).unwrap_or_default();
         let (partition, end) = (id.partition, marked.max(segments.last().copied().unwrap_or(0)));
         let log = LocalLog {
             path,
             partition,
             start,
-            first,
+            local_start,
             end,
             segments,
-            known,
+            manifest_copy,
             forks,
             gaps,
-            journaled,
+            journaled_batches,
         };
-        let last = log.last_below(u64::MAX).await?;
-        Ok(LocalLog { end: last.as_ref().map_or(0, end_of).max(end), ..log })
+        let last = log.last_batch_before(u64::MAX).await?;
+        Ok(LocalLog { end: last.as_ref().map_or(0, batch_end).max(end), ..log })
     }
 
     /// The first segment file with messages that `manifest` does not cover.
-    pub(crate) fn first_unlisted(&self, manifest: &RemoteManifest) -> Option<u64> {
+    pub(crate) fn first_unlisted_segment(&self, manifest: &RemoteManifest) -> Option<u64> {
         let has_bytes = |base| {
             self.path.join(segment_file_name(base)).metadata().is_ok_and(|file| file.len() > 0)
         };
-        let mut retained =
-            self.segments.iter().copied().filter(|base| (self.first..self.end).contains(base));
+        let mut retained = self
+            .segments
+            .iter()
+            .copied()
+            .filter(|base| (self.local_start..self.end).contains(base));
         retained.find(|base| manifest.holding(*base).is_none() && has_bytes(*base))
     }
 
     /// True if a sound local batch has any offset of `ranges`.
-    pub(crate) async fn has_any(&self, ranges: &[Range<u64>]) -> Result<bool, IoError> {
+    pub(crate) async fn has_any_offset(&self, ranges: &[Range<u64>]) -> Result<bool, IoError> {
         for range in ranges.iter().filter(|range| !range.is_empty()) {
-            if self.last_below(range.end).await?.is_some_and(|last| end_of(&last) > range.start) {
+            if self
+                .last_batch_before(range.end)
+                .await?
+                .is_some_and(|last| batch_end(&last) > range.start)
+            {
                 return Ok(true);
             }
         }
@@ -102,25 +110,29 @@ impl LocalLog {
     }
 
     /// The last sound batch in the segments or the journal that begins before `offset`.
-    pub(super) async fn last_below(&self, offset: u64) -> Result<Option<BatchHeader>, IoError> {
+    pub(super) async fn last_batch_before(
+        &self,
+        offset: u64,
+    ) -> Result<Option<BatchHeader>, IoError> {
         let mut written = None;
         for base in self.segments.iter().rev().filter(|base| **base < offset) {
-            written = last_in_file(&self.path, self.partition, *base, offset).await?;
+            written = last_batch_in_file(&self.path, self.partition, *base, offset).await?;
             if written.is_some() {
                 break;
             }
         }
-        let journaled = self.journaled.iter().copied().filter(|batch| batch.base_offset < offset);
+        let journaled =
+            self.journaled_batches.iter().copied().filter(|batch| batch.base_offset < offset);
         // Of two with one offset the later counts: a replay skips what the segment has.
         Ok(journaled.chain(written).max_by_key(|batch| batch.base_offset))
     }
 }
 
 /// The sound batches in the journals of `dir`, by incarnation. Opening the engine reports any damage.
-pub(super) fn journaled(dir: &DataDir) -> Result<HashMap<u64, Vec<BatchHeader>>, IoError> {
+pub(super) fn journaled_batches(dir: &DataDir) -> Result<HashMap<u64, Vec<BatchHeader>>, IoError> {
     let mut batches = HashMap::<_, Vec<_>>::new();
-    for number in journals::files(dir)? {
-        let path = dir.journals().join(journal_file_name(number));
+    for number in journals::journal_numbers(dir)? {
+        let path = dir.journal_dir().join(journal_file_name(number));
         let slots = read_small(&path, JOURNAL_RING_AT as usize)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         let Ok(Some((head, _))) = JournalHead::pick(a, b) else { continue };

@@ -8,14 +8,14 @@ use corelog_io::store::found;
 use corelog_shard::PartitionId;
 use corelog_storage::TierError;
 
-use super::batches::last_in_object;
-use super::read_only::{for_all, is_lost, preview_claim};
+use super::batches::last_batch_in_object;
+use super::read_only::{is_manifest_unusable, preview_claim, try_map_concurrently};
 use super::settings::Tier;
 use crate::groups::GroupId;
 use crate::topic::{PARTITIONS_MAX, TOPICS_MAX};
 
 /// The incarnations that have segments in the bucket, each with the highest generation among them.
-pub(super) async fn incarnations(tier: &Tier) -> Result<BTreeMap<u64, u64>, TierError> {
+pub(super) async fn list_incarnations(tier: &Tier) -> Result<BTreeMap<u64, u64>, TierError> {
     let mut all = BTreeMap::new();
     for (key, _) in tier.store.list("").await? {
         let incarnation = key.split_once('/').and_then(|(directory, _)| directory.parse().ok());
@@ -28,7 +28,7 @@ pub(super) async fn incarnations(tier: &Tier) -> Result<BTreeMap<u64, u64>, Tier
 }
 
 /// Copies the bucket's catalog, sound or not, to a key that nothing deletes.
-pub(super) async fn keep_catalog(tier: &Tier, generation: u64) -> Result<(), TierError> {
+pub(super) async fn back_up_catalog(tier: &Tier, generation: u64) -> Result<(), TierError> {
     if let Some((bytes, _)) = found(tier.store.get(CATALOG_KEY).await)? {
         tier.store.put(&format!("{CATALOG_KEY}-kept-{generation}"), bytes).await?;
     }
@@ -37,7 +37,7 @@ pub(super) async fn keep_catalog(tier: &Tier, generation: u64) -> Result<(), Tie
 
 /// New ids for what a bucket holds. It omits incarnations without a readable batch or a free id.
 #[derive(Default)]
-pub(super) struct Layout {
+pub(super) struct InferredLayout {
     /// Sorted by id.
     pub(super) partitions: Vec<(PartitionId, u64)>,
     pub(super) groups: BTreeSet<GroupId>,
@@ -45,18 +45,21 @@ pub(super) struct Layout {
 
 /// Groups `incarnations` into topics. Batches carry their partition's number, and partitions that were
 /// created or purged together have consecutive incarnations. `streams` are the free ids, ascending.
-pub(super) fn layout(
+pub(super) fn infer_layout(
     tier: &Tier,
     incarnations: &[u64],
     streams: &[u32],
-) -> Result<Layout, TierError> {
-    let numbered =
-        for_all(incarnations, async |incarnation| match preview_claim(tier, *incarnation).await {
-            Ok(manifest) => Ok(number(tier, &manifest).await?.zip(Some(manifest.offsets))),
-            Err(error) if is_lost(&error) => Ok(None),
+) -> Result<InferredLayout, TierError> {
+    let numbered = try_map_concurrently(incarnations, async |incarnation| {
+        match preview_claim(tier, *incarnation).await {
+            Ok(manifest) => {
+                Ok(read_partition_number(tier, &manifest).await?.zip(Some(manifest.offsets)))
+            }
+            Err(error) if is_manifest_unusable(&error) => Ok(None),
             Err(error) => Err(error),
-        })?;
-    let (mut layout, mut topics) = (Layout::default(), BTreeMap::new());
+        }
+    })?;
+    let (mut layout, mut topics) = (InferredLayout::default(), BTreeMap::new());
     for (&incarnation, numbered) in incarnations.iter().zip(numbered) {
         let Some((number, offsets)) = numbered else {
             continue;
@@ -77,14 +80,17 @@ pub(super) fn layout(
 }
 
 /// The partition number in the first segment whose first header names that of a verified batch.
-async fn number(tier: &Tier, manifest: &RemoteManifest) -> Result<Option<u32>, TierError> {
+async fn read_partition_number(
+    tier: &Tier,
+    manifest: &RemoteManifest,
+) -> Result<Option<u32>, TierError> {
     for segment in &manifest.segments {
         let key = segment.key(manifest.incarnation, FileKind::Log);
         let header = found(tier.store.get_range(&key, 0..BATCH_HEADER_LEN as u64).await)?;
         let Ok(header) = BatchHeader::parse(&header.unwrap_or_default()) else { continue };
         let Ok(number @ ..PARTITIONS_MAX) = u32::try_from(header.partition_id) else { continue };
         let of = (manifest.incarnation, number);
-        if last_in_object(&*tier.store, of, segment, segment.end).await?.is_some() {
+        if last_batch_in_object(&*tier.store, of, segment, segment.end).await?.is_some() {
             return Ok(Some(number));
         }
     }

@@ -7,50 +7,50 @@ use std::path::Path;
 use corelog_format::tier::OWNER_FILE;
 use corelog_io::IoError;
 
-use super::local_log::journaled;
+use super::local_log::journaled_batches;
 use super::owner_file;
 use super::settings::Tier;
 use super::take_over::files::keep_previous;
-use crate::catalog::Model;
+use crate::catalog::CatalogModel;
 use crate::data_dir::{DataDir, durable, list};
 
-const MARKER: &str = "tier-owner.new";
+const NEW_DIR_MARKER: &str = "tier-owner.new";
 
 /// Marks the directory if it is new, and returns whether it is.
-pub(super) fn mark(dir: &DataDir, model: &Model) -> bool {
+pub(super) fn mark_if_new(dir: &DataDir, model: &CatalogModel) -> bool {
     if model.claim().is_some() || dir.root().join(OWNER_FILE).exists() {
         return false;
     }
     if model.stream_infos().is_empty() {
-        let _ = durable::create_marker(&dir.root().join(MARKER), "");
+        let _ = durable::create_marker(&dir.root().join(NEW_DIR_MARKER), "");
     }
     is_new(dir).unwrap_or(false)
 }
 
-pub(super) fn unmark(dir: &DataDir) -> Result<(), IoError> {
-    owner_file::remove(dir, MARKER)
+pub(super) fn remove_marker(dir: &DataDir) -> Result<(), IoError> {
+    owner_file::remove(dir, NEW_DIR_MARKER)
 }
 
 pub(super) fn is_new(dir: &DataDir) -> Result<bool, IoError> {
     let has = |name| dir.root().join(name).exists();
-    Ok(has(MARKER)
+    Ok(has(NEW_DIR_MARKER)
         && !has(OWNER_FILE)
         && !has("cluster-node")
         && !has_messages(&dir.root().join("streams"))?
-        && journaled(dir)?.is_empty())
+        && journaled_batches(dir)?.is_empty())
 }
 
 /// Prepares a new directory for a restore. Its catalog and the embedder's files are kept as `NAME.old-N`.
-pub(super) fn clear(dir: &DataDir, tier: &Tier) -> Result<(), IoError> {
+pub(super) fn prepare_for_restore(dir: &DataDir, tier: &Tier) -> Result<(), IoError> {
     if is_new(dir)? {
-        keep_previous(&dir.catalog())?;
+        keep_previous(&dir.catalog_path())?;
         for name in &tier.files {
             keep_previous(&dir.root().join(name))?;
             owner_file::remove(dir, name)?;
         }
         durable::remove_matching(dir.root(), |name| name == corelog_format::JOURNAL_DIR)?;
     }
-    unmark(dir)
+    remove_marker(dir)
 }
 
 /// True if a link, a quarantine or a segment with bytes is at or below `path`. A restore creates none.

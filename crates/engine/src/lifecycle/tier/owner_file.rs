@@ -13,13 +13,13 @@ use corelog_io::{IoError, IoOp};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::data_dir::{DataDir, durable, read_small, sync_dir};
-use crate::lifecycle::copy::failed;
+use crate::lifecycle::copy::to_io_error;
 
 /// Listed among the files of a bucket's catalog that an unconfirmed copy wrote. No restore creates it.
-pub(super) const UNCONFIRMED: &str = "tier-owner.unconfirmed";
+pub(super) const UNCONFIRMED_FILE: &str = "tier-owner.unconfirmed";
 
 /// A copy of the owner record. Releases that store no claim in the catalog do not update it either.
-const LAST_FILE: &str = "tier-owner.last";
+const OWNER_COPY_FILE: &str = "tier-owner.last";
 
 /// The stored record; `None` if it is missing or damaged.
 pub(super) fn read(dir: &DataDir) -> Result<Option<Owner>, IoError> {
@@ -39,21 +39,21 @@ pub(super) fn is_disowned(owner: &Owner) -> bool {
 pub(super) fn new_id(dir: &DataDir) -> Result<u64, IoError> {
     let mut id = [0; 8];
     let filled = getrandom(&mut id, GetRandomFlags::empty());
-    filled.map_err(|errno| failed(IoOp::Write, &dir.root().join(OWNER_FILE))(errno.into()))?;
+    filled.map_err(|errno| to_io_error(IoOp::Write, &dir.root().join(OWNER_FILE))(errno.into()))?;
     Ok(u64::from_le_bytes(id))
 }
 
 pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
     // The copy is optional, but a stale one would look like the trace of an older release.
-    if is_disowned(owner) || write_record(dir, LAST_FILE, &owner.encode()).is_err() {
-        remove(dir, LAST_FILE)?;
+    if is_disowned(owner) || write_record(dir, OWNER_COPY_FILE, &owner.encode()).is_err() {
+        remove(dir, OWNER_COPY_FILE)?;
     }
     write_record(dir, OWNER_FILE, &owner.encode())
 }
 
 /// True if only an older release has advanced the record from `sequence` to `owner`.
 pub(super) fn is_advanced_by_older_release(dir: &DataDir, owner: &Owner, sequence: u64) -> bool {
-    let last = read_small(&dir.root().join(LAST_FILE), 4096).unwrap_or_default();
+    let last = read_small(&dir.root().join(OWNER_COPY_FILE), 4096).unwrap_or_default();
     sequence < owner.sequence
         && Owner::decode(&last).is_ok_and(|last| (last.id, last.sequence) == (owner.id, sequence))
 }
@@ -74,7 +74,7 @@ pub(super) fn make_read_only(dir: &DataDir) -> Result<(), IoError> {
 
 /// Records that this directory is not a copy.
 pub(super) fn confirm(dir: &DataDir) -> Result<(), IoError> {
-    write_record(dir, ORIGIN_FILE, &origin(dir)?.encode())
+    write_record(dir, ORIGIN_FILE, &current_origin(dir)?.encode())
 }
 
 /// True unless the directory is the one that was last confirmed, or none ever was.
@@ -85,11 +85,11 @@ pub(super) fn may_be_copy(dir: &DataDir) -> bool {
         return dir.root().join(SAVED_CATALOG_FILE).exists();
     }
     let recorded = read_small(&path, 4096).ok().and_then(|bytes| Origin::decode(&bytes).ok());
-    recorded.is_none() || recorded != origin(dir).ok()
+    recorded.is_none() || recorded != current_origin(dir).ok()
 }
 
-fn origin(dir: &DataDir) -> Result<Origin, IoError> {
-    let root = fs::metadata(dir.root()).map_err(failed(IoOp::Open, dir.root()))?;
+fn current_origin(dir: &DataDir) -> Result<Origin, IoError> {
+    let root = fs::metadata(dir.root()).map_err(to_io_error(IoOp::Open, dir.root()))?;
     let born = root.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     Ok(Origin {
         inode: root.ino(),

@@ -13,47 +13,48 @@ use futures_lite::future::block_on;
 use super::settings::Tier;
 
 /// Partitions that a procedure works on at a time.
-pub(crate) const PARTITIONS_AT_ONCE: usize = 32;
+pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 32;
 
 /// Runs `work` for all items, a bounded number at a time, and stops at the first error.
-pub(crate) fn for_all<T, R, E>(
+pub(crate) fn try_map_concurrently<T, R, E>(
     items: &[T],
     work: impl AsyncFn(&T) -> Result<R, E>,
 ) -> Result<Vec<R>, E> {
     let run = |items: &[T]| block_on(join_all(items.iter().map(|item| work(item))));
-    items.chunks(PARTITIONS_AT_ONCE).flat_map(run).collect()
+    items.chunks(CONCURRENT_PARTITIONS_MAX).flat_map(run).collect()
 }
 
 /// An object as it was read.
 #[derive(Clone)]
-pub(crate) struct Stored<T> {
+pub(crate) struct StoredObject<T> {
     /// `None` if it is missing or damaged.
     pub(crate) value: Option<T>,
     /// `None` if it is missing.
     pub(crate) version: Option<Version>,
 }
 
-pub(crate) async fn read_catalog(tier: &Tier) -> Result<Stored<RemoteCatalog>, TierError> {
-    read(tier, CATALOG_KEY.to_owned(), RemoteCatalog::decode).await
+pub(crate) async fn read_catalog(tier: &Tier) -> Result<StoredObject<RemoteCatalog>, TierError> {
+    read_object(tier, CATALOG_KEY.to_owned(), RemoteCatalog::decode).await
 }
 
 /// True if the catalog's writer is a copy that the operator has not confirmed.
 pub(crate) fn is_unconfirmed(catalog: &RemoteCatalog) -> bool {
-    catalog.files.iter().any(|(name, _)| name == super::owner_file::UNCONFIRMED)
+    catalog.files.iter().any(|(name, _)| name == super::owner_file::UNCONFIRMED_FILE)
 }
 
 pub(crate) async fn read_manifest(
     tier: &Tier,
     incarnation: u64,
-) -> Result<Stored<RemoteManifest>, TierError> {
-    read(tier, manifest_key(incarnation), |bytes| RemoteManifest::decode(bytes, incarnation)).await
+) -> Result<StoredObject<RemoteManifest>, TierError> {
+    read_object(tier, manifest_key(incarnation), |bytes| RemoteManifest::decode(bytes, incarnation))
+        .await
 }
 
-async fn read<T>(
+async fn read_object<T>(
     tier: &Tier,
     key: String,
     decode: impl Fn(&[u8]) -> Result<T, ObjectError>,
-) -> Result<Stored<T>, TierError> {
+) -> Result<StoredObject<T>, TierError> {
     let (mut bytes, mut version) = found(tier.store.get(&key).await)?.unzip();
     // A bad transfer must not pass for a damaged object.
     if bytes.as_ref().is_some_and(|bytes| decode(bytes).is_err()) {
@@ -61,7 +62,7 @@ async fn read<T>(
     }
     match bytes.map(|bytes| decode(&bytes)) {
         Some(Err(why @ ObjectError::Newer(_))) => Err(TierError::Object { key, why }),
-        decoded => Ok(Stored { value: decoded.and_then(Result::ok), version }),
+        decoded => Ok(StoredObject { value: decoded.and_then(Result::ok), version }),
     }
 }
 
@@ -70,20 +71,21 @@ pub(super) async fn preview_claim(
     tier: &Tier,
     incarnation: u64,
 ) -> Result<RemoteManifest, TierError> {
-    let manifest = claim_partition(&DryRun(tier.store.clone()), incarnation, u64::MAX / 2).await?;
+    let manifest =
+        claim_partition(&DryRunStore(tier.store.clone()), incarnation, u64::MAX / 2).await?;
     Ok(RemoteManifest { generation: 0, ..manifest })
 }
 
 /// True for the error of a claim that concerns only its own partition.
-pub(super) fn is_lost(error: &TierError) -> bool {
+pub(super) fn is_manifest_unusable(error: &TierError) -> bool {
     matches!(error, TierError::Object { .. } | TierError::ManifestLost { .. })
 }
 
 /// A store whose writes have no effect.
 #[derive(Debug)]
-struct DryRun(Arc<dyn ObjectStore>);
+struct DryRunStore(Arc<dyn ObjectStore>);
 
-impl ObjectStore for DryRun {
+impl ObjectStore for DryRunStore {
     fn location(&self) -> &str {
         self.0.location()
     }

@@ -19,17 +19,19 @@ use corelog_storage::{Snapshot, TierError, claim_partition, recorded_gaps, take_
 use futures_lite::future::block_on;
 
 use super::new_dir::{self, has_messages};
-use super::read_only::{for_all, is_lost, preview_claim, read_catalog, read_manifest};
-use super::settings::{Tier, is_embedders};
+use super::read_only::{
+    is_manifest_unusable, preview_claim, read_catalog, read_manifest, try_map_concurrently,
+};
+use super::settings::{Tier, is_embedder_file_name};
 use super::{lost_catalog, owner_file};
-use crate::catalog::{CatalogCopy, CatalogError, Entry, Model, Side, now_us};
+use crate::catalog::{CatalogCopy, CatalogError, CatalogModel, MergeSide, PartitionEntry, now_us};
 use crate::data_dir::lock::{DirLock, LockError};
 use crate::data_dir::{DataDir, durable, list};
-use crate::lifecycle::copy::failed;
+use crate::lifecycle::copy::to_io_error;
 use crate::lifecycle::error::OpenError;
 use crate::topic::STREAMS_MAX;
 
-const MARKER: &str = "RESTORE-INCOMPLETE";
+const INCOMPLETE_MARKER: &str = "RESTORE-INCOMPLETE";
 const MARKER_TEXT: &str = "This restore is running or was interrupted. Run it again.\n";
 
 /// A completed restore.
@@ -98,9 +100,9 @@ pub enum RestoreError {
 }
 
 pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
-    match fs::symlink_metadata(dir.root().join(MARKER)) {
+    match fs::symlink_metadata(dir.root().join(INCOMPLETE_MARKER)) {
         Ok(_) => Err(OpenError::IncompleteRestore { path: dir.root().to_owned() }),
-        Err(_) if dir.root().join(super::take_over::MARKER).exists() => {
+        Err(_) if dir.root().join(super::take_over::INCOMPLETE_MARKER).exists() => {
             Err(OpenError::IncompleteTakeOver { path: dir.root().to_owned() })
         }
         Err(_) => Ok(()),
@@ -117,7 +119,7 @@ pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
 /// # Errors
 /// See [`RestoreError`]. Damage to one partition's manifest is reported in [`Restored`] instead.
 pub fn restore(path: impl AsRef<Path>, tier: &Tier) -> Result<Restored, RestoreError> {
-    fill(path.as_ref(), tier, Access::Owner)
+    restore_into(path.as_ref(), tier, BucketAccess::Owner)
 }
 
 /// As [`restore`], for a drill: neither this nor an engine on `path` writes to the bucket, and its owner
@@ -127,88 +129,90 @@ pub fn restore(path: impl AsRef<Path>, tier: &Tier) -> Result<Restored, RestoreE
 /// # Errors
 /// Those of [`restore`].
 pub fn restore_read_only(path: impl AsRef<Path>, tier: &Tier) -> Result<Restored, RestoreError> {
-    fill(path.as_ref(), tier, Access::ReadOnly)
+    restore_into(path.as_ref(), tier, BucketAccess::ReadOnly)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Access {
+enum BucketAccess {
     Owner,
     ReadOnly,
 }
 
-fn fill(path: &Path, tier: &Tier, access: Access) -> Result<Restored, RestoreError> {
+fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restored, RestoreError> {
     if ShardThread::is_current() {
         return Err(RestoreError::OnShard);
     }
-    let (dir, tier) = (DataDir::create(path)?, &tier.for_procedure());
-    refuse_used(&dir)?;
-    let _lock = DirLock::take(&dir)?;
-    refuse_used(&dir)?;
-    let (remote, mut restored) = begin(&dir, tier, access)?;
+    let (dir, tier) = (DataDir::create(path)?, &tier.with_retries());
+    refuse_if_not_empty(&dir)?;
+    let _lock = DirLock::acquire(&dir)?;
+    refuse_if_not_empty(&dir)?;
+    let (remote, mut restored) = begin_restore(&dir, tier, access)?;
     let (catalog, store) = (CatalogCopy::from_remote(&remote.rows)?, &*tier.store);
-    new_dir::clear(&dir, tier)?;
+    new_dir::prepare_for_restore(&dir, tier)?;
     let streams = dir.root().join("streams");
     if streams.exists() {
         // It may be a mount point.
         durable::remove_matching(&streams, |_| true)?;
     }
-    restored.partitions = for_all(&catalog.partitions, async |entry| {
+    restored.partitions = try_map_concurrently(&catalog.partitions, async |entry| {
         let claimed = match access {
-            Access::Owner => claim_partition(store, entry.incarnation, remote.generation).await,
-            Access::ReadOnly => preview_claim(tier, entry.incarnation).await,
+            BucketAccess::Owner => {
+                claim_partition(store, entry.incarnation, remote.generation).await
+            }
+            BucketAccess::ReadOnly => preview_claim(tier, entry.incarnation).await,
         };
         match claimed {
             Ok(manifest) => {
                 let gaps = recorded_gaps(store, entry.incarnation).await?;
                 Ok((entry.id, Ok(create_partition(&dir, entry, manifest, &gaps)?)))
             }
-            Err(lost) if is_lost(&lost) => Ok((entry.id, Err(lost))),
+            Err(lost) if is_manifest_unusable(&lost) => Ok((entry.id, Err(lost))),
             Err(error) => Err(RestoreError::from(error)),
         }
     })?;
-    for (name, bytes) in remote.files.into_iter().filter(|(name, _)| is_embedders(name)) {
+    for (name, bytes) in remote.files.into_iter().filter(|(name, _)| is_embedder_file_name(name)) {
         owner_file::remove(&dir, &name)?;
         // They may hold credentials.
-        create(&dir.root().join(&name), &bytes, 0o600)?;
+        create_unsynced_file(&dir.root().join(&name), &bytes, 0o600)?;
         restored.files.push(name);
     }
     let owner = Owner { id: remote.owner, sequence: remote.sequence, is_claimed: true };
     match access {
-        Access::Owner => owner_file::claim(&dir, &owner)?,
-        Access::ReadOnly => owner_file::make_read_only(&dir)?,
+        BucketAccess::Owner => owner_file::claim(&dir, &owner)?,
+        BucketAccess::ReadOnly => owner_file::make_read_only(&dir)?,
     }
     let synced = File::open(dir.root()).and_then(|root| Ok(rustix::fs::syncfs(root)?));
-    synced.map_err(failed(IoOp::Sync, dir.root()))?;
-    catalog.write(&dir.catalog())?;
-    owner_file::remove(&dir, MARKER)?;
+    synced.map_err(to_io_error(IoOp::Sync, dir.root()))?;
+    catalog.write(&dir.catalog_path())?;
+    owner_file::remove(&dir, INCOMPLETE_MARKER)?;
     Ok(restored)
 }
 
 /// Reads or rebuilds the bucket's catalog, marks the directory as incomplete, and claims the catalog.
-fn begin(
+fn begin_restore(
     dir: &DataDir,
     tier: &Tier,
-    access: Access,
+    access: BucketAccess,
 ) -> Result<(RemoteCatalog, Restored), RestoreError> {
     // First, so that a partition which a running owner adds meanwhile does not look unlisted.
-    let mut found = block_on(lost_catalog::incarnations(tier))?;
+    let mut found = block_on(lost_catalog::list_incarnations(tier))?;
     let stored = block_on(read_catalog(tier))?;
     let is_catalog_rebuilt = stored.value.is_none();
     let (mut remote, placeholder_streams) = match stored.value {
-        Some(remote) => complete_catalog(tier, remote, found.clone())?,
+        Some(remote) => add_newer_incarnations(tier, remote, found.clone())?,
         None => (rebuild_catalog(tier, &found)?, Vec::new()),
     };
-    remove_known(&mut found, &remote);
+    remove_listed(&mut found, &remote);
     let unlisted = found.into_keys().collect();
     let accept =
         |remote: &RemoteCatalog| Ok::<_, RestoreError>(CatalogCopy::from_remote(&remote.rows)?);
     accept(&remote)?;
     // The former owner is only displaced by a directory that can be written.
-    durable::create_marker(&dir.root().join(MARKER), MARKER_TEXT)?;
-    if access == Access::Owner {
+    durable::create_marker(&dir.root().join(INCOMPLETE_MARKER), MARKER_TEXT)?;
+    if access == BucketAccess::Owner {
         let store = &*tier.store;
         if is_catalog_rebuilt || !placeholder_streams.is_empty() {
-            block_on(lost_catalog::keep_catalog(tier, remote.generation))?;
+            block_on(lost_catalog::back_up_catalog(tier, remote.generation))?;
             let written =
                 store.put_if(CATALOG_KEY, remote.encode().into(), stored.version.as_ref());
             block_on(written).map_err(TierError::from)?;
@@ -227,33 +231,35 @@ fn begin(
     ))
 }
 
-fn remove_known(found: &mut BTreeMap<u64, u64>, catalog: &RemoteCatalog) {
+fn remove_listed(found: &mut BTreeMap<u64, u64>, catalog: &RemoteCatalog) {
     for known in catalog.partitions.iter().map(|it| &it.incarnation).chain(&catalog.ended) {
         found.remove(known);
     }
 }
 
 /// Adds the incarnations that are newer than `remote`. Also returns the ids of their new streams.
-fn complete_catalog(
+fn add_newer_incarnations(
     tier: &Tier,
     remote: RemoteCatalog,
     mut found: BTreeMap<u64, u64>,
 ) -> Result<(RemoteCatalog, Vec<u32>), RestoreError> {
     let (model, generation) = (
-        Model::from_remote(&remote.rows)?,
+        CatalogModel::from_remote(&remote.rows)?,
         found.values().copied().fold(remote.generation, u64::max),
     );
-    remove_known(&mut found, &remote);
-    let newer = Vec::from_iter(found.into_keys().filter(|one| model.is_newer(*one)));
+    remove_listed(&mut found, &remote);
+    let newer = Vec::from_iter(
+        found.into_keys().filter(|incarnation| model.was_issued_later(*incarnation)),
+    );
     let free =
         Vec::from_iter((0..STREAMS_MAX).filter(|id| !model.has_stream(*id)).take(newer.len()));
-    let layout = lost_catalog::layout(tier, &newer, &free)?;
+    let layout = lost_catalog::infer_layout(tier, &newer, &free)?;
     if layout.partitions.is_empty() {
         return Ok((remote, Vec::new()));
     }
-    let added = Model::placeholder(&layout.partitions, &layout.groups)?;
-    let merged = model.merge(&added, Side::Local, &mut |_| Side::Local)?.model;
-    let RemoteCatalog { partitions, rows, .. } = CatalogCopy::of(&merged).to_remote();
+    let added = CatalogModel::placeholder(&layout.partitions, &layout.groups)?;
+    let merged = model.merge(&added, MergeSide::Local, &mut |_| MergeSide::Local)?.model;
+    let RemoteCatalog { partitions, rows, .. } = CatalogCopy::from_model(&merged).to_remote();
     let streams = added.stream_infos().iter().map(|stream| stream.id).collect();
     // Without an owner, as a rebuilt one: the former owner has not written these rows.
     Ok((
@@ -266,7 +272,7 @@ fn complete_catalog(
 fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCatalog, RestoreError> {
     let incarnations: Vec<u64> = found.keys().copied().collect();
     let free = Vec::from_iter((0..STREAMS_MAX).take(incarnations.len()));
-    let layout = lost_catalog::layout(tier, &incarnations, &free)?;
+    let layout = lost_catalog::infer_layout(tier, &incarnations, &free)?;
     if layout.partitions.is_empty() {
         // A damaged catalog is reported as such.
         let key = CATALOG_KEY.to_owned();
@@ -275,20 +281,20 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
             .and_then(|(bytes, _)| RemoteCatalog::decode(&bytes).err());
         return Err(why.map_or(TierError::NoCatalog, |why| TierError::Object { key, why }).into());
     }
-    let generations = for_all(&incarnations, async |incarnation| {
+    let generations = try_map_concurrently(&incarnations, async |incarnation| {
         let manifest = read_manifest(tier, *incarnation).await?.value;
         Ok::<_, TierError>(manifest.map_or(0, |it| it.generation).max(found[incarnation]))
     })?;
     let generation = generations.into_iter().max().unwrap_or(0) + 1;
-    let model = Model::placeholder(&layout.partitions, &layout.groups)?;
-    Ok(RemoteCatalog { generation, ..CatalogCopy::of(&model).to_remote() })
+    let model = CatalogModel::placeholder(&layout.partitions, &layout.groups)?;
+    Ok(RemoteCatalog { generation, ..CatalogCopy::from_model(&model).to_remote() })
 }
 
 /// Accepts an empty or a new directory, and an interrupted restore to which no messages were added.
-fn refuse_used(dir: &DataDir) -> Result<(), RestoreError> {
-    let is_used = match dir.root().join(MARKER).exists() {
-        true => dir.journals().exists() || has_messages(&dir.root().join("streams"))?,
-        false => list(dir.root())?.iter().any(|it| it.path() != dir.lock()),
+fn refuse_if_not_empty(dir: &DataDir) -> Result<(), RestoreError> {
+    let is_used = match dir.root().join(INCOMPLETE_MARKER).exists() {
+        true => dir.journal_dir().exists() || has_messages(&dir.root().join("streams"))?,
+        false => list(dir.root())?.iter().any(|it| it.path() != dir.lock_path()),
     };
     if is_used && !new_dir::is_new(dir)? {
         Err(RestoreError::NotEmpty { path: dir.root().to_owned() })
@@ -299,7 +305,7 @@ fn refuse_used(dir: &DataDir) -> Result<(), RestoreError> {
 
 fn create_partition(
     dir: &DataDir,
-    entry: &Entry,
+    entry: &PartitionEntry,
     manifest: RemoteManifest,
     gaps: &[Range<u64>],
 ) -> Result<RestoredLog, IoError> {
@@ -312,29 +318,29 @@ fn create_partition(
         // An owner's first manifest lists no segments.
         is_manifest_rebuilt: manifest.sequence == 1 && !manifest.segments.is_empty(),
     };
-    let path = dir.partition(entry.id);
-    fs::create_dir_all(&path).map_err(failed(IoOp::CreateDir, &path))?;
+    let path = dir.partition_dir(entry.id);
+    fs::create_dir_all(&path).map_err(to_io_error(IoOp::CreateDir, &path))?;
     for (name, bytes) in partition_files(entry, manifest, gaps) {
-        create(&path.join(name), &bytes, 0o644)?;
+        create_unsynced_file(&path.join(name), &bytes, 0o644)?;
     }
     Ok(log)
 }
 
 /// Names and contents of the files of a partition that continues `manifest`.
 pub(super) fn partition_files(
-    entry: &Entry,
+    entry: &PartitionEntry,
     manifest: RemoteManifest,
     gaps: &[Range<u64>],
 ) -> Vec<(String, Vec<u8>)> {
     let (start, end) = (manifest.start, manifest.end());
-    let mut files = Snapshot::restored_files(manifest, &entry.follow.groups);
+    let mut files = Snapshot::restored_files(manifest, &entry.topic_state.groups);
     let retained = gaps.iter().filter(|gap| start < gap.end && gap.end <= end);
     files.extend(retained.map(|gap| (gap_file_name(gap), Vec::new())));
     files
 }
 
 /// Creates a file without syncing it.
-fn create(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
+fn create_unsynced_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
     let file = File::options().write(true).create_new(true).mode(mode).open(path);
-    file.and_then(|mut file| file.write_all(bytes)).map_err(failed(IoOp::Write, path))
+    file.and_then(|mut file| file.write_all(bytes)).map_err(to_io_error(IoOp::Write, path))
 }

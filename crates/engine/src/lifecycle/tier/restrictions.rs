@@ -3,16 +3,16 @@
 use corelog_format::tier::READ_ONLY_FILE;
 use corelog_storage::Restrictions;
 
-use super::keeper::discard::CatalogConflict;
-use super::keeper::saved;
 use super::owner_file::{self, is_advanced_by_older_release, is_disowned};
-use crate::catalog::CatalogKeeper;
+use super::worker::discard::CatalogConflict;
+use super::worker::saved;
+use crate::catalog::CatalogHandle;
 use crate::data_dir::DataDir;
 
 /// Call it before any partition opens, whether or not a store is configured.
 pub(crate) fn load(
     dir: &DataDir,
-    catalog: &CatalogKeeper,
+    catalog: &CatalogHandle,
     knows_tier: bool,
     restrictions: &Restrictions,
 ) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use corelog_io::store::ObjectStore;
 use corelog_storage::TierConfig;
 
-use self::retrying::{Retry, Retrying};
+use self::retrying::{RetryPolicy, RetryingStore};
 use crate::limits::{FOREVER, InvalidLimit};
 
 /// The bounds of each shard's cache, in bytes.
@@ -37,9 +37,9 @@ pub struct Tier {
     pub(crate) store: Arc<dyn ObjectStore + Send + Sync>,
     pub(crate) files: Vec<String>,
     /// Those of `files` that can be checked.
-    pub(crate) checks: BTreeMap<String, FileCheck>,
+    pub(crate) file_checks: BTreeMap<String, FileCheck>,
     /// Seals every segment that has a batch, whatever its age.
-    pub(crate) seals_at_once: bool,
+    pub(crate) seals_immediately: bool,
     config: TierConfig,
     cache_bytes: Option<usize>,
     retry_for: Duration,
@@ -53,8 +53,8 @@ impl Tier {
         Tier {
             store: Arc::new(store),
             files: Vec::new(),
-            checks: BTreeMap::new(),
-            seals_at_once: false,
+            file_checks: BTreeMap::new(),
+            seals_immediately: false,
             config: TierConfig::default(),
             cache_bytes: None,
             retry_for: Duration::from_secs(120),
@@ -137,34 +137,34 @@ impl Tier {
     /// copy of the bucket's catalog, that waits up to 3 s for the store.
     pub fn checked_file(mut self, name: impl Into<String>, is_sound: fn(&[u8]) -> bool) -> Self {
         let name = name.into();
-        self.checks.insert(name.clone(), is_sound);
+        self.file_checks.insert(name.clone(), is_sound);
         self.file(name)
     }
 
     /// The store, for the probe and the catalog. It tolerates a limit of one write per key per second.
     pub(crate) fn retrying_store(&self) -> Arc<dyn ObjectStore> {
-        Arc::new(Retrying::new(self, Retry::WritesOnce))
+        Arc::new(RetryingStore::new(self, RetryPolicy::WritesOnce))
     }
 
     /// The tier for one run of a procedure: see [`Tier::retry_for`].
-    pub(crate) fn for_procedure(&self) -> Tier {
-        let store = Retrying::new(self, Retry::For(self.retry_for));
+    pub(crate) fn with_retries(&self) -> Tier {
+        let store = RetryingStore::new(self, RetryPolicy::AllFor(self.retry_for));
         Tier { store: Arc::new(store), ..self.clone() }
     }
 
-    pub(crate) fn delay_of_deletions(&self) -> Duration {
+    pub(crate) fn deletion_grace_period(&self) -> Duration {
         self.config.delete_after
     }
 
     /// The most memory that each of `shards` shards uses for its cache and its transfers, in an engine
     /// that has `memory_bytes` of [resources](crate::machine::Resources).
     pub fn shard_memory(&self, memory_bytes: usize, shards: usize) -> usize {
-        let config = self.scaled(memory_bytes, shards);
+        let config = self.scaled_config(memory_bytes, shards);
         config.cache_bytes.saturating_add(config.transfer_bytes())
     }
 
     /// The settings, with the default buffers scaled down to the memory.
-    fn scaled(&self, memory_bytes: usize, shards: usize) -> TierConfig {
+    fn scaled_config(&self, memory_bytes: usize, shards: usize) -> TierConfig {
         let (mut config, memory) = (self.config.clone(), memory_bytes / shards.max(1));
         let cache = (memory / 16).clamp(CACHE_BYTES_MIN, config.cache_bytes);
         config.cache_bytes = self.cache_bytes.unwrap_or(cache);
@@ -181,19 +181,19 @@ impl Tier {
         memory_bytes: usize,
         shards: usize,
     ) -> Result<TierConfig, InvalidLimit> {
-        let mut config = self.scaled(memory_bytes, shards);
+        let mut config = self.scaled_config(memory_bytes, shards);
         let value = config.cache_bytes;
         if !(CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&value) {
             let allowed = format!("a value from {CACHE_BYTES_MIN} (1 MiB) to {CACHE_BYTES_MAX}");
             return Err(InvalidLimit { option: "tier_cache_bytes", value, allowed });
         }
-        if let Some(value) = self.files.iter().position(|name| !is_embedders(name)) {
+        if let Some(value) = self.files.iter().position(|name| !is_embedder_file_name(name)) {
             let allowed = "a plain file name that the engine does not use".to_owned();
             return Err(InvalidLimit { option: "tier file number", value, allowed });
         }
         // A segment that is sealed at once would hold one batch.
         config.seal_after = config.seal_after.map(|age| age.max(Duration::from_millis(1)));
-        if self.seals_at_once {
+        if self.seals_immediately {
             config.seal_after = Some(Duration::ZERO);
         }
         Ok(config)
@@ -201,7 +201,7 @@ impl Tier {
 }
 
 /// True for the name of a file at the top of the data directory that is not the engine's.
-pub(super) fn is_embedders(name: &str) -> bool {
+pub(super) fn is_embedder_file_name(name: &str) -> bool {
     let own = ["", ".", "..", "LOCK", "clock", "streams", "trash", "journal"];
     let is_own = own.contains(&name)
         || ["catalog.", "tier-owner"].iter().any(|prefix| name.starts_with(prefix))

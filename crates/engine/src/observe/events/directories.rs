@@ -5,7 +5,7 @@ use std::path::Path;
 use corelog_io::IoError;
 use corelog_shard::PartitionId;
 
-use super::{Events, tell};
+use super::{Events, emit};
 use crate::groups::GroupId;
 
 impl Events {
@@ -16,56 +16,56 @@ impl Events {
             }
             false => "`corelog-broker rebuild-catalog` adopts what is under streams/",
         };
-        tell!(self, "directory_unlisted", "corelog::catalog", ERROR, { path = %path.display(), remedy, },
+        emit!(self, "directory_unlisted", "corelog::catalog", ERROR, { path = %path.display(), remedy, },
             "the catalog does not list this data, so it is neither served nor deleted");
     }
 
     pub(crate) fn directory_unreadable(&self, error: &IoError) {
-        tell!(self, "directory_unreadable", "corelog::catalog", ERROR, { error = %error, },
+        emit!(self, "directory_unreadable", "corelog::catalog", ERROR, { error = %error, },
             "cannot compare a directory with the catalog");
     }
 
     pub(crate) fn directory_set_aside(&self, id: PartitionId, path: &Path) {
-        tell!(self, "directory_set_aside", "corelog::catalog", ERROR,
+        emit!(self, "directory_set_aside", "corelog::catalog", ERROR,
             { from = %id, path = %path.display(), },
             "moved data that the catalog does not list out of a partition's directory");
     }
 
     pub(crate) fn deletion_resumed(&self, path: &Path) {
-        tell!(self, "deletion_resumed", "corelog::catalog", WARN, { path = %path.display(), },
+        emit!(self, "deletion_resumed", "corelog::catalog", WARN, { path = %path.display(), },
             "removing a directory that the catalog records as deleted");
     }
 
     pub(crate) fn directory_left(&self, id: PartitionId, path: &Path) {
-        tell!(self, "directory_left", "corelog::catalog", WARN,
+        emit!(self, "directory_left", "corelog::catalog", WARN,
             { from = %id, path = %path.display(), },
             "a deleted partition's files are outside the data directory and were kept; remove \
              them unless another data directory links to them");
     }
 
     pub(crate) fn partition_unavailable(&self, path: &Path) {
-        tell!(self, "partition_unavailable", "corelog::open", ERROR, { path = %path.display(), },
+        emit!(self, "partition_unavailable", "corelog::open", ERROR, { path = %path.display(), },
             "a partition's directory is missing or empty; mount or restore it and restart, or \
              accept its loss with `corelog-broker losses`");
     }
 
     pub(crate) fn partition_lost(&self, path: &Path) {
-        tell!(self, "partition_lost", "corelog::open", ERROR, { path = %path.display(), },
+        emit!(self, "partition_lost", "corelog::open", ERROR, { path = %path.display(), },
             "a partition's files are missing; it continues after what the bucket holds, or else at offset 0");
     }
 
     pub(crate) fn partition_refilling(&self, path: &Path) {
-        tell!(self, "partition_refilling", "corelog::open", WARN, { path = %path.display(), },
+        emit!(self, "partition_refilling", "corelog::open", WARN, { path = %path.display(), },
             "a partition's files are missing; its messages are copied from other replicas");
     }
 
     pub(crate) fn file_ignored(&self, path: &Path) {
-        tell!(self, "file_ignored", "corelog::open", WARN, { path = %path.display(), },
+        emit!(self, "file_ignored", "corelog::open", WARN, { path = %path.display(), },
             "not a regular file of the partition; links to files are not followed");
     }
 
     pub(crate) fn group_recovered(&self, id: GroupId) {
-        tell!(self, "group_recovered", "corelog::catalog", WARN, { group = %id, },
+        emit!(self, "group_recovered", "corelog::catalog", WARN, { group = %id, },
             "restored a consumer group that has stored offsets but was missing from the catalog");
     }
 }

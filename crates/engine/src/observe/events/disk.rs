@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use corelog_io::IoOp;
 
-use super::{Events, tell};
+use super::{Events, emit};
 
 impl Events {
     /// An operation has ended that was slow; it may have been told to hang before.
@@ -19,7 +19,7 @@ impl Events {
         hung: bool,
     ) {
         let (op, took_ms) = (op.name(), millis(took));
-        tell!(self, "io_slow", "corelog::io", WARN,
+        emit!(self, "io_slow", "corelog::io", WARN,
             { shard, op, path = %path.display(), position, took_ms, hung, },
             "slow file operation");
     }
@@ -33,7 +33,7 @@ impl Events {
         since: Duration,
     ) {
         let (op, since_ms) = (op.name(), millis(since));
-        tell!(self, "io_hangs", "corelog::io", ERROR,
+        emit!(self, "io_hangs", "corelog::io", ERROR,
             { shard, op, path = %path.display(), position, since_ms, },
             "file operation is hanging");
     }

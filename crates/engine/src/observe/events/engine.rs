@@ -6,7 +6,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use super::disk::millis;
-use super::{Events, tell};
+use super::{Events, emit};
 
 /// The fields of the event `defaults_scaled`: the machine's limits, and the engine's after scaling.
 pub(crate) struct ScaledDefaults {
@@ -30,7 +30,7 @@ impl Events {
         took: Duration,
     ) {
         let took_ms = millis(took);
-        tell!(self, "engine_opened", "corelog::engine", INFO,
+        emit!(self, "engine_opened", "corelog::engine", INFO,
             { shards, partitions, not_clean, runtime = %runtime, direct_io, took_ms, },
             "engine opened");
     }
@@ -39,7 +39,7 @@ impl Events {
     pub(crate) fn runtime_fallback(&self, detail: &str) {
         static LOGGED: Once = Once::new();
         LOGGED.call_once(|| {
-            tell!(self, "runtime_fallback", "corelog::engine", WARN, { detail, },
+            emit!(self, "runtime_fallback", "corelog::engine", WARN, { detail, },
                 "running without io_uring");
         });
     }
@@ -48,11 +48,11 @@ impl Events {
         let took_ms = millis(took);
         match result {
             Ok(()) => {
-                tell!(self, "engine_closed", "corelog::engine", INFO,
+                emit!(self, "engine_closed", "corelog::engine", INFO,
                     { took_ms, }, "engine closed cleanly");
             }
             Err(error) => {
-                tell!(self, "engine_closed_badly", "corelog::engine", ERROR,
+                emit!(self, "engine_closed_badly", "corelog::engine", ERROR,
                     { took_ms, error = %error, }, "engine closed with errors");
             }
         }
@@ -60,19 +60,19 @@ impl Events {
 
     /// Code on a shard, the embedder's or the engine's own.
     pub(crate) fn task_panicked(&self, shard: usize, message: &str) {
-        tell!(self, "task_panicked", "corelog::panic", ERROR,
+        emit!(self, "task_panicked", "corelog::panic", ERROR,
             { shard, panic = message, }, "task panicked; the shard is still running");
     }
 
     pub(crate) fn clock_jumped(&self, by_ms: i64) {
-        tell!(self, "clock_jumped", "corelog::clock", WARN, { by_ms, },
+        emit!(self, "clock_jumped", "corelog::clock", WARN, { by_ms, },
             "the wall clock jumped; retention ignores a forward jump for 30 s");
     }
 
     /// A lead of a few seconds is what a crash leaves, and is not reported.
     pub(crate) fn clock_record_ahead(&self, path: &Path, by_us: u64) {
         if by_us > 60_000_000 {
-            tell!(self, "clock_record_ahead", "corelog::clock", WARN,
+            emit!(self, "clock_record_ahead", "corelog::clock", WARN,
                 { path = %path.display(), by_ms = by_us / 1000, },
                 "all timestamps start in the future; if the wall clock is right, delete this file");
         }
@@ -81,25 +81,25 @@ impl Events {
     pub(crate) fn defaults_scaled(&self, scaled: &ScaledDefaults) {
         let ScaledDefaults { memory_bytes, descriptors, shards, .. } = *scaled;
         let ScaledDefaults { active_files, open_files, write_bytes, cache_bytes, .. } = *scaled;
-        tell!(self, "defaults_scaled", "corelog::engine", INFO,
+        emit!(self, "defaults_scaled", "corelog::engine", INFO,
             { memory_bytes, descriptors, shards,
               active_files, open_files, write_bytes, cache_bytes, },
             "defaults were reduced to fit the limits on CPUs, memory or open files");
     }
 
     pub(crate) fn catalog_failed(&self, path: &Path, error: &impl Display) {
-        tell!(self, "catalog_failed", "corelog::catalog", ERROR,
+        emit!(self, "catalog_failed", "corelog::catalog", ERROR,
             { path = %path.display(), error = %error, },
             "catalog change failed; rewriting the catalog file");
     }
 
     pub(crate) fn catalog_renewed(&self, path: &Path) {
-        tell!(self, "catalog_renewed", "corelog::catalog", WARN,
+        emit!(self, "catalog_renewed", "corelog::catalog", WARN,
             { path = %path.display(), }, "catalog file rewritten from memory");
     }
 
     pub(crate) fn catalog_not_renewed(&self, path: &Path, error: &impl Display) {
-        tell!(self, "catalog_not_renewed", "corelog::catalog", ERROR,
+        emit!(self, "catalog_not_renewed", "corelog::catalog", ERROR,
             { path = %path.display(), error = %error, },
             "cannot rewrite the catalog file; the next change will retry");
     }

@@ -22,18 +22,18 @@ use std::time::{Duration, Instant};
 pub(crate) use engine::ScaledDefaults;
 
 /// Events of one kind in a window.
-const TOLD_MAX: u32 = 20;
-const WINDOW: Duration = Duration::from_secs(10);
+const EVENTS_PER_WINDOW_MAX: u32 = 20;
+const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(10);
 
 /// Tells one event, if somebody wants it and not too many of its kind were told.
-macro_rules! tell {
+macro_rules! emit {
     ($events:expr, $name:literal, $target:literal, $level:ident,
      { $($fields:tt)* }, $text:literal) => {
         let events: &Events = $events;
         if ::tracing::enabled!(target: $target, ::tracing::Level::$level)
-            && let Some(suppressed) = events.allow($name)
+            && let Some(suppressed) = events.check_rate_limit($name)
         {
-            events.contained(|| {
+            events.catch_panic(|| {
                 ::tracing::event!(
                     name: $name,
                     target: $target,
@@ -45,18 +45,18 @@ macro_rules! tell {
         }
     };
 }
-pub(crate) use tell;
+pub(crate) use emit;
 
 /// As [`tell!`], with the fields that say which partition.
-macro_rules! tell_of {
+macro_rules! emit_for_partition {
     ($events:expr, $shard:expr, $id:expr, $name:literal, $target:literal, $level:ident,
      { $($fields:tt)* }, $text:literal) => {
         let PartitionId { stream, topic, partition } = $id;
-        tell!($events, $name, $target, $level,
+        emit!($events, $name, $target, $level,
             { shard = $shard, stream, topic, partition, $($fields)* }, $text);
     };
 }
-use tell_of;
+use emit_for_partition;
 
 /// The way to `tracing` for one engine. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -69,12 +69,12 @@ struct Inner {
     engine: String,
     slow_io: Duration,
     /// A few, by name.
-    told: Mutex<Vec<(&'static str, Told)>>,
+    emitted_events: Mutex<Vec<(&'static str, RateLimitState)>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Told {
-    since: Instant,
+struct RateLimitState {
+    window_start: Instant,
     count: u32,
     suppressed: u64,
 }
@@ -83,12 +83,12 @@ impl Events {
     /// Of the engine on the directory `data`; file operations are slow from `slow_io` on.
     pub(crate) fn new(data: &Path, slow_io: Duration) -> Events {
         let engine = data.display().to_string();
-        Events { inner: Arc::new(Inner { engine, slow_io, told: Mutex::default() }) }
+        Events { inner: Arc::new(Inner { engine, slow_io, emitted_events: Mutex::default() }) }
     }
 
     /// Where nobody listens.
     #[cfg(test)]
-    pub(crate) fn of_test() -> Events {
+    pub(crate) fn for_test() -> Events {
         Events::new(Path::new("test"), Duration::from_secs(3600))
     }
 
@@ -101,30 +101,30 @@ impl Events {
     }
 
     /// How many of that name were kept back since the last one, where another may be told now.
-    fn allow(&self, name: &'static str) -> Option<u64> {
-        self.allow_at(name, Instant::now())
+    fn check_rate_limit(&self, name: &'static str) -> Option<u64> {
+        self.check_rate_limit_at(name, Instant::now())
     }
 
-    fn allow_at(&self, name: &'static str, now: Instant) -> Option<u64> {
-        let mut all = self.inner.told.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some((_, told)) = all.iter_mut().find(|(known, _)| *known == name) else {
-            all.push((name, Told { since: now, count: 1, suppressed: 0 }));
+    fn check_rate_limit_at(&self, name: &'static str, now: Instant) -> Option<u64> {
+        let mut all = self.inner.emitted_events.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some((_, state)) = all.iter_mut().find(|(known, _)| *known == name) else {
+            all.push((name, RateLimitState { window_start: now, count: 1, suppressed: 0 }));
             return Some(0);
         };
-        if now.saturating_duration_since(told.since) >= WINDOW {
-            (told.since, told.count) = (now, 0);
+        if now.saturating_duration_since(state.window_start) >= RATE_LIMIT_WINDOW {
+            (state.window_start, state.count) = (now, 0);
         }
-        if told.count >= TOLD_MAX {
-            told.suppressed += 1;
+        if state.count >= EVENTS_PER_WINDOW_MAX {
+            state.suppressed += 1;
             return None;
         }
-        told.count += 1;
-        Some(std::mem::take(&mut told.suppressed))
+        state.count += 1;
+        Some(std::mem::take(&mut state.suppressed))
     }
 
     /// The embedder's subscriber may panic; nothing of ours is held meanwhile.
-    fn contained(&self, tell: impl FnOnce()) {
-        let _ = catch_unwind(AssertUnwindSafe(tell));
+    fn catch_panic(&self, emit: impl FnOnce()) {
+        let _ = catch_unwind(AssertUnwindSafe(emit));
     }
 }
 
@@ -133,22 +133,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_cut_off_and_counted_by_kind() {
+    fn events_beyond_the_rate_limit_are_suppressed_and_counted_by_name() {
         let events = Events::new(Path::new("data"), Duration::ZERO);
         let begin = Instant::now();
-        let told: Vec<_> = (0..100).filter_map(|_| events.allow_at("a", begin)).collect();
-        assert_eq!(told, [0; TOLD_MAX as usize]);
-        assert_eq!(events.allow_at("b", begin), Some(0), "another kind has its own room");
-        assert_eq!(events.allow_at("a", begin + WINDOW / 2), None);
-        assert_eq!(events.allow_at("a", begin + WINDOW), Some(81));
-        assert_eq!(events.allow_at("a", begin + WINDOW), Some(0));
+        let allowed: Vec<_> =
+            (0..100).filter_map(|_| events.check_rate_limit_at("a", begin)).collect();
+        assert_eq!(allowed, [0; EVENTS_PER_WINDOW_MAX as usize]);
+        assert_eq!(
+            events.check_rate_limit_at("b", begin),
+            Some(0),
+            "another kind has its own room"
+        );
+        assert_eq!(events.check_rate_limit_at("a", begin + RATE_LIMIT_WINDOW / 2), None);
+        assert_eq!(events.check_rate_limit_at("a", begin + RATE_LIMIT_WINDOW), Some(81));
+        assert_eq!(events.check_rate_limit_at("a", begin + RATE_LIMIT_WINDOW), Some(0));
     }
 
     /// Name, target, level and own fields of every event in `source`.
-    fn told(source: &str) -> Vec<[String; 4]> {
+    fn emitted_events(source: &str) -> Vec<[String; 4]> {
         let source = source.split_whitespace().collect::<Vec<_>>().join(" ").replace("( ", "(");
-        let calls = source.split("tell").filter_map(|call| {
-            let call = call.strip_prefix("!(self").or_else(|| call.strip_prefix("_of!(self"))?;
+        let calls = source.split("emit").filter_map(|call| {
+            let call = call
+                .strip_prefix("!(self")
+                .or_else(|| call.strip_prefix("_for_partition!(self"))?;
             let call = &call[..call.find(");")?];
             let mut quoted = call.split('"').skip(1).step_by(2);
             let (name, target) = (quoted.next()?, quoted.next()?);
@@ -164,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_lists_every_event_and_no_other() {
+    fn the_operations_guide_lists_exactly_the_emitted_events() {
         let sources = [
             include_str!("partition.rs"),
             include_str!("disk.rs"),
@@ -181,7 +188,7 @@ mod tests {
             [cells[1], cells[2], cells[3], cells[4]].map(str::to_owned)
         });
         let mut listed: Vec<_> = listed.collect();
-        let mut ours: Vec<_> = sources.into_iter().flat_map(told).collect();
+        let mut ours: Vec<_> = sources.into_iter().flat_map(emitted_events).collect();
         listed.sort();
         ours.sort();
         assert_eq!(listed, ours);

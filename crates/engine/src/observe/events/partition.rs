@@ -9,7 +9,7 @@ use corelog_storage::{
     TrimError,
 };
 
-use super::{Events, tell, tell_of};
+use super::{Events, emit, emit_for_partition};
 
 impl Events {
     /// A partition was opened; what is not as a clean close leaves it is told by itself.
@@ -22,12 +22,12 @@ impl Events {
     ) {
         let (row, bytes_read) = (report.row, report.bytes_read);
         if crate::observe::is_clean(report) && !reopened {
-            tell_of!(self, shard, id, "partition_opened", "corelog::open", DEBUG,
+            emit_for_partition!(self, shard, id, "partition_opened", "corelog::open", DEBUG,
                 { row, bytes_read, }, "partition opened after a clean shutdown");
             return;
         }
         if report.created {
-            tell_of!(
+            emit_for_partition!(
                 self,
                 shard,
                 id,
@@ -41,18 +41,18 @@ impl Events {
         }
         let (recovered_batches, cut_bytes) = (report.recovered_batches, report.cut_bytes);
         let (rewritten_bytes, read_only) = (report.rewritten_bytes, report.read_only);
-        tell_of!(self, shard, id, "partition_recovered", "corelog::open", INFO,
+        emit_for_partition!(self, shard, id, "partition_recovered", "corelog::open", INFO,
             { reopened, row, recovered_batches, rewritten_bytes, cut_bytes, read_only,
               bytes_read, replayed_batches = report.replayed_batches, },
             "partition recovered");
         for path in &report.quarantined {
             let path = path.display();
-            tell_of!(self, shard, id, "quarantined", "corelog::open", WARN,
+            emit_for_partition!(self, shard, id, "quarantined", "corelog::open", WARN,
                 { path = %path, }, "recovery removed complete batches; a copy is in quarantine");
         }
         if let Some(path) = &report.altered {
             let path = path.display();
-            tell_of!(self, shard, id, "tail_altered", "corelog::damage", WARN, { path = %path, },
+            emit_for_partition!(self, shard, id, "tail_altered", "corelog::damage", WARN, { path = %path, },
                 "recovery truncated or replaced bytes that no crash explains; acknowledged batches may be lost");
         }
         for damage in &report.damage {
@@ -77,17 +77,17 @@ impl Events {
             OpenDamage::Directory => ("directory", None, None),
             _ => ("other", None, None),
         };
-        tell_of!(self, shard, id, "damage_found", "corelog::damage", ERROR,
+        emit_for_partition!(self, shard, id, "damage_found", "corelog::damage", ERROR,
             { what, segment, position, }, "corruption found while opening a partition");
     }
 
     pub(crate) fn partition_not_opened(&self, shard: usize, id: PartitionId, error: &OpenError) {
-        tell_of!(self, shard, id, "partition_not_opened", "corelog::open", ERROR,
+        emit_for_partition!(self, shard, id, "partition_not_opened", "corelog::open", ERROR,
             { error = %error, }, "cannot open partition; it is unavailable");
     }
 
     pub(crate) fn partition_panicked(&self, shard: usize, id: PartitionId, message: &str) {
-        tell_of!(self, shard, id, "partition_panicked", "corelog::panic", ERROR,
+        emit_for_partition!(self, shard, id, "partition_panicked", "corelog::panic", ERROR,
             { panic = message, }, "partition task panicked; the partition is unavailable");
     }
 
@@ -101,14 +101,14 @@ impl Events {
             }
             _ => return,
         };
-        tell_of!(self, shard, id, "damage_read", "corelog::damage", ERROR,
+        emit_for_partition!(self, shard, id, "damage_read", "corelog::damage", ERROR,
             { what, segment, position, resume_offset, error = %error, },
                 "poll hit corrupt or unreadable data; `corelog-broker losses` shows whether a copy is left");
     }
 
     pub(crate) fn partition_poisoned(&self, shard: usize, id: PartitionId, fault: &Fault) {
         let Fault { since_us, error, .. } = fault;
-        tell_of!(self, shard, id, "partition_poisoned", "corelog::fault", ERROR,
+        emit_for_partition!(self, shard, id, "partition_poisoned", "corelog::fault", ERROR,
             { since_us = *since_us, op = error.op.name(), path = %error.path.display(),
               error = %error, },
             "disk I/O failed; the partition rejects appends until it is reopened");
@@ -121,12 +121,12 @@ impl Events {
         from: Option<u64>,
         resume_offset: u64,
     ) {
-        tell_of!(self, shard, id, "gap_skipped", "corelog::damage", WARN,
+        emit_for_partition!(self, shard, id, "gap_skipped", "corelog::damage", WARN,
             { from, resume_offset, }, "poll skipped corrupt or missing messages");
     }
 
     pub(crate) fn retention_blocked(&self, shard: usize, id: PartitionId, hold: RetentionHold) {
-        tell_of!(self, shard, id, "retention_blocked", "corelog::segment", WARN,
+        emit_for_partition!(self, shard, id, "retention_blocked", "corelog::segment", WARN,
             { consumer = %hold.consumer, offset = hold.offset, bytes = hold.bytes, },
             "a stored offset keeps retention from deleting segments; advance or delete it");
     }
@@ -138,41 +138,41 @@ impl Events {
         consumer: ConsumerKey,
         offset: u64,
     ) {
-        tell_of!(self, shard, id, "consumer_overtaken", "corelog::segment", WARN,
+        emit_for_partition!(self, shard, id, "consumer_overtaken", "corelog::segment", WARN,
             { consumer = %consumer, offset, }, "retention deleted unread messages");
     }
 
     pub(crate) fn timestamps_ahead(&self, shard: usize, id: PartitionId, by_us: u64) {
-        tell_of!(self, shard, id, "timestamps_ahead", "corelog::clock", WARN,
+        emit_for_partition!(self, shard, id, "timestamps_ahead", "corelog::clock", WARN,
             { by_ms = by_us / 1000, },
             "this partition's timestamps are ahead of the wall clock, so its messages expire late");
     }
 
     pub(crate) fn mark_lags(&self, shard: usize, id: PartitionId, error: &IoError) {
-        tell_of!(self, shard, id, "mark_lags", "corelog::fault", WARN,
+        emit_for_partition!(self, shard, id, "mark_lags", "corelog::fault", WARN,
             { error = %error, },
                 "cannot store the durable mark; the next recovery will scan more data");
     }
 
     pub(crate) fn offsets_unread(&self, shard: usize, id: PartitionId, error: &IoError) {
-        tell_of!(self, shard, id, "offsets_unread", "corelog::fault", ERROR,
+        emit_for_partition!(self, shard, id, "offsets_unread", "corelog::fault", ERROR,
             { path = %error.path.display(), error = %error, },
             "cannot read the stored consumer offsets; appends are rejected until they can be read");
     }
 
     pub(crate) fn offsets_read(&self, shard: usize, id: PartitionId, damaged: bool) {
-        tell_of!(self, shard, id, "offsets_read", "corelog::fault", INFO,
+        emit_for_partition!(self, shard, id, "offsets_read", "corelog::fault", INFO,
             { damaged, }, "stored consumer offsets are readable again");
     }
 
     pub(crate) fn storage_full(&self, shard: usize, id: PartitionId, error: &IoError) {
-        tell_of!(self, shard, id, "storage_full", "corelog::space", WARN,
+        emit_for_partition!(self, shard, id, "storage_full", "corelog::space", WARN,
             { path = %error.path.display(), error = %error, },
             "disk is full; appends are rejected");
     }
 
     pub(crate) fn storage_back(&self, shard: usize, id: PartitionId) {
-        tell_of!(
+        emit_for_partition!(
             self,
             shard,
             id,
@@ -185,19 +185,19 @@ impl Events {
     }
 
     pub(crate) fn no_file(&self, shard: usize, id: PartitionId, error: &IoError) {
-        tell_of!(self, shard, id, "no_file", "corelog::fault", WARN,
+        emit_for_partition!(self, shard, id, "no_file", "corelog::fault", WARN,
             { path = %error.path.display(), error = %error, },
             "append rejected: cannot open or create the segment file");
     }
 
     pub(crate) fn files_removed(&self, shard: usize, id: PartitionId, path: &Path) {
-        tell_of!(self, shard, id, "files_removed", "corelog::fault", ERROR,
+        emit_for_partition!(self, shard, id, "files_removed", "corelog::fault", ERROR,
             { path = %path.display(), error = %Condition::FilesRemoved, },
             "a file in use is no longer at its path; the partition rejects appends");
     }
 
     pub(crate) fn files_returned(&self, shard: usize, id: PartitionId) {
-        tell_of!(
+        emit_for_partition!(
             self,
             shard,
             id,
@@ -217,7 +217,7 @@ impl Events {
         bytes: u64,
         next: u64,
     ) {
-        tell_of!(self, shard, id, "segment_sealed", "corelog::segment", DEBUG,
+        emit_for_partition!(self, shard, id, "segment_sealed", "corelog::segment", DEBUG,
             { segment, bytes, next, }, "segment sealed; started the next one");
     }
 
@@ -228,12 +228,12 @@ impl Events {
         start: u64,
         segments: usize,
     ) {
-        tell_of!(self, shard, id, "segments_dropped", "corelog::segment", INFO,
+        emit_for_partition!(self, shard, id, "segments_dropped", "corelog::segment", INFO,
             { start, segments, }, "deleted the oldest segments");
     }
 
     pub(crate) fn segments_stay(&self, shard: usize, id: PartitionId, error: &TrimError) {
-        tell_of!(self, shard, id, "segments_stay", "corelog::segment", WARN,
+        emit_for_partition!(self, shard, id, "segments_stay", "corelog::segment", WARN,
             { error = %error, }, "retention cannot delete segments; it will retry");
     }
 }

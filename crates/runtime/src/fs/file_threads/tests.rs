@@ -7,7 +7,11 @@ use corelog_testkit::wait::{LIMIT, until};
 use super::*;
 
 /// A job that tells when it has begun, and hangs until the other end of `end` is dropped.
-fn hang(ops: &FileOps, begun: &mpsc::Sender<()>, end: &Arc<Mutex<mpsc::Receiver<()>>>) {
+fn submit_hanging_job(
+    ops: &FileOps,
+    begun: &mpsc::Sender<()>,
+    end: &Arc<Mutex<mpsc::Receiver<()>>>,
+) {
     let (begun, end) = (begun.clone(), Arc::clone(end));
     let job = move || {
         begun.send(()).expect("the test waits for it");
@@ -18,52 +22,52 @@ fn hang(ops: &FileOps, begun: &mpsc::Sender<()>, end: &Arc<Mutex<mpsc::Receiver<
 }
 
 /// Asks for a job that does nothing; the answer comes when it is done.
-fn ask(ops: &FileOps) -> mpsc::Receiver<()> {
-    let (done, answer) = mpsc::channel();
+fn submit_empty_job(ops: &FileOps) -> mpsc::Receiver<()> {
+    let (done, receiver) = mpsc::channel();
     let job = move || {
         let _ = done.send(());
     };
     ops.push(Box::new(job)).expect("the threads run");
-    answer
+    receiver
 }
 
-fn threads(ops: &FileOps) -> usize {
+fn thread_count(ops: &FileOps) -> usize {
     ops.pool.queue().threads
 }
 
 #[test]
-fn what_hangs_holds_up_nothing_else_and_the_threads_go_when_it_ends() {
+fn hung_jobs_do_not_block_others_and_extra_threads_exit_afterwards() {
     let (pool, ops) = FileThreads::start(2).expect("threads can be started");
-    let ((begun, began), (over, end)) = (mpsc::channel(), mpsc::channel());
+    let ((begun, began), (release, end)) = (mpsc::channel(), mpsc::channel());
     let end = Arc::new(Mutex::new(end));
     for _ in 0..5 {
-        hang(&ops, &begun, &end);
+        submit_hanging_job(&ops, &begun, &end);
     }
-    let answer = ask(&ops);
-    answer.recv_timeout(LIMIT).expect("it does not wait for what hangs");
+    let receiver = submit_empty_job(&ops);
+    receiver.recv_timeout(LIMIT).expect("it does not wait for what hangs");
     for _ in 0..5 {
         began.recv_timeout(LIMIT).expect("each has a thread");
     }
-    assert!((6..=8).contains(&threads(&ops)), "{} threads", threads(&ops));
-    drop(over);
-    until("the additional threads end", || threads(&ops), |threads| *threads == 3);
+    assert!((6..=8).contains(&thread_count(&ops)), "{} threads", thread_count(&ops));
+    drop(release);
+    until("the additional threads end", || thread_count(&ops), |threads| *threads == 3);
     for _ in 0..100 {
-        ask(&ops).recv_timeout(LIMIT).expect("and those that are left work");
+        submit_empty_job(&ops).recv_timeout(LIMIT).expect("and those that are left work");
     }
-    until("short jobs keep no more threads", || threads(&ops), |threads| *threads == 3);
+    until("short jobs keep no more threads", || thread_count(&ops), |threads| *threads == 3);
     pool.join();
-    assert_eq!(threads(&ops), 0);
+    assert_eq!(thread_count(&ops), 0);
     assert!(ops.push(Box::new(|| ())).is_err(), "nobody would do it");
 }
 
 /// At the limit: what may be refused is, and names why; the rest waits and is done in the end.
 #[test]
-fn when_as_many_hang_as_can_openings_are_refused_and_nothing_is_lost() {
+fn when_all_threads_hang_opens_are_refused_and_queued_jobs_survive() {
     let (pool, ops) = FileThreads::start(THREADS_MAX - 1).expect("threads can be started");
-    let ((begun, began), (over, end)) = (mpsc::channel(), mpsc::channel());
+    let ((begun, began), (release, end)) = (mpsc::channel(), mpsc::channel());
     let end = Arc::new(Mutex::new(end));
     for _ in 0..THREADS_MAX {
-        hang(&ops, &begun, &end);
+        submit_hanging_job(&ops, &begun, &end);
     }
     for _ in 0..THREADS_MAX {
         began.recv_timeout(LIMIT).expect("each has a thread");
@@ -76,44 +80,46 @@ fn when_as_many_hang_as_can_openings_are_refused_and_nothing_is_lost() {
     let first = std::pin::pin!(open());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(first.poll(&mut context).is_pending());
-    let answers: Vec<_> = (0..10).map(|_| ask(&ops)).collect();
+    let receivers: Vec<_> = (0..10).map(|_| submit_empty_job(&ops)).collect();
     until("the queue is stuck", || ops.pool.queue().is_stuck(), |is_stuck| *is_stuck);
-    assert_eq!(threads(&ops), THREADS_MAX);
+    assert_eq!(thread_count(&ops), THREADS_MAX);
     let std::task::Poll::Ready(Err(error)) = std::pin::pin!(open()).poll(&mut context) else {
         panic!("it would wait for 64 that hang");
     };
     assert_eq!(error.source.kind(), io::ErrorKind::WouldBlock);
     assert!(error.to_string().contains("64 file operations are hanging"), "{error}");
-    drop(over);
-    for answer in answers {
-        answer.recv_timeout(LIMIT).expect("done when the others are");
+    drop(release);
+    for receiver in receivers {
+        receiver.recv_timeout(LIMIT).expect("done when the others are");
     }
     pool.join();
 }
 
 /// Jobs wait for longer than [`PATIENCE`], but the queue keeps moving.
 #[test]
-fn many_short_jobs_start_no_threads() {
+fn many_short_jobs_start_no_extra_threads() {
     let (pool, ops) = FileThreads::start(1).expect("threads can be started");
     let began = Instant::now();
-    let answers: Vec<_> = (0..400)
+    let receivers: Vec<_> = (0..400)
         .map(|_| {
-            let (done, answer) = mpsc::channel();
+            let (done, receiver) = mpsc::channel();
             let job = move || {
                 let _ =
                     done.send((thread::current().name() == Some("corelog-file-1"), Instant::now()));
                 thread::sleep(Duration::from_millis(1));
             };
             ops.push(Box::new(job)).expect("the threads run");
-            answer
+            receiver
         })
         .collect();
-    let starts: Vec<_> =
-        answers.iter().map(|answer| answer.recv_timeout(LIMIT).expect("all are done")).collect();
+    let starts: Vec<_> = receivers
+        .iter()
+        .map(|receiver| receiver.recv_timeout(LIMIT).expect("all are done"))
+        .collect();
     // Another thread may take a job only if the machine has stalled the worker for that long.
     if let Some(other) = starts.iter().position(|(by_the_worker, _)| !by_the_worker) {
         let moved = other.checked_sub(2).map_or(began, |earlier| starts[earlier].1);
-        assert!(starts[other].1 - moved >= PATIENCE, "another thread took job {other}");
+        assert!(starts[other].1 - moved >= STALL_TIMEOUT, "another thread took job {other}");
     }
     pool.join();
 }

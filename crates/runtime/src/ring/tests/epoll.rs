@@ -8,34 +8,34 @@ use std::rc::Rc;
 use corelog_io::BLOCK;
 use corelog_testkit::wait::until;
 
-use super::io::{dir, filled, open, read, round_trip};
-use super::{in_time, poll_once, reached, woken_while_parked};
+use super::io::{assert_round_trip, filled_buffer, open, read, temp_dir};
+use super::{park_until_woken, poll_once, with_timeout, yield_until_count};
 use crate::ring::io_threads::THREADS_MAX;
 use crate::ring::{Executor, File, Options, readable, spawn, turns};
 
 fn executor() -> Executor {
-    let io_threads = Some(rustix::thread::sched_getaffinity(None).unwrap());
-    Executor::new(Options { io_threads, ..Options::default() }).unwrap()
+    let io_thread_cpus = Some(rustix::thread::sched_getaffinity(None).unwrap());
+    Executor::new(Options { io_thread_cpus, ..Options::default() }).unwrap()
 }
 
 fn run(main: impl Future<Output = ()>) {
-    executor().run(in_time(main));
+    executor().run(with_timeout(main));
 }
 
 #[test]
-fn results_and_errors_are_the_kernels() {
-    let dir = dir();
+fn file_operations_return_the_kernels_results_and_errors() {
+    let dir = temp_dir();
     run(async {
-        round_trip(&File::adopt(open(&dir.path().join("a"))).unwrap()).await;
+        assert_round_trip(&File::adopt(open(&dir.path().join("a"))).unwrap()).await;
         let full = File::adopt(fs::File::create("/dev/full").unwrap().into()).unwrap();
-        let error = full.write_at(&filled(BLOCK, 1), 0, 0).await.unwrap_err();
+        let error = full.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::ENOSPC));
         assert_eq!(full.fdatasync().await.unwrap_err().raw_os_error(), Some(libc::EINVAL));
     });
 }
 
 #[test]
-fn a_burst_uses_a_bounded_number_of_threads_that_end_when_idle_or_with_the_executor() {
+fn io_threads_are_bounded_and_exit_when_idle_or_at_shutdown() {
     // Threads inherit the filters, whose number tells this test's threads from those of other tests.
     let threads = || {
         let filters = |task: std::path::PathBuf| {
@@ -46,12 +46,13 @@ fn a_burst_uses_a_bounded_number_of_threads_that_end_when_idle_or_with_the_execu
         let tasks = fs::read_dir("/proc/self/task").unwrap().flatten();
         tasks.filter(|task| filters(task.path()) == own).count() - 1
     };
-    let dir = dir();
+    let dir = temp_dir();
     let burst = || {
         let executor = executor();
         let file = executor.run(async { File::adopt(open(&dir.path().join("a"))).unwrap() });
-        executor.run(in_time(async {
-            let blocks: Vec<_> = (0..1_000).map(|number| filled(BLOCK, number as u8)).collect();
+        executor.run(with_timeout(async {
+            let blocks: Vec<_> =
+                (0..1_000).map(|number| filled_buffer(BLOCK, number as u8)).collect();
             let mut writes: Vec<_> = blocks
                 .iter()
                 .zip(0..)
@@ -66,12 +67,12 @@ fn a_burst_uses_a_bounded_number_of_threads_that_end_when_idle_or_with_the_execu
             assert!((2..=THREADS_MAX).contains(&threads()), "{} threads", threads());
         }));
         let trickle = || {
-            let write = async { file.write_at(&filled(BLOCK, 0), 0, 0).await };
-            assert_eq!(executor.run(in_time(write)).unwrap(), BLOCK);
+            let write = async { file.write_at(&filled_buffer(BLOCK, 0), 0, 0).await };
+            assert_eq!(executor.run(with_timeout(write)).unwrap(), BLOCK);
             threads()
         };
         until("one thread is left for a light load", trickle, |threads| *threads <= 1);
-        executor.run(in_time(async {
+        executor.run(with_timeout(async {
             for number in 0..1_000 {
                 assert_eq!(read(&file, number * 4096, BLOCK).await, [number as u8; BLOCK]);
             }
@@ -84,10 +85,10 @@ fn a_burst_uses_a_bounded_number_of_threads_that_end_when_idle_or_with_the_execu
 }
 
 #[test]
-fn no_completion_is_slept_over() {
+fn no_completion_wakeup_is_lost() {
     run(async {
         let null = File::adopt(fs::File::create("/dev/null").unwrap().into()).unwrap();
-        let block = filled(BLOCK, 1);
+        let block = filled_buffer(BLOCK, 1);
         for _ in 0..20_000 {
             assert_eq!(null.write_at(&block, 0, 0).await.unwrap(), BLOCK);
         }
@@ -95,7 +96,7 @@ fn no_completion_is_slept_over() {
 }
 
 #[test]
-fn each_of_many_waits_ends_for_its_own_descriptor_and_then_costs_nothing() {
+fn each_readiness_wait_completes_separately_and_leaves_the_loop_idle() {
     run(async {
         let ended = Rc::new(Cell::new(0));
         let pipes: Vec<_> = (0..12).map(|_| rustix::pipe::pipe().unwrap()).collect();
@@ -111,11 +112,11 @@ fn each_of_many_waits_ends_for_its_own_descriptor_and_then_costs_nothing() {
         for number in (0..12).map(|step| step * 5 % 12) {
             rustix::io::write(&pipes[number].1, b"x").unwrap();
             expected |= 1 << number;
-            reached(&ended, expected).await;
+            yield_until_count(&ended, expected).await;
             assert_eq!(ended.get(), expected);
         }
         let before = turns();
-        woken_while_parked().await;
+        park_until_woken().await;
         assert!(turns() - before < 10, "the loop spins");
     });
 }

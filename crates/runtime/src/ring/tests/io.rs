@@ -11,11 +11,14 @@ use std::rc::Rc;
 use corelog_io::BLOCK;
 use tempfile::TempDir;
 
-use super::{in_time, poll_once, reached, registered, run, spawned, tiny, until_reader_is_closed};
+use super::{
+    executor_with_registered_pool, poll_once, run, spawn_joinable, tiny_executor,
+    until_reader_is_closed, with_timeout, yield_until_count,
+};
 use crate::Polling;
 use crate::ring::{Buffer, Executor, File, Options, spawn, turn_to_io};
 
-pub(super) fn dir() -> TempDir {
+pub(super) fn temp_dir() -> TempDir {
     let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp/ring");
     fs::create_dir_all(&base).expect("the build's file system takes it");
     tempfile::tempdir_in(base).expect("a directory")
@@ -27,16 +30,16 @@ pub(super) fn open(path: &Path) -> OwnedFd {
     options.open(path).expect("O_DIRECT works here").into()
 }
 
-pub(super) fn filled(len: usize, with: u8) -> Rc<Buffer> {
+pub(super) fn filled_buffer(len: usize, with: u8) -> Rc<Buffer> {
     let mut buffer = Buffer::alloc(len);
     buffer.as_bytes_mut().fill(with);
     Rc::new(buffer)
 }
 
 /// Writes a block of `path` again and again.
-pub(super) async fn write_on(path: PathBuf) {
+pub(super) async fn write_forever(path: PathBuf) {
     let file = File::adopt(open(&path)).expect("adopted");
-    let block = filled(BLOCK, 1);
+    let block = filled_buffer(BLOCK, 1);
     loop {
         assert_eq!(file.write_at(&block, 0, 0).await.expect("it writes"), BLOCK);
     }
@@ -47,9 +50,9 @@ pub(super) async fn read(file: &File, at: u64, len: usize) -> Vec<u8> {
     buffer.as_bytes()[..count.expect("it reads")].to_vec()
 }
 
-pub(super) async fn round_trip(file: &File) {
+pub(super) async fn assert_round_trip(file: &File) {
     for block in 0..8 {
-        let written = file.write_at(&filled(BLOCK, block), 0, u64::from(block) * 4096).await;
+        let written = file.write_at(&filled_buffer(BLOCK, block), 0, u64::from(block) * 4096).await;
         assert_eq!(written.expect("it writes"), BLOCK);
     }
     file.fdatasync().await.expect("it syncs");
@@ -57,7 +60,7 @@ pub(super) async fn round_trip(file: &File) {
         assert_eq!(read(file, u64::from(block) * 4096, BLOCK).await, [block; BLOCK]);
     }
     // A part of a buffer, and the end of the file.
-    let two = filled(2 * BLOCK, 9);
+    let two = filled_buffer(2 * BLOCK, 9);
     assert_eq!(file.write_at(&two, BLOCK, 0).await.expect("it writes"), BLOCK);
     let all = read(file, 0, 16 * BLOCK).await;
     assert_eq!((all.len(), all[0], all[BLOCK]), (8 * BLOCK, 9, 1));
@@ -65,55 +68,56 @@ pub(super) async fn round_trip(file: &File) {
 }
 
 #[test]
-fn bytes_come_back_from_registered_and_other_memory() {
-    for pool in [0, 32 * BLOCK, 64 * BLOCK] {
-        let executor = registered(Options { pool, ..Options::default() });
-        let dir = dir();
+fn data_round_trips_through_registered_and_unregistered_memory() {
+    for pool_bytes in [0, 32 * BLOCK, 64 * BLOCK] {
+        let executor = executor_with_registered_pool(Options { pool_bytes, ..Options::default() });
+        let dir = temp_dir();
         executor.run(async {
             let file = File::adopt(open(&dir.path().join("a"))).expect("adopted");
-            round_trip(&file).await;
+            assert_round_trip(&file).await;
             file.close().expect("it closes");
         });
     }
 }
 
 #[test]
-fn errors_are_the_kernels_and_the_buffer_comes_back() {
+fn failed_operations_return_the_errno_and_the_read_buffer() {
     run(async {
-        let dir = dir();
+        let dir = temp_dir();
         let file = File::adopt(open(&dir.path().join("a"))).expect("adopted");
-        assert_eq!(file.write_at(&filled(BLOCK, 1), 0, 0).await.expect("it writes"), BLOCK);
+        assert_eq!(file.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.expect("it writes"), BLOCK);
         let (result, buffer) = file.read_at(Buffer::alloc(BLOCK), 7, BLOCK).await;
         assert_eq!(result.expect_err("not aligned").raw_os_error(), Some(libc::EINVAL));
         assert_eq!(buffer.len(), BLOCK);
         let read_only = fs::File::open(dir.path().join("a")).expect("it opens");
         let file = File::adopt(read_only.into()).expect("adopted");
-        let error = file.write_at(&filled(BLOCK, 1), 0, 0).await.expect_err("read only");
+        let error = file.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.expect_err("read only");
         assert_eq!(error.raw_os_error(), Some(libc::EBADF));
     });
 }
 
 #[test]
-fn a_full_disk_says_so() {
+fn a_write_to_a_full_disk_returns_enospc() {
     run(async {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("it opens");
         let file = File::adopt(full.into()).expect("adopted");
-        let error = file.write_at(&filled(BLOCK, 1), 0, 0).await.expect_err("full");
+        let error = file.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.expect_err("full");
         assert_eq!(error.raw_os_error(), Some(libc::ENOSPC));
     });
 }
 
 #[test]
-fn more_operations_than_the_ring_has_room_for_all_end() {
+fn operations_beyond_the_ring_capacity_all_complete() {
     // 2 entries, 64 completions; the kernel gets 56 at a time.
     for pool in [0, 1 << 20] {
-        let (dir, executor) = (dir(), tiny(pool));
+        let (dir, executor) = (temp_dir(), tiny_executor(pool));
         executor.run(async {
             let file = Rc::new(File::adopt(open(&dir.path().join("a"))).expect("adopted"));
             let write = |block: u64| {
                 let file = Rc::clone(&file);
-                spawned(async move {
-                    let written = file.write_at(&filled(BLOCK, block as u8), 0, block * 4096).await;
+                spawn_joinable(async move {
+                    let written =
+                        file.write_at(&filled_buffer(BLOCK, block as u8), 0, block * 4096).await;
                     assert_eq!(written.expect("it writes"), BLOCK);
                 })
             };
@@ -140,8 +144,12 @@ fn pipe() -> Pipe {
 
 #[test]
 fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
-    let executor = registered(Options { entries: 2, pool: 16 * BLOCK, ..Options::default() });
-    executor.run(in_time(async {
+    let executor = executor_with_registered_pool(Options {
+        entries: 2,
+        pool_bytes: 16 * BLOCK,
+        ..Options::default()
+    });
+    executor.run(with_timeout(async {
         let Pipe { reader, mut writer } = pipe();
         let reader = Rc::new(reader);
         let mut reads: Vec<_> = (0..16)
@@ -159,13 +167,13 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
         drop(reader);
         // The pool is used up by buffers that nobody sees any more: these are not of it.
         let mut others: Vec<_> = (0..16).map(|_| Buffer::alloc(BLOCK)).collect();
-        assert!(others.iter().all(|buffer| buffer.memory().registered().is_none()));
+        assert!(others.iter().all(|buffer| buffer.memory().registered_index().is_none()));
         others.iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(7));
         writer.write_all(&[1; 16 * BLOCK]).expect("it takes that much");
         loop {
             turn_to_io().await;
             let free: Vec<_> = (0..16).map(|_| Buffer::alloc(BLOCK)).collect();
-            if free.iter().all(|buffer| buffer.memory().registered().is_some()) {
+            if free.iter().all(|buffer| buffer.memory().registered_index().is_some()) {
                 break;
             }
         }
@@ -175,8 +183,8 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
 }
 
 #[test]
-fn a_read_that_never_ends_is_cancelled_with_the_executor() {
-    let executor = tiny(1 << 20);
+fn a_pending_read_is_cancelled_when_the_executor_is_dropped() {
+    let executor = tiny_executor(1 << 20);
     let writer = executor.run(async {
         let Pipe { reader, writer } = pipe();
         let reader = Rc::new(reader);
@@ -197,12 +205,12 @@ fn a_read_that_never_ends_is_cancelled_with_the_executor() {
 }
 
 #[test]
-fn a_write_goes_on_when_its_future_is_dropped() {
-    let dir = dir();
+fn a_write_completes_after_its_future_is_dropped() {
+    let dir = temp_dir();
     let path = dir.path().join("a");
     run(async {
         let file = File::adopt(open(&path)).expect("adopted");
-        let bytes = filled(1 << 20, 5);
+        let bytes = filled_buffer(1 << 20, 5);
         let mut write = Box::pin(file.write_at(&bytes, 0, 0));
         assert!(!poll_once(&mut write).await);
         drop(write);
@@ -213,14 +221,14 @@ fn a_write_goes_on_when_its_future_is_dropped() {
 }
 
 #[test]
-fn a_file_is_closed_once_by_whoever_is_last() {
-    let dir = dir();
+fn a_file_stays_open_until_its_last_operation_completes() {
+    let dir = temp_dir();
     run(async {
         let fd = open(&dir.path().join("a"));
         let number = fd.as_raw_fd();
         let file = File::adopt(fd).expect("adopted");
         assert_eq!(file.as_fd().as_raw_fd(), number);
-        let bytes = filled(BLOCK, 1);
+        let bytes = filled_buffer(BLOCK, 1);
         let mut write = Box::pin(file.write_at(&bytes, 0, 0));
         assert!(!poll_once(&mut write).await);
         drop(write);
@@ -240,16 +248,21 @@ fn a_file_is_closed_once_by_whoever_is_last() {
 fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
     const MIB: usize = 1 << 20;
     // Only a privileged process can count on more than one chunk.
-    let chunks = if crate::memory::memlock::share(0, 1) == usize::MAX { 3 } else { 1 };
-    let lockable = usize::from(chunks) * 2 * MIB;
-    let dir = dir();
-    registered(Options { pool: 16 * MIB, lockable, ..Options::default() }).run(async {
+    let chunks = if crate::memory::memlock::lockable_per_shard(0, 1) == usize::MAX { 3 } else { 1 };
+    let lockable_bytes = usize::from(chunks) * 2 * MIB;
+    let dir = temp_dir();
+    executor_with_registered_pool(Options {
+        pool_bytes: 16 * MIB,
+        lockable_bytes,
+        ..Options::default()
+    })
+    .run(async {
         let file = File::adopt(open(&dir.path().join("a"))).expect("adopted");
         let mut held = Vec::new();
         for number in 0..10 {
-            let buffer = filled(MIB, number);
+            let buffer = filled_buffer(MIB, number);
             assert_eq!(
-                buffer.memory().registered(),
+                buffer.memory().registered_index(),
                 Some(u16::from(number / 2)).filter(|index| *index < chunks)
             );
             assert_eq!(file.write_at(&buffer, 0, 0).await.expect("it writes"), MIB);
@@ -257,16 +270,16 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
             held.push(buffer);
         }
         held.clear();
-        assert_eq!(Buffer::alloc(3 * MIB).memory().registered(), None, "it spans two chunks");
+        assert_eq!(Buffer::alloc(3 * MIB).memory().registered_index(), None, "it spans two chunks");
     });
 }
 
 #[test]
 fn files_and_buffers_outlive_their_executor() {
-    let dir = dir();
-    let executor = tiny(1 << 20);
+    let dir = temp_dir();
+    let executor = tiny_executor(1 << 20);
     let (file, bytes) = executor.run(async {
-        (File::adopt(open(&dir.path().join("a"))).expect("adopted"), filled(BLOCK, 3))
+        (File::adopt(open(&dir.path().join("a"))).expect("adopted"), filled_buffer(BLOCK, 3))
     });
     drop(executor);
     assert_eq!(bytes.as_bytes(), [3; BLOCK]);
@@ -279,42 +292,42 @@ fn files_and_buffers_outlive_their_executor() {
 }
 
 #[test]
-fn a_lone_write_is_one_call_and_one_more_with_polling() {
-    let dir = dir();
-    for (anticipate, most) in [(false, 110), (true, 210)] {
+fn a_single_write_needs_one_syscall_or_two_with_polling() {
+    let dir = temp_dir();
+    for (hybrid, most) in [(false, 110), (true, 210)] {
         let options =
-            Options { polling: Polling { anticipate, ..Polling::default() }, ..Options::default() };
+            Options { polling: Polling { hybrid, ..Polling::default() }, ..Options::default() };
         let executor = Executor::new(options).expect("a ring");
         let path = dir.path().join("a");
         let file = executor.run(async { File::adopt(open(&path)).expect("adopted") });
-        let before = executor.enters();
+        let before = executor.enter_count();
         executor.run(async {
-            let bytes = filled(BLOCK, 1);
+            let bytes = filled_buffer(BLOCK, 1);
             for _ in 0..100 {
                 assert_eq!(file.write_at(&bytes, 0, 0).await.expect("it writes"), BLOCK);
             }
         });
-        let calls = executor.enters() - before;
+        let calls = executor.enter_count() - before;
         assert!((100..=most).contains(&calls), "{calls} calls for a hundred writes");
         file.close().expect("it closes");
     }
 }
 
 #[test]
-fn io_goes_on_beside_a_task_that_never_waits() {
-    let dir = dir();
+fn io_makes_progress_beside_a_task_that_is_always_ready() {
+    let dir = temp_dir();
     run(async {
         let ended = Rc::new(Cell::new(0));
         let (file, theirs) = (open(&dir.path().join("a")), Rc::clone(&ended));
         spawn(async move {
             let file = File::adopt(file).expect("adopted");
-            let bytes = filled(BLOCK, 1);
+            let bytes = filled_buffer(BLOCK, 1);
             for _ in 0..100 {
                 assert_eq!(file.write_at(&bytes, 0, 0).await.expect("it writes"), BLOCK);
                 theirs.set(theirs.get() + 1);
             }
         });
-        reached(&ended, 100).await;
+        yield_until_count(&ended, 100).await;
     });
 }
 

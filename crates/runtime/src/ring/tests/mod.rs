@@ -1,8 +1,8 @@
 //! Tests of the ring's executor.
 
+mod capacity;
 mod epoll;
 mod io;
-mod room;
 mod tasks;
 mod timers;
 mod wakes;
@@ -24,18 +24,18 @@ fn executor() -> Executor {
 }
 
 /// An executor with a ring of the smallest size and a pool of `pool` bytes.
-fn tiny(pool: usize) -> Executor {
-    let options = Options { entries: 2, pool, ..Options::default() };
+fn tiny_executor(pool_bytes: usize) -> Executor {
+    let options = Options { entries: 2, pool_bytes, ..Options::default() };
     Executor::new(options).expect("the tests need io_uring")
 }
 
 /// An executor whose pool is registered with its ring. Without CAP_IPC_LOCK, registration is charged
 /// to RLIMIT_MEMLOCK, which all rings of the user share and which the kernel refunds some time after
 /// a ring is closed. So the pool must be small, and a refusal is retried for up to a minute.
-fn registered(options: Options) -> Executor {
+fn executor_with_registered_pool(options: Options) -> Executor {
     let attempt = || {
         let executor = Executor::new(options).map_err(|error| error.to_string())?;
-        executor.unregistered().map(|error| error.to_string()).map_or(Ok(executor), Err)
+        executor.registration_error().map(|error| error.to_string()).map_or(Ok(executor), Err)
     };
     let last = within(LIMIT, attempt, Result::is_ok).unwrap_or_else(|last| last);
     last.expect("the pool is registered")
@@ -43,21 +43,21 @@ fn registered(options: Options) -> Executor {
 
 /// Runs `main`, which is to end within a minute.
 fn run<T>(main: impl Future<Output = T>) -> T {
-    executor().run(in_time(main))
+    executor().run(with_timeout(main))
 }
 
-async fn in_time<T>(main: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(main: impl Future<Output = T>) -> T {
     let mut main = std::pin::pin!(main);
-    let mut patience = std::pin::pin!(super::sleep(LIMIT));
+    let mut timeout = std::pin::pin!(super::sleep(LIMIT));
     poll_fn(|cx| {
-        assert!(patience.as_mut().poll(cx).is_pending(), "it takes more than a minute");
+        assert!(timeout.as_mut().poll(cx).is_pending(), "it takes more than a minute");
         main.as_mut().poll(cx)
     })
     .await
 }
 
 /// Ends when `count` has reached `wanted`; counts are looked at in each turn.
-async fn reached(count: &Rc<Cell<usize>>, wanted: usize) {
+async fn yield_until_count(count: &Rc<Cell<usize>>, wanted: usize) {
     while count.get() < wanted {
         super::yield_now().await;
     }
@@ -69,7 +69,7 @@ async fn poll_once<F: Future + Unpin>(future: &mut F) -> bool {
 }
 
 /// Spawns `task`, and returns a future that waits for its end without keeping the loop busy.
-fn spawned(task: impl Future<Output = ()> + 'static) -> oneshot::Receiver<()> {
+fn spawn_joinable(task: impl Future<Output = ()> + 'static) -> oneshot::Receiver<()> {
     let (end, ended) = oneshot::channel();
     super::spawn(async move {
         task.await;
@@ -79,7 +79,7 @@ fn spawned(task: impl Future<Output = ()> + 'static) -> oneshot::Receiver<()> {
 }
 
 /// Pends until another thread has seen this one blocked in the kernel, and has woken it.
-async fn woken_while_parked() {
+async fn park_until_woken() {
     let stat = fs::File::open("/proc/thread-self/stat").expect("there is /proc");
     let (give, waker) = mpsc::channel::<Waker>();
     let thread = thread::spawn(move || {

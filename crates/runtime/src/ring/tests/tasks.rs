@@ -5,11 +5,11 @@ use std::future::{pending, poll_fn};
 use std::rc::Rc;
 use std::task::Poll;
 
-use super::{executor, reached, run};
-use crate::ring::{Executor, Options, for_others, spawn, turn_to_io, turns, yield_now};
+use super::{executor, run, yield_until_count};
+use crate::ring::{Executor, Options, spawn, turn_to_io, turns, with_remote_priority, yield_now};
 
 #[test]
-fn tasks_run_in_the_order_in_which_they_were_spawned_and_not_inside_the_spawner() {
+fn tasks_run_in_spawn_order_and_never_inside_spawn() {
     let seen = Rc::new(RefCell::new(Vec::new()));
     run(async {
         for number in 0..100 {
@@ -25,7 +25,7 @@ fn tasks_run_in_the_order_in_which_they_were_spawned_and_not_inside_the_spawner(
 }
 
 #[test]
-fn who_yields_goes_behind_those_that_are_ready() {
+fn a_yielding_task_moves_to_the_back_of_the_queue() {
     let seen = Rc::new(RefCell::new(String::new()));
     let ended = Rc::new(Cell::new(0));
     run(async {
@@ -39,39 +39,39 @@ fn who_yields_goes_behind_those_that_are_ready() {
                 ended.set(ended.get() + 1);
             });
         }
-        reached(&ended, 3).await;
+        yield_until_count(&ended, 3).await;
     });
     assert_eq!(*seen.borrow(), "abcabcabc");
 }
 
 #[test]
-fn who_is_woken_for_another_thread_does_not_stand_behind_all_that_are_ready() {
-    let (ran, places) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Vec::new())));
+fn a_task_woken_with_remote_priority_overtakes_ready_tasks() {
+    let (ran, positions) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Vec::new())));
     run(async {
-        let [visitor, resident] = [(); 2].map(|()| {
+        let [prioritised, ordinary] = [(); 2].map(|()| {
             let (wake, woken) = oneshot::channel::<()>();
-            let (ran, places) = (Rc::clone(&ran), Rc::clone(&places));
+            let (ran, positions) = (Rc::clone(&ran), Rc::clone(&positions));
             spawn(async move {
                 ran.set(ran.get() + 1);
                 woken.await.unwrap();
-                places.borrow_mut().push(ran.replace(ran.get() + 1));
+                positions.borrow_mut().push(ran.replace(ran.get() + 1));
             });
             wake
         });
-        reached(&ran, 2).await;
+        yield_until_count(&ran, 2).await;
         ran.set(0);
         for ran in std::iter::repeat_n(Rc::clone(&ran), 10) {
             spawn(async move { ran.set(ran.get() + 1) });
         }
-        for_others(|| visitor.send(()).unwrap());
-        resident.send(()).unwrap();
-        reached(&ran, 12).await;
+        with_remote_priority(|| prioritised.send(()).unwrap());
+        ordinary.send(()).unwrap();
+        yield_until_count(&ran, 12).await;
     });
-    assert!(matches!(places.borrow()[..], [0 | 1, 11]), "{places:?}");
+    assert!(matches!(positions.borrow()[..], [0 | 1, 11]), "{positions:?}");
 }
 
 #[test]
-fn a_task_that_wakes_itself_keeps_nobody_from_running() {
+fn a_self_waking_task_does_not_starve_the_event_loop() {
     let count = Rc::new(Cell::new(0));
     run(async {
         let busy = Rc::clone(&count);
@@ -88,7 +88,7 @@ fn a_task_that_wakes_itself_keeps_nobody_from_running() {
 }
 
 #[test]
-fn a_turn_is_counted_and_waited_for() {
+fn turn_to_io_waits_for_the_iteration_count_to_advance() {
     run(async {
         let before = turns();
         assert_eq!(turns(), before, "no turn inside of a task");
@@ -101,15 +101,15 @@ fn a_turn_is_counted_and_waited_for() {
 }
 
 #[test]
-fn panics_of_tasks_and_destructors_end_nothing_else() {
-    struct Panics;
-    impl Drop for Panics {
+fn panics_in_tasks_and_destructors_do_not_affect_other_tasks() {
+    struct PanicsOnDrop;
+    impl Drop for PanicsOnDrop {
         fn drop(&mut self) {
             panic!("from a destructor, on purpose");
         }
     }
-    struct PayloadPanics;
-    impl Drop for PayloadPanics {
+    struct PanickingPayload;
+    impl Drop for PanickingPayload {
         fn drop(&mut self) {
             panic!("from the payload of a panic, on purpose");
         }
@@ -118,12 +118,12 @@ fn panics_of_tasks_and_destructors_end_nothing_else() {
     let executor = executor();
     executor.run(async {
         spawn(async { panic!("from a task, on purpose") });
-        spawn(async { std::panic::panic_any(PayloadPanics) });
+        spawn(async { std::panic::panic_any(PanickingPayload) });
         spawn(async {
-            let _guard = Panics;
+            let _guard = PanicsOnDrop;
             yield_now().await;
         });
-        let guard = Panics;
+        let guard = PanicsOnDrop;
         // Dropped with the executor.
         spawn(async move {
             let _guard = guard;
@@ -131,7 +131,7 @@ fn panics_of_tasks_and_destructors_end_nothing_else() {
         });
         let theirs = Rc::clone(&ended);
         spawn(async move { theirs.set(1) });
-        reached(&ended, 1).await;
+        yield_until_count(&ended, 1).await;
     });
     drop(executor);
     // The thread can have the next one.
@@ -139,7 +139,7 @@ fn panics_of_tasks_and_destructors_end_nothing_else() {
 }
 
 #[test]
-fn a_panic_of_the_main_future_comes_out_and_the_executor_can_be_dropped() {
+fn a_main_future_panic_propagates_and_leaves_the_executor_usable() {
     let executor = executor();
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         executor.run(async {
@@ -152,15 +152,15 @@ fn a_panic_of_the_main_future_comes_out_and_the_executor_can_be_dropped() {
 }
 
 #[test]
-fn tasks_are_dropped_with_the_executor_and_what_they_spawn_then_as_well() {
-    struct Spawns(Rc<Cell<usize>>);
-    impl Drop for Spawns {
+fn dropping_the_executor_also_drops_tasks_spawned_by_destructors() {
+    struct SpawnsOnDrop(Rc<Cell<usize>>);
+    impl Drop for SpawnsOnDrop {
         fn drop(&mut self) {
             self.0.set(self.0.get() + 1);
             let count = Rc::clone(&self.0);
             // Nested a few times: each is dropped where it is spawned.
             if count.get() < 10 {
-                let next = Spawns(count);
+                let next = SpawnsOnDrop(count);
                 spawn(async move { drop(next) });
             }
         }
@@ -168,7 +168,7 @@ fn tasks_are_dropped_with_the_executor_and_what_they_spawn_then_as_well() {
     let count = Rc::new(Cell::new(0));
     let executor = executor();
     executor.run(async {
-        let task = Spawns(Rc::clone(&count));
+        let task = SpawnsOnDrop(Rc::clone(&count));
         spawn(async move {
             pending::<()>().await;
             drop(task);
@@ -181,7 +181,7 @@ fn tasks_are_dropped_with_the_executor_and_what_they_spawn_then_as_well() {
 }
 
 #[test]
-fn tasks_live_on_between_two_runs() {
+fn unfinished_tasks_continue_in_the_next_run() {
     let count = Rc::new(Cell::new(0));
     let executor = executor();
     let theirs = Rc::clone(&count);
@@ -195,7 +195,7 @@ fn tasks_live_on_between_two_runs() {
     });
     let first = count.get();
     assert!(first >= 1, "what is ready when the main future ends runs once more");
-    executor.run(reached(&count, first + 5));
+    executor.run(yield_until_count(&count, first + 5));
 }
 
 #[test]

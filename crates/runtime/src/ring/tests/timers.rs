@@ -7,45 +7,46 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use super::{executor, poll_once, reached, run, spawned, woken_while_parked};
+use super::{executor, park_until_woken, poll_once, run, spawn_joinable, yield_until_count};
 use crate::Polling;
 use crate::ring::{Executor, Options, local, sleep, spawn, yield_now};
 
 /// `runtime::tests::timers` checks the order of longer ones, on every runtime.
 #[test]
-fn a_sleep_of_no_time_ends_at_once() {
+fn a_zero_length_sleep_completes_at_once() {
     run(async { assert!(poll_once(&mut Box::pin(sleep(Duration::ZERO))).await) });
 }
 
 #[test]
-fn thousands_of_sleeps_end() {
+fn ten_thousand_concurrent_sleeps_all_complete() {
     run(async {
-        let start = |number: u64| spawned(sleep(Duration::from_micros(number * 7919 % 50_000)));
+        let start =
+            |number: u64| spawn_joinable(sleep(Duration::from_micros(number * 7919 % 50_000)));
         for ended in (0..10_000).map(start).collect::<Vec<_>>() {
             ended.await.expect("no panic");
         }
-        assert_eq!(local::expect().timers.len(), 1, "the test's own");
+        assert_eq!(local::expect_current().timers.len(), 1, "the test's own");
     });
 }
 
 #[test]
-fn a_sleep_that_is_dropped_wakes_nobody_and_leaves_nothing() {
+fn a_dropped_sleep_removes_its_timer() {
     let executor = executor();
     executor.run(async {
         let mut far = Box::pin(sleep(Duration::from_secs(3600)));
         assert!(!poll_once(&mut far).await);
-        assert_eq!(local::expect().timers.len(), 1);
+        assert_eq!(local::expect_current().timers.len(), 1);
         drop(far);
-        assert_eq!(local::expect().timers.len(), 0);
+        assert_eq!(local::expect_current().timers.len(), 0);
         // One beyond the clock's range never ends, and does no harm.
         let mut never = Box::pin(sleep(Duration::MAX));
         assert!(!poll_once(&mut never).await);
-        assert_eq!(local::expect().timers.len(), 0);
+        assert_eq!(local::expect_current().timers.len(), 0);
     });
 }
 
 #[test]
-fn a_sleeper_is_dropped_with_its_executor_and_a_sleep_outlives_it() {
+fn sleeping_tasks_are_dropped_but_a_sleep_may_outlive_the_executor() {
     let executor = executor();
     let held = Rc::new(());
     let mut kept = Box::pin(sleep(Duration::from_secs(3600)));
@@ -64,9 +65,9 @@ fn a_sleeper_is_dropped_with_its_executor_and_a_sleep_outlives_it() {
 }
 
 #[test]
-fn sleeps_end_in_time_beside_busy_tasks_and_while_the_loop_spins() {
+fn sleeps_complete_beside_busy_tasks_and_while_the_loop_spins() {
     for spin in [Duration::ZERO, Duration::from_millis(50)] {
-        let polling = Polling { spin, anticipate: true };
+        let polling = Polling { spin, hybrid: true };
         let executor = Executor::new(Options { polling, ..Options::default() }).expect("a ring");
         executor.run(async {
             let ended = Rc::new(Cell::new(0));
@@ -76,34 +77,34 @@ fn sleeps_end_in_time_beside_busy_tasks_and_while_the_loop_spins() {
                 theirs.set(1);
             });
             // One that never lets the queue run empty.
-            reached(&ended, 1).await;
+            yield_until_count(&ended, 1).await;
             sleep(Duration::from_millis(5)).await;
         });
     }
 }
 
 #[test]
-fn who_sleeps_for_ages_costs_nothing() {
+fn a_very_long_sleep_causes_no_extra_system_calls() {
     let executor = executor();
-    let before = executor.enters();
+    let before = executor.enter_count();
     executor.run(async {
         spawn(sleep(Duration::from_millis(u64::MAX)));
-        woken_while_parked().await;
+        park_until_woken().await;
     });
-    let calls = executor.enters() - before;
+    let calls = executor.enter_count() - before;
     assert!(calls < 10, "{calls} calls while everybody slept");
 }
 
 #[test]
-fn a_waker_that_panics_ends_nothing() {
-    struct Panics;
-    impl Wake for Panics {
+fn a_panicking_timer_waker_does_not_stop_the_executor() {
+    struct PanickingWaker;
+    impl Wake for PanickingWaker {
         fn wake(self: Arc<Self>) {
             panic!("from a waker, on purpose");
         }
     }
     run(async {
-        let waker = Waker::from(Arc::new(Panics));
+        let waker = Waker::from(Arc::new(PanickingWaker));
         let mut slept = pin!(sleep(Duration::from_millis(1)));
         assert!(slept.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         sleep(Duration::from_millis(5)).await;

@@ -13,10 +13,10 @@ use std::time::Duration;
 use corelog_testkit::campaign_size;
 use corelog_testkit::wait::until;
 
-use super::{executor, reached, run};
+use super::{executor, run, yield_until_count};
 use crate::Polling;
 use crate::ring::{Executor, Options, spawn, yield_now};
-use crate::tests::two_cores;
+use crate::tests::lock_two_cores;
 
 /// A number that one side raises and the other waits for.
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Signal {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    async fn reach(&self, wanted: u64) {
+    async fn wait_for(&self, wanted: u64) {
         poll_fn(|cx| {
             *self.waker.lock().expect("no panic") = Some(cx.waker().clone());
             if self.count.load(Ordering::SeqCst) >= wanted {
@@ -49,32 +49,32 @@ impl Signal {
 /// its own; every `pause` rounds it dawdles for a random time before it answers. It plays in a
 /// task, or in the main future, and beside it may write all the
 /// time, so that the loop sleeps until something is about to end, and looks out for it.
-fn player(
+fn spawn_ping_pong_thread(
     rounds: u64,
     pause: u64,
     spin: Option<Duration>,
     (mine, theirs): (Arc<Signal>, Arc<Signal>),
-    how: (bool, bool),
+    mode: (bool, bool),
 ) -> thread::JoinHandle<()> {
     thread::spawn(move || {
-        let (in_task, writes) = how;
-        let polling = Polling { spin: spin.unwrap_or_default(), anticipate: true };
+        let (in_task, writes) = mode;
+        let polling = Polling { spin: spin.unwrap_or_default(), hybrid: true };
         let options = Options { polling, ..Options::default() };
         let executor = Executor::new(options).expect("a ring");
         let play = async move {
             let mut rng = fastrand::Rng::with_seed(rounds ^ pause);
             for round in 1..=rounds {
-                theirs.reach(round).await;
+                theirs.wait_for(round).await;
                 if round.is_multiple_of(pause) {
                     (0..rng.u32(..2048)).for_each(|_| std::hint::spin_loop());
                 }
                 mine.raise();
             }
         };
-        let dir = super::io::dir();
+        let dir = super::io::temp_dir();
         executor.run(async {
             if writes {
-                spawn(super::io::write_on(dir.path().join("beside")));
+                spawn(super::io::write_forever(dir.path().join("beside")));
             }
             match in_task {
                 false => play.await,
@@ -86,7 +86,7 @@ fn player(
                         play.await;
                         theirs.raise();
                     });
-                    ended.reach(1).await;
+                    ended.wait_for(1).await;
                 }
             }
         });
@@ -94,8 +94,8 @@ fn player(
 }
 
 #[test]
-fn no_wake_is_lost_between_two_executors() {
-    let _cores = two_cores();
+fn no_wakeup_is_lost_between_two_executors() {
+    let _cores = lock_two_cores();
     let spin = Some(Duration::from_micros(20));
     // Tasks and main futures, beside writes or not, looking out or not.
     let cases = [
@@ -104,11 +104,11 @@ fn no_wake_is_lost_between_two_executors() {
         (5_000, None, (true, true)),
         (15_000, spin, (true, false)),
     ];
-    for (rounds, spin, how) in cases {
+    for (rounds, spin, mode) in cases {
         let rounds = rounds * campaign_size(1, 14);
         let (a, b) = (Arc::new(Signal::default()), Arc::new(Signal::default()));
-        let one = player(rounds, 3, spin, (Arc::clone(&a), Arc::clone(&b)), how);
-        let two = player(rounds, 7, spin, (Arc::clone(&b), Arc::clone(&a)), how);
+        let one = spawn_ping_pong_thread(rounds, 3, spin, (Arc::clone(&a), Arc::clone(&b)), mode);
+        let two = spawn_ping_pong_thread(rounds, 7, spin, (Arc::clone(&b), Arc::clone(&a)), mode);
         b.raise();
         for goal in (0..=rounds).step_by(1_000) {
             until("the next rounds", || b.count.load(Ordering::SeqCst), |round| *round > goal);
@@ -120,7 +120,7 @@ fn no_wake_is_lost_between_two_executors() {
 }
 
 #[test]
-fn a_million_wakes_of_many_tasks_arrive() {
+fn a_million_remote_wakeups_of_many_tasks_all_arrive() {
     const TASKS: usize = 64;
     const EACH: u64 = 16_384;
     let signals: Vec<Arc<Signal>> = (0..TASKS).map(|_| Arc::default()).collect();
@@ -144,25 +144,25 @@ fn a_million_wakes_of_many_tasks_arrive() {
             let (signal, ended) = (Arc::clone(signal), Arc::clone(&ended));
             spawn(async move {
                 for wanted in 1..=EACH {
-                    signal.reach(wanted).await;
+                    signal.wait_for(wanted).await;
                 }
                 ended.raise();
             });
         }
-        ended.reach(TASKS as u64).await;
+        ended.wait_for(TASKS as u64).await;
     });
     senders.into_iter().for_each(|sender| sender.join().expect("it sends"));
 }
 
 #[test]
-fn tasks_that_another_thread_wakes_run_in_the_order_of_the_wakes() {
+fn remotely_woken_tasks_run_in_wakeup_order() {
     let signals: Vec<Arc<Signal>> = (0..100).map(|_| Arc::default()).collect();
     let seen = Rc::new(RefCell::new(Vec::new()));
     run(async {
         for (number, signal) in signals.iter().enumerate() {
             let (signal, seen) = (Arc::clone(signal), Rc::clone(&seen));
             spawn(async move {
-                signal.reach(1).await;
+                signal.wait_for(1).await;
                 seen.borrow_mut().push(number);
             });
         }
@@ -180,15 +180,15 @@ fn tasks_that_another_thread_wakes_run_in_the_order_of_the_wakes() {
 }
 
 #[test]
-fn a_task_that_another_thread_wakes_takes_its_turn_with_all_others() {
+fn a_remotely_woken_task_does_not_wait_for_all_local_tasks() {
     let signal = Arc::new(Signal::default());
     let (seen, theirs) = (Rc::new(Cell::new(None)), Arc::clone(&signal));
     let count = Rc::new(Cell::new(0));
     run(async {
-        let (answer, before) = (Rc::clone(&seen), Rc::clone(&count));
+        let (observed, before) = (Rc::clone(&seen), Rc::clone(&count));
         spawn(async move {
-            theirs.reach(1).await;
-            answer.set(Some(before.get()));
+            theirs.wait_for(1).await;
+            observed.set(Some(before.get()));
         });
         yield_now().await;
         for _ in 0..1_000 {
@@ -196,14 +196,14 @@ fn a_task_that_another_thread_wakes_takes_its_turn_with_all_others() {
             spawn(async move { count.set(count.get() + 1) });
         }
         thread::scope(|scope| scope.spawn(|| signal.raise()).join()).expect("it raises");
-        reached(&count, 1_000).await;
+        yield_until_count(&count, 1_000).await;
     });
     let before = seen.get().expect("it ran");
     assert!(before < 40, "{before} tasks of this thread ran before it");
 }
 
 #[test]
-fn a_busy_loop_sees_wakes_as_well() {
+fn a_busy_event_loop_receives_remote_wakeups() {
     let (signal, (echo, echoed)) = (Arc::new(Signal::default()), mpsc::channel());
     let theirs = Arc::clone(&signal);
     let sender = thread::spawn(move || {
@@ -217,31 +217,31 @@ fn a_busy_loop_sees_wakes_as_well() {
         let theirs = Rc::clone(&ended);
         spawn(async move {
             for round in 1..=1_000 {
-                signal.reach(round).await;
+                signal.wait_for(round).await;
                 echo.send(()).expect("the sender waits");
             }
             theirs.set(1);
         });
         // The queue never runs empty.
-        reached(&ended, 1).await;
+        yield_until_count(&ended, 1).await;
     });
     sender.join().expect("it sends");
 }
 
 /// Keeps wakers of tasks on a thread of its own, which wakes and drops them when it is told to.
-fn keeper() -> (Sender<Waker>, Sender<()>, thread::JoinHandle<usize>) {
+fn spawn_waker_holder() -> (Sender<Waker>, Sender<()>, thread::JoinHandle<usize>) {
     let (give, wakers): (_, Receiver<Waker>) = mpsc::channel();
-    let (tell, told) = mpsc::channel();
+    let (release, released) = mpsc::channel();
     let thread = thread::spawn(move || {
-        told.recv().expect("it is told");
+        released.recv().expect("it is told");
         wakers.into_iter().map(|waker| waker.wake_by_ref()).count()
     });
-    (give, tell, thread)
+    (give, release, thread)
 }
 
 #[test]
 fn wakers_may_outlive_their_tasks_and_their_executor() {
-    let (give, tell, thread) = keeper();
+    let (give, release, thread) = spawn_waker_holder();
     let executor = executor();
     executor.run(async {
         for number in 0..100 {
@@ -256,15 +256,15 @@ fn wakers_may_outlive_their_tasks_and_their_executor() {
     });
     drop(executor);
     drop(give);
-    tell.send(()).expect("the keeper lives");
+    release.send(()).expect("the keeper lives");
     // The pending ones were polled once or, being woken at the end, dropped unpolled.
     assert!(thread.join().expect("no panic") >= 100);
 }
 
 #[test]
-fn a_task_whose_last_waker_goes_elsewhere_is_dropped_at_home() {
-    struct Home(thread::ThreadId, Rc<Cell<usize>>);
-    impl Drop for Home {
+fn a_task_is_dropped_on_its_own_thread_despite_remote_wakers() {
+    struct DropThreadCheck(thread::ThreadId, Rc<Cell<usize>>);
+    impl Drop for DropThreadCheck {
         fn drop(&mut self) {
             assert_eq!(thread::current().id(), self.0, "dropped on another thread");
             self.1.set(self.1.get() + 1);
@@ -275,10 +275,10 @@ fn a_task_whose_last_waker_goes_elsewhere_is_dropped_at_home() {
         let (give, wakers) = mpsc::channel::<Waker>();
         let thread = thread::spawn(move || wakers.into_iter().for_each(drop));
         for _ in 0..1_000 {
-            let home = Home(thread::current().id(), Rc::clone(&dropped));
+            let check = DropThreadCheck(thread::current().id(), Rc::clone(&dropped));
             let give = give.clone();
             spawn(async move {
-                let _home = home;
+                let _check = check;
                 poll_fn(|cx| {
                     give.send(cx.waker().clone()).expect("the thread lives");
                     Poll::<()>::Pending
@@ -294,7 +294,7 @@ fn a_task_whose_last_waker_goes_elsewhere_is_dropped_at_home() {
 }
 
 #[test]
-fn threads_that_wake_while_the_executor_goes_do_no_harm() {
+fn remote_wakeups_during_shutdown_do_not_leak_tasks() {
     for _ in 0..50 {
         let stop = Arc::new(AtomicBool::new(false));
         let signals: Vec<Arc<Signal>> = (0..9).map(|_| Arc::default()).collect();
@@ -311,14 +311,14 @@ fn threads_that_wake_while_the_executor_goes_do_no_harm() {
                 let (signal, held) = (Arc::clone(signal), Rc::clone(&held));
                 spawn(async move {
                     for wanted in 0.. {
-                        signal.reach(wanted).await;
+                        signal.wait_for(wanted).await;
                     }
                     drop(held);
                 });
             }
             // The tasks have run, and the thread is waking them.
             yield_now().await;
-            signals[0].reach(signals[0].count.load(Ordering::SeqCst) + 100).await;
+            signals[0].wait_for(signals[0].count.load(Ordering::SeqCst) + 100).await;
         });
         drop(executor);
         assert_eq!(Rc::strong_count(&held), 1, "a task was not dropped");

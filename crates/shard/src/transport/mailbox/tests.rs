@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use super::{Refused, mailbox};
+use super::{SendError, mailbox};
 
-struct Unpark(Thread);
+struct ThreadUnparker(Thread);
 
-impl Wake for Unpark {
+impl Wake for ThreadUnparker {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
     }
@@ -18,7 +18,7 @@ impl Wake for Unpark {
 /// Runs `future` on this thread, parking between polls.
 fn block_on<F: Future>(future: F) -> F::Output {
     let mut future = std::pin::pin!(future);
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let waker = Waker::from(Arc::new(ThreadUnparker(thread::current())));
     let mut cx = Context::from_waker(&waker);
     loop {
         match future.as_mut().poll(&mut cx) {
@@ -29,7 +29,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 /// Messages a test sends; a soak run asks for more.
-fn messages() -> u64 {
+fn message_count() -> u64 {
     std::env::var("CORELOG_MAILBOX_MESSAGES").ok().and_then(|n| n.parse().ok()).unwrap_or(1_000_000)
 }
 
@@ -40,25 +40,25 @@ fn a_full_mailbox_gives_the_message_back() {
     assert!(!sender.is_full());
     sender.try_send(2).unwrap();
     assert!(sender.is_full());
-    assert!(matches!(sender.try_send(3), Err(Refused::Full(3))));
+    assert!(matches!(sender.try_send(3), Err(SendError::Full(3))));
     assert_eq!(receiver.pop(), Some(1));
     sender.try_send(4).unwrap();
     assert_eq!((receiver.pop(), receiver.pop(), receiver.pop()), (Some(2), Some(4), None));
 }
 
 #[test]
-fn a_mailbox_without_its_shard_is_closed() {
+fn sending_fails_with_closed_after_the_receiver_is_dropped() {
     let (sender, receiver) = mailbox(4);
     sender.try_send(1).unwrap();
     drop(receiver);
-    assert!(matches!(sender.try_send(2), Err(Refused::Closed(2))));
+    assert!(matches!(sender.try_send(2), Err(SendError::Closed(2))));
 }
 
 /// One message at a time, there and back: every message meets a receiver that is about to park,
 /// which is where a wake gets lost. A lost one hangs this test.
 #[test]
-fn ping_pong_by_the_million_loses_no_wake() {
-    let rounds = messages() / 4;
+fn ping_pong_between_two_threads_loses_no_wake_up() {
+    let rounds = message_count() / 4;
     let (ping, pings) = mailbox(1);
     let (pong, pongs) = mailbox(1);
     let echo = thread::spawn(move || {
@@ -81,9 +81,9 @@ fn ping_pong_by_the_million_loses_no_wake() {
 
 /// Bursts from several threads into a small mailbox: each thread's messages arrive in its order.
 #[test]
-fn bursts_by_the_million_keep_each_senders_order() {
+fn concurrent_bursts_preserve_the_order_of_each_sender() {
     const SENDERS: u64 = 3;
-    let each = messages() / SENDERS;
+    let each = message_count() / SENDERS;
     let (sender, receiver) = mailbox(64);
     let sender = Arc::new(sender);
     let threads: Vec<_> = (0..SENDERS)
@@ -92,7 +92,7 @@ fn bursts_by_the_million_keep_each_senders_order() {
             thread::spawn(move || {
                 for n in 0..each {
                     let mut message = (who, n);
-                    while let Err(Refused::Full(back)) = sender.try_send(message) {
+                    while let Err(SendError::Full(back)) = sender.try_send(message) {
                         message = back;
                         thread::yield_now();
                     }

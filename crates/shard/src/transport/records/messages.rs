@@ -95,12 +95,12 @@ pub struct Messages {
     slices: VecDeque<Bytes>,
     position: u64,
     next_offset: u64,
-    batch: Current,
+    batch: CurrentBatch,
 }
 
 /// The batch that is being read.
 #[derive(Clone, Copy, Default)]
-struct Current {
+struct CurrentBatch {
     messages_left: u32,
     bytes_left: usize,
     timestamp: u64,
@@ -119,7 +119,7 @@ impl Messages {
         // Offsets are counted, as polls count them. A sliced batch keeps its stored `base_offset`,
         // and the `offset_delta`s of an adopted batch may be anything.
         self.next_offset = self.next_offset.max(header.base_offset);
-        self.batch = Current {
+        self.batch = CurrentBatch {
             messages_left: header.message_count,
             bytes_left: header.batch_length as usize - BATCH_HEADER_LEN,
             timestamp: header.base_timestamp,
@@ -132,7 +132,7 @@ impl Messages {
         if self.batch.messages_left == 0 {
             self.begin_batch()?;
         }
-        let Current { messages_left, bytes_left, timestamp, origin_timestamp } = self.batch;
+        let CurrentBatch { messages_left, bytes_left, timestamp, origin_timestamp } = self.batch;
         let stated = Frame::stated(self.contiguous(FRAME_HEADER_LEN)?);
         // `Frame::parse` reports a bad header, or a length that runs past the batch.
         let len = stated.map_or(FRAME_HEADER_LEN, |(_, len)| len as usize).min(bytes_left);
@@ -152,13 +152,13 @@ impl Messages {
     /// The next `len` bytes, which are first joined into one slice if they straddle several.
     fn contiguous(&mut self, len: usize) -> Result<&[u8], FormatError> {
         if self.slices.front().is_none_or(|first| first.len() < len) {
-            self.join(len)?;
+            self.join_slices(len)?;
         }
         Ok(&self.slices[0][..len])
     }
 
     #[cold]
-    fn join(&mut self, len: usize) -> Result<(), FormatError> {
+    fn join_slices(&mut self, len: usize) -> Result<(), FormatError> {
         let have: usize = self.slices.iter().map(Bytes::len).sum();
         if have < len {
             let kind = FormatErrorKind::Truncated { needed: len as u64, have: have as u64 };

@@ -43,9 +43,9 @@ impl AsRef<[u8]> for Buffer {
 }
 
 /// Counts what it lends.
-struct Counting(Rc<Cell<usize>>);
+struct CountingLender(Rc<Cell<usize>>);
 
-impl Lend<Vec<u8>> for Counting {
+impl Lend<Vec<u8>> for CountingLender {
     fn lend(&self, bytes: Vec<u8>, range: Range<usize>) -> Bytes {
         self.0.set(self.0.get() + 1);
         Bytes::from(bytes).slice(range)
@@ -53,7 +53,7 @@ impl Lend<Vec<u8>> for Counting {
 }
 
 #[test]
-fn batches_come_out_whole_wherever_the_slices_are_cut() {
+fn batches_are_returned_whole_wherever_the_slices_are_split() {
     let batches = [batch(1, 0), batch(3, 100), batch(2, 7)];
     let all: Vec<u8> = batches.concat();
     for first in 0..=all.len() {
@@ -107,7 +107,7 @@ fn pieces_become_slices_and_only_views_are_lent() {
         end_offset: 2,
         served,
     };
-    let records = Records::lend(polled, &Counting(Rc::clone(&lent)));
+    let records = Records::lend(polled, &CountingLender(Rc::clone(&lent)));
     assert_eq!(lent.get(), 1);
     assert_eq!(records.slices().len(), 3, "an empty piece is no slice");
     let found: Vec<_> = records.batches().map(Result::unwrap).collect();
@@ -117,7 +117,7 @@ fn pieces_become_slices_and_only_views_are_lent() {
 }
 
 #[test]
-fn owned_records_are_one_slice_and_keep_their_numbers() {
+fn owned_records_use_one_slice_and_keep_their_offsets_and_count() {
     let all = [batch(2, 5), batch(1, 9)].concat();
     let buffer = Arc::new(all.clone());
     let lent = Bytes::from_owner(Buffer(Arc::clone(&buffer)));
@@ -135,7 +135,7 @@ fn owned_records_are_one_slice_and_keep_their_numbers() {
 }
 
 #[test]
-fn nothing_is_empty() {
+fn records_made_from_an_empty_slice_are_empty() {
     let records = records(vec![Bytes::new()]);
     assert!(records.is_empty() && records.slices().is_empty());
     assert_eq!((records.len(), records.batches().count()), (0, 0));
@@ -143,7 +143,7 @@ fn nothing_is_empty() {
 }
 
 #[test]
-fn bytes_that_are_no_batch_end_the_iterator_with_their_position() {
+fn an_invalid_batch_ends_iteration_with_an_error_at_its_position() {
     let mut all = [batch(1, 4), batch(1, 4)].concat();
     let second = all.len() / 2;
     for (at, len) in [(second + 32, all.len()), (0, second + 300), (0, second + 100)] {
@@ -186,7 +186,7 @@ fn only_a_message_that_straddles_slices_is_copied() {
 }
 
 #[test]
-fn a_damaged_layout_is_the_last_message() {
+fn a_damaged_layout_ends_message_iteration_with_one_error() {
     let sound = batch(2, 10);
     let ends_in_one_error = |bytes: Vec<u8>| {
         let read: Vec<_> = records(vec![bytes.into()]).iter().collect();

@@ -7,20 +7,20 @@ use std::thread;
 use super::*;
 use crate::error::PollError;
 
-type Table = Replies<u32, PollError>;
+type Table = ReplyTable<u32, PollError>;
 
 /// Counts wakes.
 #[derive(Default)]
-struct Wakes(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Wakes {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-fn begin(table: &Arc<Table>) -> (Call<u32, PollError>, Reply<u32, PollError>) {
-    table.begin(table.permit(None, 10).unwrap()).unwrap()
+fn start_call(table: &Arc<Table>) -> (Call<u32, PollError>, Reply<u32, PollError>) {
+    table.start_call(table.try_permit(None, 10).unwrap()).unwrap()
 }
 
 fn poll(call: &mut Call<u32, PollError>, waker: &Waker) -> Poll<Result<u32, PollError>> {
@@ -30,20 +30,20 @@ fn poll(call: &mut Call<u32, PollError>, waker: &Waker) -> Poll<Result<u32, Poll
 /// The next slot taken; tells whether the one before came back.
 fn next_slot(table: &Arc<Table>) -> u32 {
     let slot = table.slab.take().unwrap();
-    table.slab.give(slot);
+    table.slab.release(slot);
     slot
 }
 
 #[test]
-fn an_answer_wakes_the_last_waker_once_and_frees_the_slot() {
+fn a_response_wakes_only_the_latest_waker_and_reading_it_frees_the_slot() {
     let table = Table::new(4, 100);
-    let (mut call, reply) = begin(&table);
-    let (first, last) = (Arc::new(Wakes::default()), Arc::new(Wakes::default()));
+    let (mut call, reply) = start_call(&table);
+    let (first, last) = (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
     assert!(poll(&mut call, &Waker::from(Arc::clone(&first))).is_pending());
     assert!(poll(&mut call, &Waker::from(Arc::clone(&last))).is_pending());
     assert_eq!(table.budget().in_flight(), (1, 10));
     reply.send(Ok(7));
-    let wakes = |wakes: &Wakes| wakes.0.load(Ordering::Relaxed);
+    let wakes = |wakes: &WakeCounter| wakes.0.load(Ordering::Relaxed);
     assert_eq!((wakes(&first), wakes(&last)), (0, 1));
     assert_eq!(table.budget().in_flight(), (0, 0), "answered is not in flight, read or not");
     assert_eq!(next_slot(&table), 1, "not free before it was read");
@@ -55,7 +55,7 @@ fn an_answer_wakes_the_last_waker_once_and_frees_the_slot() {
 #[test]
 fn a_dropped_call_keeps_its_slot_until_the_shard_is_done() {
     let table = Table::new(4, 100);
-    let (call, reply) = begin(&table);
+    let (call, reply) = start_call(&table);
     drop(call);
     assert_eq!(table.budget().in_flight(), (1, 10), "the shard still works on it");
     assert_eq!(next_slot(&table), 1);
@@ -70,7 +70,7 @@ fn dropped_calls_use_the_same_slots_again() {
     let table = Table::new(4, 100);
     let slots = table.slab.iter().count();
     for number in 0..9_000 {
-        let (mut call, reply) = begin(&table);
+        let (mut call, reply) = start_call(&table);
         match number % 3 {
             0 => {
                 let _ = poll(&mut call, Waker::noop());
@@ -89,9 +89,9 @@ fn dropped_calls_use_the_same_slots_again() {
 }
 
 #[test]
-fn an_unread_answer_is_dropped_with_its_call() {
-    let table: Arc<Replies<Arc<()>, PollError>> = Replies::new(4, 100);
-    let (call, reply) = table.begin(table.permit(None, 0).unwrap()).unwrap();
+fn an_unread_response_is_dropped_with_its_call() {
+    let table: Arc<ReplyTable<Arc<()>, PollError>> = ReplyTable::new(4, 100);
+    let (call, reply) = table.start_call(table.try_permit(None, 0).unwrap()).unwrap();
     let value = Arc::new(());
     reply.send(Ok(Arc::clone(&value)));
     assert_eq!(Arc::strong_count(&value), 2);
@@ -101,29 +101,29 @@ fn an_unread_answer_is_dropped_with_its_call() {
 }
 
 #[test]
-fn a_reply_that_is_dropped_answers_closed() {
+fn dropping_a_reply_fails_its_call_with_closed() {
     let table = Table::new(4, 100);
-    let (call, reply) = begin(&table);
+    let (call, reply) = start_call(&table);
     drop(reply);
     assert!(matches!(call.wait(), Err(PollError::Closed)));
 }
 
 #[test]
-fn fail_all_answers_everyone_and_nobody_comes_after() {
+fn fail_all_fails_pending_calls_and_refuses_new_ones() {
     let table = Table::new(4, 100);
-    let (mut read, late) = begin(&table);
-    let (unread, never) = begin(&table);
-    let (abandoned, _kept) = begin(&table);
-    let permit = table.permit(None, 10).unwrap();
+    let (mut read, late) = start_call(&table);
+    let (unread, never) = start_call(&table);
+    let (abandoned, _kept) = start_call(&table);
+    let permit = table.try_permit(None, 10).unwrap();
     drop(abandoned);
-    let wakes = Arc::new(Wakes::default());
+    let wakes = Arc::new(WakeCounter::default());
     assert!(poll(&mut read, &Waker::from(Arc::clone(&wakes))).is_pending());
     table.fail_all();
     table.fail_all();
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     assert_eq!(table.budget().in_flight(), (1, 10), "only the permit that has no slot yet");
-    assert!(matches!(table.begin(permit), Err(Unavailable::Closed)));
-    assert!(matches!(table.permit(None, 10), Err(Unavailable::Closed)));
+    assert!(matches!(table.start_call(permit), Err(Unavailable::Closed)));
+    assert!(matches!(table.try_permit(None, 10), Err(Unavailable::Closed)));
     assert_eq!(table.budget().in_flight(), (0, 0));
     assert!(matches!(poll(&mut read, Waker::noop()), Poll::Ready(Err(PollError::Closed))));
     drop(read);
@@ -134,18 +134,18 @@ fn fail_all_answers_everyone_and_nobody_comes_after() {
 }
 
 #[test]
-fn requests_over_the_limit_are_busy_until_answers_come() {
+fn requests_over_the_limit_are_busy_until_a_response_is_sent() {
     let table = Table::new(2, 100);
-    let (first, first_reply) = begin(&table);
-    let (_second, _second_reply) = begin(&table);
-    assert!(matches!(table.permit(None, 0), Err(Unavailable::Busy)));
+    let (first, first_reply) = start_call(&table);
+    let (_second, _second_reply) = start_call(&table);
+    assert!(matches!(table.try_permit(None, 0), Err(Unavailable::Busy)));
     first_reply.send(Ok(1));
-    assert!(table.permit(None, 0).is_ok(), "an answer that waits to be read blocks nobody");
+    assert!(table.try_permit(None, 0).is_ok(), "an answer that waits to be read blocks nobody");
     assert!(matches!(first.wait(), Ok(1)));
 }
 
 #[test]
-fn a_refused_call_answers_at_once() {
+fn a_refused_call_returns_its_error_immediately() {
     let call: Call<u32, PollError> = Call::refused(PollError::Busy);
     assert!(matches!(call.refusal(), Some(PollError::Busy)));
     assert!(matches!(call.wait(), Err(PollError::Busy)));
@@ -154,7 +154,7 @@ fn a_refused_call_answers_at_once() {
 #[test]
 fn waiting_on_a_shards_thread_is_an_error_not_a_deadlock() {
     let table = Table::new(2, 100);
-    let (call, reply) = begin(&table);
+    let (call, reply) = start_call(&table);
     let mark = ShardThread::enter();
     assert!(matches!(call.wait(), Err(PollError::OnShard)));
     drop(mark);
@@ -164,7 +164,7 @@ fn waiting_on_a_shards_thread_is_an_error_not_a_deadlock() {
 
 /// Threads answer, wait and drop at once: every answer arrives, every slot comes back.
 #[test]
-fn threads_cross_by_the_hundred_thousand() {
+fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
     let table = Table::new(64, 1 << 20);
     let (send, receive) = crossbeam_channel::bounded::<Reply<u32, PollError>>(16);
     thread::scope(|scope| {
@@ -181,7 +181,7 @@ fn threads_cross_by_the_hundred_thousand() {
             let (table, send) = (&table, send.clone());
             scope.spawn(move || {
                 for n in 0..40_000 {
-                    let (call, reply) = begin(table);
+                    let (call, reply) = start_call(table);
                     let slot = reply.slot;
                     send.send(reply).unwrap();
                     match (n + client) % 4 {
@@ -198,12 +198,12 @@ fn threads_cross_by_the_hundred_thousand() {
 }
 
 #[test]
-fn a_caller_that_has_its_answer_finds_room_for_the_next_request() {
+fn capacity_is_released_before_the_caller_sees_the_response() {
     let table = Table::new(1, 100);
     let (replies, to_answer) = crossbeam_channel::bounded::<Reply<u32, PollError>>(1);
     let shard = thread::spawn(move || to_answer.iter().for_each(|reply| reply.send(Ok(7))));
     for _ in 0..20_000 {
-        let (mut call, reply) = begin(&table);
+        let (mut call, reply) = start_call(&table);
         replies.send(reply).unwrap();
         while poll(&mut call, Waker::noop()).is_pending() {
             thread::yield_now();

@@ -22,7 +22,7 @@ pub(crate) fn batch(numbers: impl IntoIterator<Item = u64>) -> Bytes {
 }
 
 /// The numbers of [`batch`], out of verified records.
-pub(crate) fn numbers(records: &Records) -> Vec<u64> {
+pub(crate) fn message_numbers(records: &Records) -> Vec<u64> {
     let mut numbers = Vec::new();
     for batch in records.batches() {
         let batch = batch.unwrap();
@@ -34,7 +34,7 @@ pub(crate) fn numbers(records: &Records) -> Vec<u64> {
 }
 
 /// Everything from `offset` on, as far as one poll goes.
-pub(crate) fn from(offset: u64) -> PollQuery {
+pub(crate) fn query_from(offset: u64) -> PollQuery {
     PollQuery::new(From::Offset(offset), u32::MAX, usize::MAX)
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn id(partition: u32) -> PartitionId {
 }
 
 /// Where it lives.
-pub(crate) fn place(partition: PartitionId) -> Place {
+pub(crate) fn location_of(partition: PartitionId) -> Place {
     Place {
         root: PathBuf::from("/"),
         dir: PathBuf::from(format!("/{}-{}", partition.topic, partition.partition)),
@@ -63,7 +63,7 @@ pub(crate) fn shard(seat: Seat, sim: &Sim) -> Shard<SimPlatform, CopyOut> {
 }
 
 /// `count` running shards.
-pub(crate) fn running(sim: &Sim, count: usize, limits: &ShardLimits) -> Shards {
+pub(crate) fn start_shards(sim: &Sim, count: usize, limits: &ShardLimits) -> Shards {
     let (shards, seats) = Shards::new(count, limits);
     for seat in seats {
         sim.platform().spawn().spawn(shard(seat, sim).run());
@@ -72,15 +72,15 @@ pub(crate) fn running(sim: &Sim, count: usize, limits: &ShardLimits) -> Shards {
 }
 
 /// Shards with the partitions `0..partitions` open.
-pub(crate) async fn opened(sim: &Sim, count: usize, partitions: u32) -> Shards {
-    let shards = running(sim, count, &ShardLimits::default());
+pub(crate) async fn start_with_partitions(sim: &Sim, count: usize, partitions: u32) -> Shards {
+    let shards = start_shards(sim, count, &ShardLimits::default());
     for partition in 0..partitions {
-        shards.open(id(partition), place(id(partition)), config()).await.unwrap();
+        shards.open(id(partition), location_of(id(partition)), config()).await.unwrap();
     }
     shards
 }
 
-pub(crate) async fn close(shards: &Shards) {
+pub(crate) async fn close_shards(shards: &Shards) {
     for index in 0..shards.count() {
         let report = shards.close_all(index).await.unwrap();
         assert!(report.failed.is_empty(), "{report:?}");

@@ -6,17 +6,17 @@ use std::rc::Rc;
 use corelog_io::{Disk, Platform};
 
 use crate::appender::Appender;
-use crate::appender::waiting::Pending;
+use crate::appender::waiting::PendingRequest;
 use crate::batch::Answer;
 use crate::condition::Operation;
 use crate::error::AppendError;
 use crate::partition::Inner;
 
-pub(in crate::partition) struct Driven<D: Disk, A>(pub(super) Rc<RefCell<Appender<D, A>>>);
+pub(in crate::partition) struct AppenderCell<D: Disk, A>(pub(super) Rc<RefCell<Appender<D, A>>>);
 
-impl<D: Disk, A> Driven<D, A> {
+impl<D: Disk, A> AppenderCell<D, A> {
     pub(in crate::partition) fn new(appender: Rc<RefCell<Appender<D, A>>>) -> Self {
-        Driven(appender)
+        AppenderCell(appender)
     }
 
     pub(in crate::partition) fn borrow(&self) -> Ref<'_, Appender<D, A>> {
@@ -34,12 +34,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self: &Rc<Self>,
         change: impl FnOnce(&mut Appender<P::Disk, A>),
     ) {
-        self.record(change);
-        self.pump();
+        self.update_appender(change);
+        self.run_driver();
     }
 
     /// A change that allows no new step, or that is part of a step whose end runs the driver.
-    pub(in crate::partition) fn record<T>(
+    pub(in crate::partition) fn update_appender<T>(
         &self,
         change: impl FnOnce(&mut Appender<P::Disk, A>) -> T,
     ) -> T {
@@ -51,14 +51,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Queues a request, or refuses it with `refusal`.
     pub(in crate::partition) fn submit(
         self: &Rc<Self>,
-        work: Pending<A>,
+        work: PendingRequest<A>,
         refusal: Option<AppendError>,
     ) {
         self.drive(|appender| match refusal {
             None => appender.push(work),
             Some(why) => appender.refuse(work, why),
         });
-        self.appender.borrow_mut().shed_queues();
+        self.appender.borrow_mut().free_empty_queues();
     }
 
     /// Only in tests and in the simulator.
@@ -66,7 +66,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if cfg!(any(debug_assertions, feature = "canary")) {
             self.appender.borrow().check_invariants();
             let is_allowed = self.view.status.allows(Operation::Append);
-            assert!(is_allowed || !self.admits.get(), "the fast path skips a refusal");
+            assert!(is_allowed || !self.admits_appends.get(), "the fast path skips a refusal");
         }
     }
 }

@@ -4,8 +4,8 @@
 //! and its end comes back into [`Inner::pump`].
 
 mod access;
+mod fast_path;
 mod panic_guard;
-mod shortcut;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,43 +16,43 @@ use corelog_format::Mark;
 use corelog_io::task::then;
 use corelog_io::{BLOCK, Buf, Clock, File, IoError, Platform, Spawn, align_up};
 
-pub(super) use self::access::Driven;
-pub(super) use self::panic_guard::Watch;
-use self::panic_guard::{Closing, Giving};
+pub(super) use self::access::AppenderCell;
+pub(super) use self::panic_guard::PoisonOnPanic;
+use self::panic_guard::{AckPanicGuard, ClosePanicGuard};
 use super::Inner;
-use crate::appender::{Action, Appender, Lent, Scheduling};
+use crate::appender::{Action, Appender, StepContext, WriteScheduling};
 use crate::batch::Answer;
 use crate::canary::{self, Canary};
 use crate::condition::Condition;
 use crate::error::Fault;
 use crate::notice::Notice;
 use crate::read::LogEnd;
-use crate::resources::scheduler::{IoClass, Request, Transfer, Writer, WriterState};
+use crate::resources::scheduler::{IoClass, IoRequest, ScheduledWriter, Transfer, WriterState};
 use crate::resources::{BytesOf, FileOf};
 
 /// How long to wait for a buffer or for the clock's ceiling before looking again.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 /// Stamps that lead the wall clock by more than this are reported.
-const AHEAD_WARNING_US: u64 = 10_000_000;
+const CLOCK_LEAD_WARNING_US: u64 = 10_000_000;
 
 /// Zeros are written ahead of the tail in pieces of at most this size.
-const ZERO_BYTES: usize = 1 << 20;
+const ZERO_FILL_CHUNK_BYTES: usize = 1 << 20;
 
-impl<P: Platform, A: Answer> Writer for Inner<P, A> {
+impl<P: Platform, A: Answer> ScheduledWriter for Inner<P, A> {
     fn state(&self) -> &WriterState {
         &self.writer
     }
 
     fn resume(self: Rc<Self>) {
-        Watch::new(self, |_| {}).inner.pump();
+        PoisonOnPanic::new(self, |_| {}).inner.run_driver();
     }
 }
 
-impl<P: Platform, A: Answer> Scheduling for Rc<Inner<P, A>> {
-    fn may_write(&self, request: Request, unwritten: usize) -> bool {
+impl<P: Platform, A: Answer> WriteScheduling for Rc<Inner<P, A>> {
+    fn may_write(&self, request: IoRequest, unwritten: usize) -> bool {
         let may_write = self.shared.may_write(&self.writer, request);
-        if !may_write && self.shared.await_write(self, request, unwritten) {
-            self.view.tally.add(|c| &c.room_waits, 1);
+        if !may_write && self.shared.queue_write(self, request, unwritten) {
+            self.view.counters.add(|c| &c.room_waits, 1);
         }
         may_write
     }
@@ -62,11 +62,11 @@ impl<P: Platform, A: Answer> Scheduling for Rc<Inner<P, A>> {
     }
 
     fn may_hold(&self, bytes: usize) -> bool {
-        self.shared.may_hold(bytes)
+        self.shared.may_hold_write_buffers(bytes)
     }
 
-    fn write_bytes(&self) -> usize {
-        self.shared.request_bytes()
+    fn max_write_bytes(&self) -> usize {
+        self.shared.max_request_bytes()
     }
 
     fn is_congested(&self) -> bool {
@@ -76,117 +76,121 @@ impl<P: Platform, A: Answer> Scheduling for Rc<Inner<P, A>> {
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Does everything that can be done now.
-    pub(super) fn pump(self: &Rc<Self>) {
+    pub(super) fn run_driver(self: &Rc<Self>) {
         // Nothing is borrowed while an action or an answer runs: a runtime may run a task
         // inside of the spawn. The action goes first, so that a panic of an answer loses none.
         while let Some(action) = self.next_action() {
             self.run(action);
-            if !self.defers_answers() {
-                self.answer();
+            if !self.should_defer_acks() {
+                self.send_ready_acks();
             }
         }
-        self.settle();
+        self.finish_driver_pass();
     }
 
     /// What was just sent is not with the device yet, and an answer may wake a thread that wants this very
     /// CPU: the answers follow when the device has its work. The journal answers in groups, which a task
     /// for each partition would take apart.
-    fn defers_answers(&self) -> bool {
-        self.answering.get()
-            || (!self.appender.borrow().ends_in_journal() && self.shared.has_just_sent())
+    fn should_defer_acks(&self) -> bool {
+        self.is_response_task_scheduled.get()
+            || (!self.appender.borrow().ends_in_journal() && self.shared.has_unsubmitted_write())
     }
 
     /// Runs when the appender has no further action: sends its acknowledgements and wakes the waiting polls.
-    fn settle(self: &Rc<Self>) {
-        let unsynced = self.appender.borrow().unsynced();
+    fn finish_driver_pass(self: &Rc<Self>) {
+        let unsynced = self.appender.borrow().unsynced_offsets();
         self.shared.track_unsynced(self, unsynced);
-        if self.defers_answers() {
-            self.answer_soon();
+        if self.should_defer_acks() {
+            self.send_acks_after_io();
         } else {
-            self.answer();
+            self.send_ready_acks();
         }
-        self.look_for_rest();
-        self.announce(self.view.readable_end(self.appender.0.extent()));
+        self.schedule_parking_scan();
+        self.wake_waiting_polls(self.view.readable_end(self.appender.0.extent()));
     }
 
     /// Wakes the polls that wait, if they would end elsewhere than before.
-    pub(super) fn announce(&self, readable: u64) {
-        if self.announced.replace(readable) != readable {
+    pub(super) fn wake_waiting_polls(&self, readable: u64) {
+        if self.announced_end.replace(readable) != readable {
             self.changed.raise();
         }
     }
 
     /// Gives the answers that are due, each taken when its turn has come: one that panics takes none
     /// with it.
-    pub(super) fn answer(self: &Rc<Self>) {
-        let _giving = Giving(self);
+    pub(super) fn send_ready_acks(self: &Rc<Self>) {
+        let _guard = AckPanicGuard(self);
         loop {
-            let next = self.appender.borrow_mut().ready.pop_front();
+            let next = self.appender.borrow_mut().ready_responses.pop_front();
             let Some(answer) = next else { return };
             if answer.is_refused_append() {
-                self.view.tally.add(|c| &c.append_errors, 1);
+                self.view.counters.add(|c| &c.append_errors, 1);
             }
-            answer.give();
+            answer.send();
         }
     }
 
     /// Goes on in a task of its own: nothing is done, and nobody is called, from inside of a panic,
     /// which may be that of a thread that takes its whole executor down.
-    pub(super) fn pump_apart(self: &Rc<Self>) {
+    pub(super) fn spawn_driver(self: &Rc<Self>) {
         let inner = Rc::clone(self);
         self.spawn(async move {
             inner.admit_delayed();
-            inner.pump();
+            inner.run_driver();
         });
     }
 
     /// Gives the answers that are due after the thread has turned to its I/O. One task at a time
     /// does it, so that they stay in order.
-    fn answer_soon(self: &Rc<Self>) {
-        if self.appender.borrow().ready.is_empty() || self.answering.replace(true) {
+    fn send_acks_after_io(self: &Rc<Self>) {
+        if self.appender.borrow().ready_responses.is_empty()
+            || self.is_response_task_scheduled.replace(true)
+        {
             return;
         }
         let inner = Rc::clone(self);
         let turn = self.shared.platform().spawn().turn_to_io();
         self.spawn(async move {
             turn.await;
-            inner.answering.set(false);
-            inner.answer();
+            inner.is_response_task_scheduled.set(false);
+            inner.send_ready_acks();
         });
     }
 
     fn next_action(self: &Rc<Self>) -> Option<Action<BytesOf<P>>> {
         let clock = self.shared.platform().clock();
         let wall_us = Cell::new(None);
-        let lent = Lent {
+        let lent = StepContext {
             alloc: &|len| self.shared.alloc(len),
-            memory: &self.view.memory,
+            memory: &self.view.tail_cache,
             index: &self.view.index,
             now_us: &|| {
                 let now_us = clock.now_us();
                 wall_us.set(Some(now_us));
                 now_us
             },
-            ceiling_us: clock.ceiling_us(),
-            visible: self.view.visible.get(),
+            max_timestamp_us: clock.ceiling_us(),
+            visible_end: self.view.visible.get(),
             scheduler: self,
             has_file: self.file.borrow().is_some(),
-            offer: &|now_us, gains, period| self.link().offer(now_us, gains, period),
+            offer_to_journal: &|now_us, gains, period| {
+                self.journal_link().offer(now_us, gains, period)
+            },
         };
-        let action = self.record(|appender| appender.next(&lent));
+        let action = self.update_appender(|appender| appender.next_action(&lent));
         if let Some(wall_us) = wall_us.get() {
             let stamped_us = self.appender.borrow().last_timestamp();
-            self.check_lead(stamped_us, wall_us);
+            self.check_timestamp_lead(stamped_us, wall_us);
         }
         action
     }
 
     /// Reports once that timestamps lead the wall clock.
-    pub(super) fn check_lead(&self, stamped_us: u64, wall_us: u64) {
+    pub(super) fn check_timestamp_lead(&self, stamped_us: u64, wall_us: u64) {
         let by_us = stamped_us.saturating_sub(wall_us);
-        let is_ahead = by_us > AHEAD_WARNING_US;
-        if !self.stamps_ahead.replace(is_ahead) && is_ahead {
-            self.shared.tell(&Notice::TimestampsAhead { by_us });
+        let is_ahead = by_us > CLOCK_LEAD_WARNING_US;
+        if !self.is_ahead_of_clock.replace(is_ahead) && is_ahead {
+            self.shared.notify(&Notice::TimestampsAhead { by_us });
         }
     }
 
@@ -200,104 +204,112 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// that it is not any more, else a close would wait for the end of it.
     pub(super) fn spawn_step(
         self: &Rc<Self>,
-        stopped: fn(&mut Appender<P::Disk, A>),
+        on_panic: fn(&mut Appender<P::Disk, A>),
         task: impl Future<Output = ()> + 'static,
     ) {
-        let watch = Watch::new(Rc::clone(self), stopped);
-        self.shared.platform().spawn().spawn(then(task, move |()| watch.ended()));
+        let guard = PoisonOnPanic::new(Rc::clone(self), on_panic);
+        self.shared.platform().spawn().spawn(then(task, move |()| guard.disarm()));
     }
 
     fn run(self: &Rc<Self>, action: Action<BytesOf<P>>) {
         let inner = Rc::clone(self);
         match action {
             Action::Write { id, bytes, at, request } => self.write(id, bytes, at, request),
-            Action::Journal(batch, urgency) => self.journal(batch, urgency),
+            Action::PushToJournal(batch, urgency) => self.push_to_journal(batch, urgency),
             Action::FlushJournal(level, end) => {
-                self.link().journal.flush(self.member(), level, end)
+                self.journal_link().journal.flush(self.weak_journal_callbacks(), level, end)
             }
-            Action::AwaitJournal => self.link().journal.await_room(self.member()),
-            Action::Drain => self.drain_apart(),
+            Action::AwaitJournalSpace => {
+                self.journal_link().journal.await_space(self.weak_journal_callbacks())
+            }
+            Action::Drain => self.spawn_drain(),
             Action::OpenFile => {
-                self.spawn_step(Appender::file_opened, async move { inner.unpark().await });
+                self.spawn_step(Appender::on_file_opened, async move { inner.unpark().await });
             }
             Action::Sync(mark) => {
-                self.spawn_step(|a| a.synced(None), async move { inner.sync(mark).await });
+                self.spawn_step(
+                    |a| a.on_sync_completed(None),
+                    async move { inner.sync(mark).await },
+                );
             }
             Action::Allocate(to) => {
-                self.spawn_step(|a| a.allocated(None), async move { inner.allocate(to).await });
+                self.spawn_step(|a| a.on_allocation_completed(None), async move {
+                    inner.allocate(to).await
+                });
             }
             Action::Seal => {
-                self.spawn_step(Appender::seal_ended, async move {
+                self.spawn_step(Appender::on_seal_ended, async move {
                     super::roll::seal(&inner).await;
                 });
             }
             Action::Close => {
                 self.set_condition(Condition::Closed, true);
-                let closing = Closing(inner);
+                let closing = ClosePanicGuard(inner);
                 self.spawn(async move {
                     let result = super::roll::close(&closing.0).await;
-                    if let Some(promise) = closing.0.closing.take() {
-                        promise.give(result);
+                    if let Some(promise) = closing.0.close_promise.take() {
+                        promise.resolve(result);
                     }
                 });
             }
-            Action::Regroup => {
-                self.spawn_step(Appender::regrouped, async move {
-                    inner.answer();
+            Action::YieldForGroupCommit => {
+                self.spawn_step(Appender::on_yield_ended, async move {
+                    inner.send_ready_acks();
                     inner.shared.platform().spawn().yield_now().await;
-                    inner.drive(Appender::regrouped);
+                    inner.drive(Appender::on_yield_ended);
                 });
             }
             Action::FlushTimer { is_awaited: true } => {
-                self.after(self.config.flush_after, Appender::flush_due)
+                self.drive_after(self.config.flush_after, Appender::on_flush_timer)
             }
-            Action::FlushTimer { .. } => {
-                self.after(self.shared.write_delay(self.config.flush_after), Appender::flush_due)
-            }
+            Action::FlushTimer { .. } => self.drive_after(
+                self.shared.write_delay(self.config.flush_after),
+                Appender::on_flush_timer,
+            ),
             Action::Retry => {
-                self.view.tally.add(|c| &c.stalls, 1);
-                self.after(RETRY_AFTER, Appender::retry);
+                self.view.counters.add(|c| &c.stalls, 1);
+                self.drive_after(RETRY_AFTER, Appender::on_retry_timer);
             }
         }
     }
 
-    fn after(self: &Rc<Self>, delay: Duration, change: fn(&mut Appender<P::Disk, A>)) {
+    fn drive_after(self: &Rc<Self>, delay: Duration, change: fn(&mut Appender<P::Disk, A>)) {
         let inner = Rc::clone(self);
         self.spawn(then(self.shared.platform().clock().sleep(delay), move |()| {
             inner.drive(change)
         }));
     }
 
-    fn write(self: &Rc<Self>, id: u64, bytes: BytesOf<P>, at: u64, request: Request) {
+    fn write(self: &Rc<Self>, id: u64, bytes: BytesOf<P>, at: u64, request: IoRequest) {
         let Some(file) = self.active_file() else { return };
-        self.view.tally.add(|c| &c.writes, 1);
-        self.view.tally.add(|c| &c.bytes_written, bytes.as_ref().len() as u64);
+        self.view.counters.add(|c| &c.writes, 1);
+        self.view.counters.add(|c| &c.bytes_written, bytes.as_ref().len() as u64);
         let ticket = self.shared.start_write(&self.writer, request);
-        let watch = Watch::new(Rc::clone(self), |_| {});
+        let guard = PoisonOnPanic::new(Rc::clone(self), |_| {});
         file.write_then(self.shared.platform().spawn(), bytes, at, move |outcome| {
-            watch.inner.wrote(id, request.bytes, outcome);
+            guard.inner.on_write_completed(id, request.bytes, outcome);
             // Those who wait for room come first: they have been ready for longer.
-            ticket.completed();
-            watch.inner.pump();
-            watch.ended();
+            ticket.complete();
+            guard.inner.run_driver();
+            guard.disarm();
         });
     }
 
-    fn wrote(self: &Rc<Self>, id: u64, bytes: usize, outcome: Result<(), IoError>) {
+    fn on_write_completed(self: &Rc<Self>, id: u64, bytes: usize, outcome: Result<(), IoError>) {
         match outcome {
             Ok(()) => {
-                let moved = self.appender.borrow_mut().wrote(id);
+                let moved = self.appender.borrow_mut().on_write_completed(id);
                 if !self.config.enforce_fsync && self.shared.count_unsynced(bytes) {
                     self.appender.borrow_mut().request_sync();
                 }
-                self.cache_written();
-                self.give_up_unwritten();
+                self.cache_written_chunks();
+                self.release_unwritten();
                 if moved && self.config.enforce_fsync {
-                    self.durable_moved();
+                    self.schedule_checkpoint();
                 }
             }
             Err(error) => {
-                self.appender.borrow_mut().write_failed(id);
+                self.appender.borrow_mut().on_write_failed(id);
                 self.poison(error);
             }
         }
@@ -305,40 +317,42 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Chunks below the last written batch come under the cache's budget. Before, the write itself
     /// needs them, or a batch that begins in them and is not on the disk as a whole.
-    fn cache_written(&self) {
+    fn cache_written_chunks(&self) {
         let written = self.appender.borrow().written().position;
         loop {
-            let number = self.cached.get();
-            let next = self.view.memory.borrow().chunk(number).map(|chunk| chunk.end);
-            let evicted = number < self.view.memory.borrow().first_chunk();
+            let number = self.first_uncached_chunk.get();
+            let next = self.view.tail_cache.borrow().chunk(number).map(|chunk| chunk.end);
+            let evicted = number < self.view.tail_cache.borrow().first_chunk();
             match next {
-                Some(end) if end <= written => self.shared.cache(&self.view.memory, number),
+                Some(end) if end <= written => {
+                    self.shared.cache_chunk(&self.view.tail_cache, number)
+                }
                 None if evicted => {}
                 _ => return,
             }
-            self.cached.set(number + 1);
+            self.first_uncached_chunk.set(number + 1);
         }
     }
 
     async fn sync(self: &Rc<Self>, mark: Mark) {
         let Some(file) = self.active_file() else { return };
-        self.view.tally.add(|c| &c.syncs, 1);
+        self.view.counters.add(|c| &c.syncs, 1);
         let synced = match canary::is(Canary::SkippedSync) {
             true => Ok(()),
             false => self.shared.sync_segment(&file).await,
         };
-        self.appender.borrow_mut().synced(synced.is_ok().then_some(mark));
+        self.appender.borrow_mut().on_sync_completed(synced.is_ok().then_some(mark));
         match synced {
-            Ok(()) => self.durable_moved(),
+            Ok(()) => self.schedule_checkpoint(),
             // A failed sync may have dropped the data, so it is never retried.
             Err(error) => self.poison(error),
         }
-        self.pump();
+        self.run_driver();
     }
 
     async fn allocate(self: &Rc<Self>, to: u64) {
         let Some(file) = self.active_file() else { return };
-        let reserved = self.appender.borrow().reserved();
+        let reserved = self.appender.borrow().allocated_bytes();
         let from = align_up(reserved);
         let fault = match file.extend(from, to).await {
             Ok(()) => self.write_zeros(&file, from, to).await.err(),
@@ -346,20 +360,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 // ext4 keeps what it could allocate, which is all the free space. If this fails too,
                 // the next seal or close gives it back.
                 let _ = file.set_len(reserved).await;
-                let told = error.duplicate();
-                if self.appender.borrow_mut().full(to, error) {
-                    self.refused_for_space(&told);
+                let reported = error.duplicate();
+                if self.appender.borrow_mut().on_disk_full(to, error) {
+                    self.report_disk_full(&reported);
                 }
-                return self.pump();
+                return self.run_driver();
             }
             Err(error) => Some(error),
         };
-        self.appender.borrow_mut().allocated(fault.is_none().then_some(to));
+        self.appender.borrow_mut().on_allocation_completed(fault.is_none().then_some(to));
         match fault {
             Some(error) => self.poison(error),
-            None => self.has_space(),
+            None => self.report_space_available(),
         }
-        self.pump();
+        self.run_driver();
     }
 
     /// Small synced writes go to blocks that were written before: then a synced write changes
@@ -368,16 +382,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if !self.config.enforce_fsync {
             return Ok(());
         }
-        let mut at = if self.appender.borrow().wants_zeros() { from } else { to };
+        let mut at = if self.appender.borrow().should_zero_fill() { from } else { to };
         while at < to {
-            let len = (to - at).min(ZERO_BYTES.min(self.shared.request_bytes()) as u64) as usize;
+            let len = (to - at)
+                .min(ZERO_FILL_CHUNK_BYTES.min(self.shared.max_request_bytes()) as u64)
+                as usize;
             // Without a buffer the blocks stay unwritten: slower, not wrong.
             let Some(mut buf) = self.shared.alloc(len) else { break };
             buf.as_mut().fill(0);
             self.shared
                 .write_at((IoClass::Awaited, Transfer::SyncedWrite), file, buf.freeze(len), at)
                 .await?;
-            self.view.tally.add(|c| &c.bytes_zeroed, len as u64);
+            self.view.counters.add(|c| &c.bytes_zeroed, len as u64);
             at += len as u64;
         }
         debug_assert!(to.is_multiple_of(BLOCK as u64));
@@ -387,44 +403,46 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// The first fault latches: the partition takes no more appends until it is reopened.
     pub(super) fn poison(&self, error: IoError) {
         let since_us = self.shared.platform().clock().now_us();
-        self.shared.lost_time(&self.view.place, self.appender.borrow().last_timestamp());
+        self.shared
+            .record_last_timestamp(&self.view.location, self.appender.borrow().last_timestamp());
         let is_first = self.appender.borrow().fault().is_none();
         // A lost journal or directory stays the cause.
-        let condition = self.view.status.conditions().fault().unwrap_or(Condition::Poisoned);
+        let condition =
+            self.view.status.conditions().fault_condition().unwrap_or(Condition::Poisoned);
         self.set_condition(condition, true);
         let fault = Arc::new(Fault { since_us, error, condition });
         self.appender.borrow_mut().poison(Arc::clone(&fault));
-        self.give_up_unwritten();
+        self.release_unwritten();
         if is_first {
             // Polls now end at what is written, so those that wait must hear when that moves.
-            if let Some(link) = &self.link {
-                link.journal.tell_when_written(self.view.place.incarnation);
+            if let Some(link) = &self.journal_link {
+                link.journal.notify_when_written(self.view.location.incarnation);
             }
-            self.view.life.poisoned();
-            self.shared.tell(&Notice::Poisoned(&fault));
+            self.view.instance.poisoned();
+            self.shared.notify(&Notice::Poisoned(&fault));
         }
     }
 
     /// An append was refused for want of space.
-    pub(super) fn refused_for_space(&self, error: &IoError) {
-        self.shared.tier().iter().for_each(|tier| tier.disk_is_full());
-        if !self.full.replace(true) {
-            self.shared.tell(&Notice::StorageFull(error));
+    pub(super) fn report_disk_full(&self, error: &IoError) {
+        self.shared.tier().iter().for_each(|tier| tier.report_disk_full());
+        if !self.is_storage_full.replace(true) {
+            self.shared.notify(&Notice::StorageFull(error));
         }
     }
 
     /// Space was found.
-    pub(super) fn has_space(&self) {
-        if self.full.replace(false) {
-            self.shared.tell(&Notice::SpaceIsBack);
+    pub(super) fn report_space_available(&self) {
+        if self.is_storage_full.replace(false) {
+            self.shared.notify(&Notice::SpaceIsBack);
         }
     }
 
     /// A partition with a fault must not sit on the shard's buffers until it is reopened.
-    fn give_up_unwritten(&self) {
-        let written = self.appender.borrow_mut().give_up_unwritten();
+    fn release_unwritten(&self) {
+        let written = self.appender.borrow_mut().discard_unwritten();
         if let Some(written) = written {
-            self.view.memory.borrow_mut().cut(written.position);
+            self.view.tail_cache.borrow_mut().truncate(written.position);
         }
     }
 }

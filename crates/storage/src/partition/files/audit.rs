@@ -18,9 +18,11 @@ use crate::tier::TierError;
 
 impl<P: Platform> LogFiles<P> {
     /// A pace that only stops a long read when the partition closes.
-    pub(crate) fn unpaced(&self) -> impl AsyncFn(u64) -> Result<(), IoError> {
+    pub(crate) fn unthrottled(&self) -> impl AsyncFn(u64) -> Result<(), IoError> {
         async |_| match self.status.allows(Operation::LongRead) {
-            false => Err(IoError::new(IoOp::Read, &self.place.dir, ErrorKind::Interrupted.into())),
+            false => {
+                Err(IoError::new(IoOp::Read, &self.location.dir, ErrorKind::Interrupted.into()))
+            }
             true => Ok(()),
         }
     }
@@ -47,8 +49,8 @@ impl<P: Platform> LogFiles<P> {
         };
         let path = self.log_path(offsets.start);
         let (file, extent) = (self.shared.scheduled(class, file), (offsets, bytes.min(len)));
-        let audit = Audit::of_file(&file, self.place.partition_id, extent, hints, pace).await?;
-        audit.newer.map_or(Ok(audit), |why| Err(newer_format(path, why)))
+        let audit = Audit::of_file(&file, self.location.partition_id, extent, hints, pace).await?;
+        audit.newer_format.map_or(Ok(audit), |why| Err(newer_format(path, why)))
     }
 
     /// As [`LogFiles::audit`], but a loss counts only if a second read has it too.
@@ -57,9 +59,9 @@ impl<P: Platform> LogFiles<P> {
         class: IoClass,
         extent: (Range<u64>, u64),
     ) -> Result<Audit, IoError> {
-        let audit = async || self.audit(class, extent.clone(), self.unpaced()).await;
-        let confirmed = Audit::confirmed(extent.0.clone(), audit).await?;
-        confirmed.ok_or_else(|| self.unstable(extent.0.start))
+        let audit = async || self.audit(class, extent.clone(), self.unthrottled()).await;
+        let confirmed = Audit::run_confirmed(extent.0.clone(), audit).await?;
+        confirmed.ok_or_else(|| self.unstable_read_error(extent.0.start))
     }
 
     /// The same for the whole file that should hold `offsets`.
@@ -74,7 +76,7 @@ impl<P: Platform> LogFiles<P> {
 
     /// The sound batches of all sealed files that may hold some of `offsets`.
     pub(crate) async fn audit_offsets(&self, offsets: Range<u64>) -> Result<Audit, IoError> {
-        let bases: Vec<u64> = self.segments.borrow().all().collect();
+        let bases: Vec<u64> = self.segments.borrow().first_offsets().collect();
         let mut all = Audit::default();
         for file in bases.windows(2).filter(|file| file[0] < offsets.end && file[1] > offsets.start)
         {
@@ -86,17 +88,17 @@ impl<P: Platform> LogFiles<P> {
     /// The sound batches of an object.
     pub(crate) async fn audit_object(&self, segment: RemoteSegment) -> Result<Audit, TierError> {
         let (tier, _) = self.bucket().ok_or(TierError::Closed)?;
-        let audit = async || tier.audit(self.object(segment), &self.unpaced()).await;
+        let audit = async || tier.audit(self.object(segment), &self.unthrottled()).await;
         let unstable = || TierError::unavailable("two reads of an object returned different bytes");
-        Audit::confirmed(segment.base..segment.end, audit).await?.ok_or_else(unstable)
+        Audit::run_confirmed(segment.base..segment.end, audit).await?.ok_or_else(unstable)
     }
 
-    pub(crate) fn unstable(&self, segment: u64) -> IoError {
+    pub(crate) fn unstable_read_error(&self, segment: u64) -> IoError {
         IoError::other(IoOp::Read, self.log_path(segment), "two reads returned different bytes")
     }
 
     /// If a poll's `error` reports damage or a missing file: the segment, and the offset after the damage.
-    pub(crate) fn damage(&self, error: &PollError) -> Option<(u64, Option<u64>)> {
+    pub(crate) fn damage_location(&self, error: &PollError) -> Option<(u64, Option<u64>)> {
         match *error {
             PollError::Corrupt { segment, resume_offset, .. }
             | PollError::Unreadable { segment, resume_offset, .. } => {
@@ -111,7 +113,7 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// True if the sealed files hold all of `offsets`.
-    pub(crate) async fn is_sound(&self, offsets: Range<u64>) -> Result<bool, IoError> {
-        Ok(self.audit_offsets(offsets.clone()).await?.lost(offsets).next().is_none())
+    pub(crate) async fn has_all_intact(&self, offsets: Range<u64>) -> Result<bool, IoError> {
+        Ok(self.audit_offsets(offsets.clone()).await?.lost_offsets(offsets).next().is_none())
     }
 }

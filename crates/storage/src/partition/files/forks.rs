@@ -14,7 +14,7 @@ impl<P: Platform> LogFiles<P> {
     pub(crate) async fn record_fork(&self, fork: Fork) -> Result<(), IoError> {
         let implies = |known: &Fork| known.offset <= fork.offset && known.epoch >= fork.epoch;
         if !self.forks().iter().any(implies) {
-            self.dir.record(&fork.file_name()).await?;
+            self.dir.create_marker_file(&fork.file_name()).await?;
             self.forks.borrow_mut().push(fork);
         }
         Ok(())
@@ -25,9 +25,9 @@ impl<P: Platform> LogFiles<P> {
     pub(crate) async fn forget_disproved_forks(&self) {
         let Some(remote) = &self.remote else { return };
         for fork in self.forks() {
-            let first = remote.known.borrow().from(fork.offset).first().copied();
+            let first = remote.manifest.borrow().from(fork.offset).first().copied();
             if first.is_some_and(|first| fork.excludes(first.end, first.last_timestamp))
-                && let Some(_marker) = self.marks.take().await
+                && let Some(_marker) = self.marks.lock_manifest().await
                 && self.dir.remove(&fork.file_name()).await.is_ok()
             {
                 self.forks.borrow_mut().retain(|known| *known != fork);

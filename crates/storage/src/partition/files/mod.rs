@@ -12,21 +12,21 @@ use std::rc::{Rc, Weak};
 use corelog_format::tier::{Fork, RemoteSegment};
 use corelog_io::{IoError, Platform, Spawn};
 
-use super::checkpoint::Marks;
-use super::host::Host;
+use super::checkpoint::CheckpointState;
+use super::host::PartitionHost;
 use crate::condition::Operation;
 use crate::dir::PartitionDir;
 use crate::read::{Gaps, LogView};
-use crate::tier::fetch::Object;
-use crate::tier::permit::{Denial, Evidence, Permit, Reason};
-use crate::tier::remote::Suspicion;
+use crate::tier::fetch::SegmentObject;
+use crate::tier::permit::{DeletionDenial, DeletionReason, PartitionEvidence, Permit};
+use crate::tier::remote::DamageState;
 
 /// A [`LogView`], with access to the directory and its records. Nothing here can append.
 pub(super) struct LogFiles<P: Platform> {
     pub(super) view: Rc<LogView<P>>,
-    pub(super) host: Weak<dyn Host>,
+    pub(super) host: Weak<dyn PartitionHost>,
     pub(super) dir: PartitionDir<P>,
-    pub(super) marks: Marks,
+    pub(super) marks: CheckpointState,
     pub(super) gaps: Gaps,
     pub(super) forks: RefCell<Vec<Fork>>,
     /// The consumer offsets are lost, and have yet to be restored from the bucket.
@@ -34,7 +34,7 @@ pub(super) struct LogFiles<P: Platform> {
     /// Alive while a snapshot needs the files to stay.
     pub(super) pin: RefCell<std::sync::Weak<()>>,
     /// The number of files and objects that were replaced. A read starts again if it changes.
-    pub(super) replaced: Cell<u64>,
+    pub(super) replacement_count: Cell<u64>,
     /// The segments whose index was rebuilt, or could not be.
     pub(super) reindexed: RefCell<BTreeSet<u64>>,
 }
@@ -48,7 +48,7 @@ impl<P: Platform> Deref for LogFiles<P> {
 }
 
 impl<P: Platform> LogFiles<P> {
-    pub(super) fn host(&self) -> Rc<dyn Host> {
+    pub(super) fn host(&self) -> Rc<dyn PartitionHost> {
         self.host.upgrade().expect("every caller and every task holds the partition")
     }
 
@@ -73,46 +73,51 @@ impl<P: Platform> LogFiles<P> {
     /// The first offset of the local segment that should hold `offset`.
     pub(super) fn segment_of(&self, offset: u64) -> Option<u64> {
         let first = Some(self.local_start()).filter(|first| *first <= offset);
-        self.segments.borrow().holding(offset).or(first)
+        self.segments.borrow().containing(offset).or(first)
     }
 
     /// The published segment that holds `offset`.
-    pub(super) fn listed(&self, offset: u64) -> Option<RemoteSegment> {
-        self.remote.as_ref()?.known.borrow().holding(offset).copied()
+    pub(super) fn published_segment(&self, offset: u64) -> Option<RemoteSegment> {
+        self.remote.as_ref()?.manifest.borrow().holding(offset).copied()
     }
 
     /// The ranges that no upload will bring to the bucket, and `with_damaged` those of its damaged objects.
     pub(super) fn bucket_holes(&self, with_damaged: bool) -> Vec<Range<u64>> {
         let Some((_, remote)) = self.bucket() else { return Vec::new() };
-        let (known, suspects) = (remote.known.borrow(), remote.suspects.borrow());
+        let (known, suspects) = (remote.manifest.borrow(), remote.suspects.borrow());
         let (mut holes, mut next) = (Vec::new(), known.start);
         for segment in &known.segments {
             holes.extend((next < segment.base).then_some(next..segment.base));
             if with_damaged
-                && (segment.is_damaged || suspects.get(&segment.base) == Some(&Suspicion::Lost))
+                && (segment.is_damaged || suspects.get(&segment.base) == Some(&DamageState::Lost))
             {
                 holes.push(segment.base.max(known.start)..segment.end);
             }
             next = segment.end;
         }
-        holes
-            .extend(self.segments.borrow().all().find(|base| *base >= next).map(|base| next..base));
+        holes.extend(
+            self.segments
+                .borrow()
+                .first_offsets()
+                .find(|base| *base >= next)
+                .map(|base| next..base),
+        );
         holes.retain(|it| !it.is_empty());
         holes
     }
 
-    pub(super) fn object(&self, segment: RemoteSegment) -> Object {
-        let (incarnation, partition_id) = (self.place.incarnation, self.place.partition_id);
-        Object { incarnation, partition_id, segment }
+    pub(super) fn object(&self, segment: RemoteSegment) -> SegmentObject {
+        let (incarnation, partition_id) = (self.location.incarnation, self.location.partition_id);
+        SegmentObject { incarnation, partition_id, segment }
     }
 
     /// Returns the offset below which segments are final, after trying to raise it to `end`. Until
     /// the mark is stored beyond a segment, recovery may continue that segment.
-    pub(super) async fn finalize(&self, end: u64) -> u64 {
-        if self.marks.stored().segment < end {
+    pub(super) async fn finalize_segments(&self, end: u64) -> u64 {
+        if self.marks.stored_mark().segment < end {
             self.host().checkpoint().await;
         }
-        self.marks.stored().segment
+        self.marks.stored_mark().segment
     }
 
     /// Stops serving the local segments below `first`, and returns them.
@@ -120,21 +125,21 @@ impl<P: Platform> LogFiles<P> {
         let first = first.max(self.segments.borrow().first());
         let dropped = self.segments.borrow_mut().trim(first);
         self.hints.borrow_mut().trim(first);
-        self.foreign.trim(first);
-        self.life.trim(first);
+        self.adopted.trim(first);
+        self.instance.trim(first);
         dropped
     }
 
     /// Requests the permission to delete for `reason`.
-    pub(super) fn permit(&self, reason: Reason) -> Result<Permit, Denial> {
+    pub(super) fn deletion_permit(&self, reason: DeletionReason) -> Result<Permit, DeletionDenial> {
         let ownership = self.shared.ownership();
-        let evidence = Evidence {
+        let evidence = PartitionEvidence {
             conditions: self.status.conditions(),
             awaits_offsets: self.awaits_offsets.get(),
             is_disk_full: self
                 .shared
                 .tier()
-                .is_some_and(|it| ownership.pressure.evicts(it.now_us())),
+                .is_some_and(|it| ownership.pressure.should_evict(it.now_us())),
         };
         Permit::issue(reason, &ownership, &evidence)
     }

@@ -15,25 +15,25 @@ use corelog_io::Platform;
 use corelog_io::store::found;
 use corelog_io::task::join_all;
 
-use super::round::Round;
-use crate::tier::permit::{Permit, Reason};
-use crate::tier::salvage::{Listing, identity};
-use crate::tier::{DELETES_AT_ONCE, TierError, is_over};
+use super::round::UploadRound;
+use crate::tier::permit::{DeletionReason, Permit};
+use crate::tier::salvage::{ObjectListing, upload_id};
+use crate::tier::{CONCURRENT_DELETES, TierError, has_elapsed};
 
 /// Objects that a round deletes.
-const ROUND_DELETES: usize = 256;
+const MAX_DELETES_PER_ROUND: usize = 256;
 
-impl<P: Platform> Round<'_, P> {
+impl<P: Platform> UploadRound<'_, P> {
     async fn sweep(&mut self) -> Result<(), TierError> {
         let (log, tier, remote) = (self.log, self.tier, self.remote);
-        let (generation, incarnation) = (self.may_write()?, log.place.incarnation);
+        let (generation, incarnation) = (self.writable_generation()?, log.location.incarnation);
         self.state.gaps = None;
-        let listing = Listing::take(&*tier.store, incarnation).await?;
-        let known = remote.known.borrow().clone();
+        let listing = ObjectListing::load(&*tier.store, incarnation).await?;
+        let known = remote.manifest.borrow().clone();
         let missing =
             known.segments.iter().filter(|s| !listing.has_log(s) || !listing.has_index(s));
-        missing.for_each(|segment| remote.suspect(segment.base));
-        let gaps = log.gaps.repaired();
+        missing.for_each(|segment| remote.request_verification(segment.base));
+        let gaps = log.gaps.accepted();
         for gap in gaps.iter().filter(|gap| gap.end > known.start) {
             if listing.gaps().all(|(_, stored)| stored != *gap) {
                 let key = format!("{incarnation}/{}", gap_file_name(gap));
@@ -50,37 +50,44 @@ impl<P: Platform> Round<'_, P> {
         }
         let passed = listing.gaps().filter(|(_, gap)| gap.end <= known.start);
         let mut garbage: Vec<String> = passed.map(|(key, _)| key.to_owned()).collect();
-        self.state.has_strays = false;
+        self.state.has_unlisted_objects = false;
         for (key, object, _) in listing.segments().filter(|(_, s, _)| s.generation <= generation) {
             let is_garbage = match known.holding(object.base) {
-                Some(listed) if identity(listed) == identity(&object) => continue,
+                Some(listed) if upload_id(listed) == upload_id(&object) => continue,
                 Some(listed) => {
                     !listed.is_damaged && !remote.suspects.borrow().contains_key(&listed.base)
                 }
-                None => object.base < known.start || listing.is_given_up(&object),
+                None => object.base < known.start || listing.is_abandoned(&object),
             };
-            self.state.has_strays |= !is_garbage;
+            self.state.has_unlisted_objects |= !is_garbage;
             garbage.extend(is_garbage.then(|| key.to_owned()));
         }
         if is_inherited {
             garbage.clear();
         }
-        if !garbage.is_empty() && !stored.is_some_and(|s| s.is_ours && s.start >= known.start) {
+        if !garbage.is_empty()
+            && !stored.is_some_and(|s| s.is_written_by_this_run && s.start >= known.start)
+        {
             self.publish().await?;
         }
-        let is_complete = self.schedule(garbage, listing.has(&garbage_key(incarnation))).await?;
+        let is_complete =
+            self.schedule_deletion(garbage, listing.has_key(&garbage_key(incarnation))).await?;
         // A trim during the listing is published, and swept, by the next round.
-        self.state.is_swept = is_complete && remote.known.borrow().start == known.start;
+        self.state.is_swept = is_complete && remote.manifest.borrow().start == known.start;
         self.state.gaps = Some(gaps);
         Ok(())
     }
 
     /// Continues the grace period that some of `keys` are in, or starts one for all. False if any are left out.
-    async fn schedule(&mut self, keys: Vec<String>, is_recorded: bool) -> Result<bool, TierError> {
-        let (tier, key) = (self.tier, garbage_key(self.log.place.incarnation));
+    async fn schedule_deletion(
+        &mut self,
+        keys: Vec<String>,
+        is_recorded: bool,
+    ) -> Result<bool, TierError> {
+        let (tier, key) = (self.tier, garbage_key(self.log.location.incarnation));
         let stored = if is_recorded { found(tier.store.get(&key).await)? } else { None };
         let stored = stored.and_then(|(bytes, _)| Garbage::decode(&bytes).ok());
-        self.may_write()?;
+        self.writable_generation()?;
         let (garbage, count, now_us) = (&mut self.state.garbage, keys.len(), tier.now_us());
         if garbage.keys.is_empty() {
             *garbage = stored.clone().unwrap_or_default();
@@ -91,7 +98,7 @@ impl<P: Platform> Round<'_, P> {
             *garbage = Garbage { since_us: now_us, keys };
         }
         if garbage.keys.is_empty() || tier.config.delete_after.is_zero() {
-            if is_recorded && self.log.permit(Reason::Garbage).is_ok() {
+            if is_recorded && self.log.deletion_permit(DeletionReason::Garbage).is_ok() {
                 tier.store.delete(&key).await?;
             }
         } else if stored.as_ref() != Some(garbage) {
@@ -103,9 +110,9 @@ impl<P: Platform> Round<'_, P> {
 
     pub(super) async fn collect_garbage(&mut self) -> Result<(), TierError> {
         let is_due = (self.state.garbage.keys.is_empty() && !self.state.is_swept)
-            || self.state.gaps != Some(self.log.gaps.repaired());
+            || self.state.gaps != Some(self.log.gaps.accepted());
         let swept = if is_due { self.sweep().await } else { Ok(()) };
-        let Ok(permit) = self.log.permit(Reason::Garbage) else { return swept };
+        let Ok(permit) = self.log.deletion_permit(DeletionReason::Garbage) else { return swept };
         self.delete_expired(&permit).await.and(swept)
     }
 
@@ -115,20 +122,22 @@ impl<P: Platform> Round<'_, P> {
         // Without `stored`, a write has failed, and the manifest must be read again first.
         if garbage.keys.is_empty()
             || self.state.stored.is_none()
-            || !is_over(grace, garbage.since_us, tier.now_us())
+            || !has_elapsed(grace, garbage.since_us, tier.now_us())
         {
             return Ok(());
         }
-        for _ in 0..ROUND_DELETES / DELETES_AT_ONCE {
-            self.may_write()?;
-            let kept = self.state.garbage.keys.len().saturating_sub(DELETES_AT_ONCE);
+        for _ in 0..MAX_DELETES_PER_ROUND / CONCURRENT_DELETES {
+            self.writable_generation()?;
+            let kept = self.state.garbage.keys.len().saturating_sub(CONCURRENT_DELETES);
             // A log is deleted before its index, or an outdated manifest could adopt what is left. That
             // holds across chunks too: they are taken from the end, and an index sorts before its log.
             let keys = self.state.garbage.keys[kept..].iter();
             let is_log = |key: &str| matches!(RemoteSegment::of_key(key), Some((_, FileKind::Log)));
             for keys in <[Vec<&String>; 2]>::from(keys.partition(|key| is_log(key))) {
                 let done = join_all(keys.into_iter().map(|key| tier.store.delete(key))).await;
-                tier.count(|stats| stats.deleted_objects += done.iter().flatten().count() as u64);
+                tier.update_stats(|stats| {
+                    stats.deleted_objects += done.iter().flatten().count() as u64
+                });
                 done.into_iter().collect::<Result<(), _>>()?;
             }
             self.state.garbage.keys.truncate(kept);

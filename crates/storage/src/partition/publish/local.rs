@@ -7,21 +7,21 @@ use corelog_io::{Clock, IoError, Platform};
 
 use super::Tiering;
 use crate::canary::{self, Canary};
-use crate::dir::Content;
-use crate::dir::manifest::Bounds;
+use crate::dir::FileContent;
+use crate::dir::manifest::ManifestBounds;
 use crate::notice::Notice;
 use crate::partition::files::LogFiles;
 use crate::tier::TierError;
-use crate::tier::permit::Reason;
-use crate::tier::schedule::Job;
+use crate::tier::permit::DeletionReason;
+use crate::tier::schedule::TierJob;
 
 impl<P: Platform> Tiering<P> {
     pub(super) fn is_local_job_due(&self) -> bool {
         let (state, local_start) = (self.state(), self.remote.local_start.get());
         (!state.are_files_measured && self.log.segments.borrow().active() > local_start)
-            || state.copies.is_pending()
-            || self.seal_age().is_some()
-            || state.cleared_end > local_start
+            || state.manifest_copy_requests.is_pending()
+            || self.reached_seal_age().is_some()
+            || state.verified_end > local_start
     }
 
     pub(super) async fn local_job(&self) -> Result<(), TierError> {
@@ -30,56 +30,63 @@ impl<P: Platform> Tiering<P> {
             self.update(|state| state.are_files_measured = true);
             self.repairer.find_missing_files().await;
         }
-        if let Some(age) = self.seal_age() {
+        if let Some(age) = self.reached_seal_age() {
             log.host().seal(age).await;
         }
         // A close waits for the marker, so no file changes after it.
-        let mut taken =
-            log.marks.take().await.filter(|_| log.may_maintain()).ok_or(TierError::Closed)?;
-        let copied = self.store_copy().await;
-        if let Some(local_start) = self.evictable(self.state().cleared_end)
-            && let Ok(permit) = log.permit(Reason::Eviction)
+        let mut taken = log
+            .marks
+            .lock_manifest()
+            .await
+            .filter(|_| log.may_maintain())
+            .ok_or(TierError::Closed)?;
+        let copied = self.store_manifest_copy().await;
+        if let Some(local_start) = self.evictable_end(self.state().verified_end)
+            && let Ok(permit) = log.deletion_permit(DeletionReason::Eviction)
         {
-            let bounds = Bounds { local_start, mark: log.end.durable(), ..taken.marker.bounds() };
-            log.dir.commit(&mut taken.marker, bounds).await?;
+            let bounds =
+                ManifestBounds { local_start, mark: log.end.durable(), ..taken.manifest.bounds() };
+            log.dir.commit_manifest(&mut taken.manifest, bounds).await?;
             self.remote.local_start.set(local_start);
             let evicted = log.forget_below(local_start);
             self.repairer.forget_removed();
-            self.tier.count(|stats| stats.evicted_segments += evicted.len() as u64);
-            log.shared.tell(&Notice::Evicted { local_start, segments: evicted.len() });
+            self.tier.update_stats(|stats| stats.evicted_segments += evicted.len() as u64);
+            log.shared.notify(&Notice::Evicted { local_start, segments: evicted.len() });
             log.unlink(&evicted, &permit).await?;
-        } else if !self.state().job(Job::Remote).is_queued && self.evictable(u64::MAX).is_none() {
-            self.update(|state| state.cleared_end = 0);
+        } else if !self.state().job(TierJob::Remote).is_queued
+            && self.evictable_end(u64::MAX).is_none()
+        {
+            self.update(|state| state.verified_end = 0);
         }
         Ok(copied?)
     }
 
-    async fn store_copy(&self) -> Result<(), IoError> {
-        let requests = self.state().copies;
+    async fn store_manifest_copy(&self) -> Result<(), IoError> {
+        let requests = self.state().manifest_copy_requests;
         if requests.is_pending() {
-            let mut copy = self.remote.known.borrow().clone();
+            let mut copy = self.remote.manifest.borrow().clone();
             // One entry shows a later start that the partition should have consumer offsets.
             copy.offsets = self.log.host().offsets().unwrap_or(copy.offsets);
             copy.offsets.truncate(1);
             let bytes = copy.encode();
-            self.log.dir.install(MANIFEST_COPY_FILE, Content::Bytes(&bytes)).await?;
-            self.update(|state| state.copies.served = requests.made);
+            self.log.dir.write_atomically(MANIFEST_COPY_FILE, FileContent::Bytes(&bytes)).await?;
+            self.update(|state| state.manifest_copy_requests.completed = requests.requested);
         }
         Ok(())
     }
 
     /// The age limit that the active segment has reached, if it is due to be sealed. The limit is zero
     /// if the segment's space is needed, and it would be uploaded and evicted next.
-    fn seal_age(&self) -> Option<Duration> {
+    fn reached_seal_age(&self) -> Option<Duration> {
         let (log, active) = (&self.log, self.log.end.appended());
-        if self.tier.ownership.pressure.seals(active.position, self.tier.now_us())
+        if self.tier.ownership.pressure.should_seal(active.position, self.tier.now_us())
             && self.generation().is_some()
-            && self.remote.known.borrow().end() >= active.segment
+            && self.remote.manifest.borrow().end() >= active.segment
             && !log.is_pinned()
         {
             return Some(Duration::ZERO);
         }
-        let journaled = log.in_backlog(|all| all.first().map(|first| first.base_timestamp));
+        let journaled = log.query_backlog(|all| all.first().map(|first| first.base_timestamp));
         let first = log.index.borrow().entries().first().map(|first| first.base_timestamp);
         let first =
             first.or((active.position > 0).then_some(active.last_timestamp)).or(journaled)?;
@@ -88,9 +95,9 @@ impl<P: Platform> Tiering<P> {
     }
 
     /// The local segment that becomes the first if those that are due and end by `limit` are evicted.
-    pub(super) fn evictable(&self, limit: u64) -> Option<u64> {
+    pub(super) fn evictable_end(&self, limit: u64) -> Option<u64> {
         self.generation().filter(|_| !self.log.is_pinned())?;
-        self.log.permit(Reason::Eviction).ok()?;
+        self.log.deletion_permit(DeletionReason::Eviction).ok()?;
         self.log.beyond_local_retention(limit.min(self.state().confirmed_end))
     }
 }
@@ -99,17 +106,17 @@ impl<P: Platform> LogFiles<P> {
     /// The offset, up to `limit`, below which local retention keeps no published segment.
     pub(crate) fn beyond_local_retention(&self, limit: u64) -> Option<u64> {
         let (tier, remote) = self.bucket()?;
-        let (known, segments) = (remote.known.borrow(), self.segments.borrow());
+        let (known, segments) = (remote.manifest.borrow(), self.segments.borrow());
         // Missing files count too, because a repair would bring them back.
         let missing = Some(remote.local_start.get()).filter(|at| *at < segments.first());
-        let bases = || missing.into_iter().chain(segments.all());
+        let bases = || missing.into_iter().chain(segments.first_offsets());
         let spans = || bases().zip(bases().skip(1));
-        let bytes = |(base, end)| match segments.facts(base) {
+        let bytes = |(base, end)| match segments.sealed_info(base) {
             Some(facts) => facts.bytes,
             None => known.from(base).iter().take_while(|s| s.base < end).map(|s| s.bytes).sum(),
         };
         let mut local: u64 = spans().map(bytes).sum();
-        let is_full = tier.ownership.pressure.evicts(tier.now_us());
+        let is_full = tier.ownership.pressure.should_evict(tier.now_us());
         let (now_us, mut first) = (self.shared.platform().clock().settled_us(), None);
         for (base, end) in spans() {
             let is_missing = missing == Some(base);
@@ -123,7 +130,9 @@ impl<P: Platform> LogFiles<P> {
                         >= Some(end)
                 } else {
                     remote.base <= base
-                        && (remote.end >= end || is_same_file || segments.facts(base).is_none())
+                        && (remote.end >= end
+                            || is_same_file
+                            || segments.sealed_info(base).is_none())
                 };
                 end <= limit && (is_missing || (is_covered && remote.end <= limit))
             });

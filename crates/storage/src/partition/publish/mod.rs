@@ -5,7 +5,7 @@ mod garbage;
 mod local;
 mod reconcile;
 mod refill;
-mod returned;
+mod returned_files;
 mod round;
 mod state;
 mod unlisted;
@@ -17,19 +17,19 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
-use self::round::Publisher;
+use self::round::PublisherState;
 use self::state::{BucketEnd, START_TIMEOUT, State};
 use super::files::LogFiles;
-use super::host::Task;
+use super::host::BoxedTask;
 use super::repair::Repairer;
 use crate::condition::{Condition, Operation};
 use crate::dir::copy;
 use crate::notice::Notice;
-use crate::signal::before;
-use crate::tier::remote::Remote;
-use crate::tier::salvage::fetch;
-use crate::tier::schedule::{Job, Member};
-use crate::tier::{Role, Tier, TierError, TierStats, is_over};
+use crate::signal::run_with_deadline;
+use crate::tier::remote::RemoteLog;
+use crate::tier::salvage::fetch_manifest;
+use crate::tier::schedule::{TierJob, TieredPartition};
+use crate::tier::{BucketRole, Tier, TierError, TierStats, has_elapsed};
 
 /// After a probe has failed, the shard skips the others for this many times as long as it took.
 const PROBE_PAUSE_FACTOR: u32 = 12;
@@ -38,9 +38,9 @@ pub(super) struct Tiering<P: Platform> {
     log: Rc<LogFiles<P>>,
     repairer: Rc<Repairer<P>>,
     pub(super) tier: Rc<Tier<P>>,
-    pub(super) remote: Rc<Remote>,
+    pub(super) remote: Rc<RemoteLog>,
     state: Cell<State>,
-    publisher: RefCell<Publisher>,
+    publisher: RefCell<PublisherState>,
     /// The length of the active segment, as the demand for space counts it.
     active_bytes: Cell<u64>,
 }
@@ -57,7 +57,7 @@ impl<P: Platform> Tiering<P> {
         let ((publisher, active_bytes), log, repairer) =
             (Default::default(), Rc::clone(log), repairer());
         let tiering = Rc::new(Self { log, repairer, tier, remote, state, publisher, active_bytes });
-        tiering.tier.schedule.join(Rc::<Self>::downgrade(&tiering));
+        tiering.tier.schedule.register(Rc::<Self>::downgrade(&tiering));
         Some(tiering)
     }
 
@@ -68,7 +68,7 @@ impl<P: Platform> Tiering<P> {
         self.update(|state| state.lacks_offsets = lacks_offsets && !is_replica);
         if !is_new && !is_replica && self.log.may_maintain() {
             self.update(|state| state.bucket_end = BucketEnd::Unread);
-            self.schedule(Job::Probe);
+            self.schedule(TierJob::Probe);
         }
     }
 
@@ -78,7 +78,7 @@ impl<P: Platform> Tiering<P> {
             self.log.awaits_offsets.set(true);
             self.update(|state| {
                 state.lacks_offsets = true;
-                state.checks.made += 1;
+                state.manifest_check_requests.requested += 1;
             });
         }
     }
@@ -86,17 +86,17 @@ impl<P: Platform> Tiering<P> {
     /// Lets the probe overtake those of other partitions, because a request waits for it, and ends that
     /// wait at the deadline.
     pub(super) fn expedite_probe(self: &Rc<Self>) {
-        if self.state().is_awaited {
+        if self.state().is_probe_awaited {
             return;
         }
-        self.update(|state| state.is_awaited = true);
-        self.schedule(Job::UrgentProbe);
+        self.update(|state| state.is_probe_awaited = true);
+        self.schedule(TierJob::UrgentProbe);
         let (clock, tiering) = (self.tier.platform.clock(), Rc::downgrade(self));
         let deadline = clock.sleep(self.state().until_deadline(clock.monotonic_us()));
         self.tier.platform.spawn().spawn(async move {
             deadline.await;
             if let Some(tiering) = tiering.upgrade() {
-                tiering.look(&mut TierStats::default());
+                tiering.check_due_jobs(&mut TierStats::default());
             }
         });
     }
@@ -121,61 +121,62 @@ impl<P: Platform> Tiering<P> {
         self.state.set(state);
         let (is_stale, now_us) =
             (self.tier.ownership.is_stale(), self.tier.platform.clock().monotonic_us());
-        let conditions = state.conditions(self.role(), self.remote.is_known(), is_stale, now_us);
+        let conditions =
+            state.conditions(self.role(), self.remote.is_manifest_current(), is_stale, now_us);
         self.log.host().set_conditions(&conditions);
     }
 
-    fn role(&self) -> Role {
-        self.tier.ownership.role(self.log.place.incarnation)
+    fn role(&self) -> BucketRole {
+        self.tier.ownership.role(self.log.location.incarnation)
     }
 
     /// The generation with which the partition may write to the bucket.
     fn generation(&self) -> Option<u64> {
-        self.tier.ownership.generation(self.log.place.incarnation)
+        self.tier.ownership.generation(self.log.location.incarnation)
     }
 
-    fn count_active(&self, bytes: u64) {
+    fn report_active_bytes(&self, bytes: u64) {
         self.tier.ownership.pressure.count_active(self.active_bytes.replace(bytes), bytes);
     }
 
     /// Queues the jobs that are due.
     pub(super) fn schedule_all(self: &Rc<Self>) {
-        Job::ALL.into_iter().for_each(|job| self.schedule(job));
+        TierJob::ALL.into_iter().for_each(|job| self.schedule(job));
     }
 
-    fn schedule(self: &Rc<Self>, job: Job) {
+    fn schedule(self: &Rc<Self>, job: TierJob) {
         let is_due = || match job {
-            Job::UrgentProbe if !self.state().is_awaited => false,
-            Job::Probe | Job::UrgentProbe => self.state().needs_probe(self.role()),
-            Job::Remote => self.is_round_due(),
-            Job::Local => self.is_local_job_due(),
+            TierJob::UrgentProbe if !self.state().is_probe_awaited => false,
+            TierJob::Probe | TierJob::UrgentProbe => self.state().needs_probe(self.role()),
+            TierJob::Remote => self.is_round_due(),
+            TierJob::Local => self.is_local_job_due(),
         };
         if self.log.may_maintain() && self.state().may_queue(job, self.tier.now_us()) && is_due() {
-            self.update(|state| state.queued(job));
+            self.update(|state| state.mark_queued(job));
             self.tier.queue(job, Rc::<Self>::downgrade(self));
         }
     }
 
-    async fn run(self: Rc<Self>, job: Job) {
+    async fn run(self: Rc<Self>, job: TierJob) {
         let result = match job {
-            Job::Probe | Job::UrgentProbe if self.state().is_probing => Ok(()),
-            Job::Probe | Job::UrgentProbe => self.probe().await,
-            Job::Remote => self.round().await,
-            Job::Local => self.local_job().await,
+            TierJob::Probe | TierJob::UrgentProbe if self.state().is_probing => Ok(()),
+            TierJob::Probe | TierJob::UrgentProbe => self.probe().await,
+            TierJob::Remote => self.run_round().await,
+            TierJob::Local => self.local_job().await,
         };
         let result =
             result.map_err(|error| if self.log.may_maintain() { error } else { TierError::Closed });
-        self.update(|state| state.ended(job, &result, self.tier.now_us()));
+        self.update(|state| state.record_result(job, &result, self.tier.now_us()));
         self.repairer.record_damage_soon();
         match &result {
             Ok(()) => {}
             Err(TierError::Closed) => return,
             Err(error) => {
-                self.tier.count(|stats| stats.errors += 1);
-                self.log.shared.tell(&Notice::TierFailed(error));
+                self.tier.update_stats(|stats| stats.errors += 1);
+                self.log.shared.notify(&Notice::TierFailed(error));
             }
         }
-        if job == Job::Remote {
+        if job == TierJob::Remote {
             self.schedule_all();
         }
     }
@@ -185,41 +186,41 @@ impl<P: Platform> Tiering<P> {
         let (log, tier, began_us) = (&self.log, &self.tier, self.tier.now_us());
         let read = async {
             for _ in 0..3 {
-                if let Ok(fetched) = fetch(&*tier.store, log.place.incarnation).await {
+                if let Ok(fetched) = fetch_manifest(&*tier.store, log.location.incarnation).await {
                     return Some(fetched.manifest.end());
                 }
             }
             None
         };
-        let ((failed_us, took), mut end) = (tier.failed_probe.get(), None);
+        let ((failed_us, took), mut end) = (tier.last_failed_probe.get(), None);
         let is_needed = || self.state().needs_probe(self.role());
-        if is_needed() && is_over(took * PROBE_PAUSE_FACTOR, failed_us, began_us) {
-            let read = before(tier.platform.clock().sleep(START_TIMEOUT), read);
-            let read = before(log.status.refused(Operation::Poll), read);
+        if is_needed() && has_elapsed(took * PROBE_PAUSE_FACTOR, failed_us, began_us) {
+            let read = run_with_deadline(tier.platform.clock().sleep(START_TIMEOUT), read);
+            let read = run_with_deadline(log.status.wait_until_refused(Operation::Poll), read);
             self.update(|state| state.is_probing = true);
             let read = read.await;
             self.update(|state| state.is_probing = false);
             end = read.ok_or(TierError::Closed)?.flatten();
             let took = Duration::from_micros(tier.now_us().abs_diff(began_us)).min(START_TIMEOUT);
-            end.is_none().then(|| tier.failed_probe.set((tier.now_us(), took)));
+            end.is_none().then(|| tier.last_failed_probe.set((tier.now_us(), took)));
         }
-        let has_published = !self.remote.known.borrow().segments.is_empty();
+        let has_published = !self.remote.manifest.borrow().segments.is_empty();
         match end {
             _ if !is_needed() => {}
             Some(0) if has_published => self.update(|state| state.bucket_end = BucketEnd::Unlisted),
-            Some(end) => self.compare_end(end),
+            Some(end) => self.record_bucket_end(end),
             None => self.update(|state| state.bucket_end = BucketEnd::Unknown),
         }
         Ok(())
     }
 
     /// Notes that the bucket's log ends at offset `end`.
-    fn compare_end(&self, end: u64) {
-        let journaled = self.log.in_backlog(|backlog| backlog.end_offset());
+    fn record_bucket_end(&self, end: u64) {
+        let journaled = self.log.query_backlog(|backlog| backlog.end_offset());
         let is_ahead = end > self.log.end.appended().next_offset.max(journaled)
             && !self.log.shared.has_replicas();
         if is_ahead {
-            self.tier.ownership.set_behind();
+            self.tier.ownership.set_lags_bucket();
         }
         let found = if is_ahead { BucketEnd::Ahead } else { BucketEnd::NotAhead };
         self.update(|state| state.bucket_end = found);
@@ -228,9 +229,9 @@ impl<P: Platform> Tiering<P> {
     /// Runs rounds while `is_pending`, unless they fail or the partition may not write.
     pub(super) async fn await_rounds(self: &Rc<Self>, is_pending: impl Fn() -> bool) {
         let may_succeed =
-            || self.state().job(Job::Remote).failures < 2 && self.generation().is_some();
+            || self.state().job(TierJob::Remote).failures < 2 && self.generation().is_some();
         while is_pending() && may_succeed() && self.log.may_maintain() {
-            self.schedule(Job::Remote);
+            self.schedule(TierJob::Remote);
             self.tier.platform.clock().sleep(Duration::from_millis(5)).await;
         }
     }
@@ -240,50 +241,54 @@ impl<P: Platform> Tiering<P> {
         if self.state().confirmed_end == 0 {
             return;
         }
-        let place = &self.log.place;
+        let place = &self.log.location;
         let copy = copy::load(self.tier.platform.disk(), &place.dir, place.incarnation).await;
-        self.update(|state| state.copies.made += u64::from(!matches!(copy, Ok(Some(_)))));
-        self.update(|state| state.checks.made += 1);
-        self.await_rounds(|| self.state().checks.is_pending()).await;
+        self.update(|state| {
+            state.manifest_copy_requests.requested += u64::from(!matches!(copy, Ok(Some(_))))
+        });
+        self.update(|state| state.manifest_check_requests.requested += 1);
+        self.await_rounds(|| self.state().manifest_check_requests.is_pending()).await;
     }
 }
 
 impl<P: Platform> Drop for Tiering<P> {
     fn drop(&mut self) {
-        self.count_active(0);
+        self.report_active_bytes(0);
     }
 }
 
-impl<P: Platform> Member for Tiering<P> {
-    fn look(self: Rc<Self>, stats: &mut TierStats) -> bool {
+impl<P: Platform> TieredPartition for Tiering<P> {
+    fn check_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool {
         // An admitted append's response may drop the last handle of the partition.
         let (log, state, _host) = (&self.log, self.state(), self.log.host());
         if log.status.holds(Condition::Closed) {
             return false;
         }
         {
-            let (known, segments) = (self.remote.known.borrow(), log.segments.borrow());
+            let (known, segments) = (self.remote.manifest.borrow(), log.segments.borrow());
             stats.remote_bytes += known.segments.iter().map(|segment| segment.bytes).sum::<u64>();
             stats.damaged_objects += self.repairer.damaged_objects(&self.remote);
-            for base in segments.all().rev().skip(1).take_while(|base| *base >= known.end()) {
+            for base in
+                segments.first_offsets().rev().skip(1).take_while(|base| *base >= known.end())
+            {
                 stats.lag_segments += 1;
-                let Some(facts) = segments.facts(base) else { continue };
+                let Some(facts) = segments.sealed_info(base) else { continue };
                 let age_us = self.tier.now_us().saturating_sub(facts.last_timestamp);
                 stats.lag_bytes += facts.bytes;
                 stats.lag_us = stats.lag_us.max(age_us);
             }
         }
-        self.count_active(log.end.appended().position);
+        self.report_active_bytes(log.end.appended().position);
         stats.diverged_partitions += u64::from(state.is_diverged);
         stats.failing_partitions +=
-            u64::from(Job::ALL.iter().any(|it| state.job(*it).failures > 0));
+            u64::from(TierJob::ALL.iter().any(|it| state.job(*it).failures > 0));
         self.schedule_all();
         // The conditions also depend on the time, and on who owns the bucket.
         self.update(|_| {});
         true
     }
 
-    fn work(self: Rc<Self>, job: Job) -> Task {
+    fn run_job(self: Rc<Self>, job: TierJob) -> BoxedTask {
         self.log.host().guard(Box::pin(self.run(job)))
     }
 }

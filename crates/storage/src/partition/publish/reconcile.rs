@@ -7,22 +7,22 @@ use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, man
 use corelog_io::Platform;
 use corelog_io::store::found;
 
-use super::round::{Round, Stored, checksum_of, unmeasured};
+use super::round::{StoredManifest, UploadRound, checksum_of, unknown_length_error};
 use crate::canary::{self, Canary};
-use crate::dir::manifest::{Bounds, Marker};
+use crate::dir::manifest::{ManifestBounds, ManifestState};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
-use crate::read::Reader;
+use crate::read::ReaderKind;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
-use crate::tier::salvage::{Fetched, fetch, identity};
+use crate::tier::salvage::{FetchedManifest, fetch_manifest, upload_id};
 
-impl<P: Platform> Round<'_, P> {
+impl<P: Platform> UploadRound<'_, P> {
     /// Reads the manifest and adopts the segments that continue the log.
     pub(super) async fn reconcile(&mut self) -> Result<(), TierError> {
-        let Round { log, tier, remote, .. } = *self;
-        let Fetched { manifest: mut stored, version, is_lost } =
-            fetch(&*tier.store, log.place.incarnation).await?;
+        let UploadRound { log, tier, remote, .. } = *self;
+        let FetchedManifest { manifest: mut stored, version, is_lost } =
+            fetch_manifest(&*tier.store, log.location.incarnation).await?;
         let is_superseded = self.generation.is_some_and(|ours| stored.generation > ours);
         if is_superseded && !canary::is(Canary::IgnoredGeneration) {
             return Err(tier.ownership.fence());
@@ -38,27 +38,28 @@ impl<P: Platform> Round<'_, P> {
         // A replica's start is decided elsewhere, and may have been lowered.
         let is_lowered = log.shared.has_replicas()
             && !self.tiering.state().is_start_unknown
-            && remote.known.borrow().start < stored.start;
+            && remote.manifest.borrow().start < stored.start;
         if is_lowered {
-            stored.start = remote.known.borrow().start;
+            stored.start = remote.manifest.borrow().start;
         }
         let listed = stored.segments.clone();
-        self.salvage(&mut stored, is_lost).await?;
+        self.adopt_unlisted_objects(&mut stored, is_lost).await?;
         // Nothing is evicted, trimmed or repaired while the marker is held.
-        let mut marker = log.marks.take().await.ok_or(TierError::Closed)?;
-        let merged = self.merged(&stored).await;
+        let mut marker = log.marks.lock_manifest().await.ok_or(TierError::Closed)?;
+        let merged = self.merge_manifest(&stored).await;
         if self.generation.is_some() {
-            self.tiering.compare_end(if merged.is_ok() { 0 } else { stored.end() });
+            self.tiering.record_bucket_end(if merged.is_ok() { 0 } else { stored.end() });
         }
-        let merged = merged.inspect_err(|_| remote.reconciled(remote.is_known()))?;
+        let merged =
+            merged.inspect_err(|_| remote.mark_reconciled(remote.is_manifest_current()))?;
         if is_lost && (version.is_some() || !merged.is_empty()) {
-            log.shared.tell(&Notice::RemoteManifestReplaced);
+            log.shared.notify(&Notice::RemoteManifestReplaced);
         }
         if self.tiering.state().is_start_unknown {
             let first = merged.first().map(|first| if is_lost { first.base } else { stored.start });
-            self.learn_start(&mut marker.marker, first).await?;
+            self.restore_log_start(&mut marker.manifest, first).await?;
         }
-        let start = remote.known.borrow().start;
+        let start = remote.manifest.borrow().start;
         let end = merged.last().map_or(start.max(stored.start), |last| last.end);
         let inherited = tier.ownership.is_provisional().then(|| {
             let trimmed = stored.segments.iter().take_while(|s| s.end <= start);
@@ -69,8 +70,8 @@ impl<P: Platform> Round<'_, P> {
         if self.state.pending.first().is_some_and(|first| first.base != end) {
             self.state.pending.clear();
         }
-        remote.reconciled(self.generation.is_some());
-        self.adopt(merged, stored.last_timestamp);
+        remote.mark_reconciled(self.generation.is_some());
+        self.set_published(merged, stored.last_timestamp);
         if self.tiering.state().lacks_offsets {
             log.host().restore_offsets(&stored.offsets);
             self.tiering.update(|state| state.lacks_offsets = false);
@@ -84,32 +85,35 @@ impl<P: Platform> Round<'_, P> {
         self.state.is_swept = false;
         // An older manifest may have come back.
         self.state.garbage.keys.retain(|_| !is_outdated);
-        self.state.stored = self.generation.map(|_| Stored {
+        self.state.stored = self.generation.map(|_| StoredManifest {
             version,
             sequence: stored.sequence,
             start: stored.start,
             offsets_checksum: checksum_of(&stored.offsets),
             is_outdated,
             inherited,
-            ..Stored::default()
+            ..StoredManifest::default()
         });
-        remote.known.borrow_mut().offsets =
+        remote.manifest.borrow_mut().offsets =
             if log.host().offsets().is_none() { stored.offsets } else { Vec::new() };
         self.repairer.find_missing_files().await;
         Ok(())
     }
 
     /// The segments that count as published. The caller holds the marker.
-    async fn merged(&self, stored: &RemoteManifest) -> Result<Vec<RemoteSegment>, TierError> {
+    async fn merge_manifest(
+        &self,
+        stored: &RemoteManifest,
+    ) -> Result<Vec<RemoteSegment>, TierError> {
         let (log, remote) = (self.log, self.remote);
         let local = self.local_log().await;
         if self.generation.is_none() {
-            let (known, first) = (remote.known.borrow(), log.segments.borrow().first());
+            let (known, first) = (remote.manifest.borrow(), log.segments.borrow().first());
             let mut merged = union(stored, &known);
             // The owner may have another history: only a new upload of the same bytes replaces a segment.
             merged.retain(|s| s.base >= known.end() && s.end <= first);
             let current = known.segments.iter().map(|ours| {
-                let later = stored.holding(ours.base).filter(|s| identity(s) > identity(ours));
+                let later = stored.holding(ours.base).filter(|s| upload_id(s) > upload_id(ours));
                 *later.filter(|s| (s.end, s.checksum) == (ours.end, ours.checksum)).unwrap_or(ours)
             });
             merged.splice(..0, current);
@@ -120,12 +124,12 @@ impl<P: Platform> Round<'_, P> {
         }
         // A failed read is no evidence about a file.
         if let Some(file) = local.sealed.iter().find(|file| file.bytes.is_none()) {
-            return Err(unmeasured(&log.log_path(file.base)));
+            return Err(unknown_length_error(&log.log_path(file.base)));
         }
-        let merged = merge(stored, &remote.known.borrow(), &local);
+        let merged = merge(stored, &remote.manifest.borrow(), &local);
         if log.shared.has_replicas() && (merged.is_ok() || self.is_same_history(stored).await?) {
             // Published batches are committed, whatever has become of the files since.
-            return Ok(union(stored, &remote.known.borrow()));
+            return Ok(union(stored, &remote.manifest.borrow()));
         }
         let offset = match merged {
             Ok(merged) => return Ok(merged),
@@ -152,13 +156,13 @@ impl<P: Platform> Round<'_, P> {
             "the bucket is ahead of this replica; uploads continue once it has caught up",
         );
         // Hidden batches count: after a restart, the replicator reads before it reveals them.
-        let (_, end) = log.readable(Reader::Replicator).map_err(|_| TierError::Closed)?;
+        let (_, end) = log.readable_range(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
         if stored.end() > end {
             return Err(behind);
         }
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
-        let audit = self.tier.audit(log.object(*last), &log.unpaced()).await?;
-        let Some(theirs) = audit.runs.last().map(|run| run.last) else { return Ok(true) };
+        let audit = self.tier.audit(log.object(*last), &log.unthrottled()).await?;
+        let Some(theirs) = audit.runs.last().map(|run| run.last_header) else { return Ok(true) };
         if theirs.base_offset < log.segments.borrow().first() {
             // No file will ever hold it, and reads of the bucket wait for this comparison.
             return Ok(true);
@@ -173,17 +177,24 @@ impl<P: Platform> Round<'_, P> {
     }
 
     /// Records the start of a log whose manifest was lost: `remote`, or else its first local offset.
-    async fn learn_start(&self, marker: &mut Marker, remote: Option<u64>) -> Result<(), TierError> {
+    async fn restore_log_start(
+        &self,
+        marker: &mut ManifestState,
+        remote: Option<u64>,
+    ) -> Result<(), TierError> {
         let (log, tiering) = (self.log, self.tiering);
         let (trimmed, durable) = (log.end.extent().start, log.end.durable());
         let start = remote.unwrap_or(u64::MAX).min(marker.bounds().local_start).max(trimmed);
         log.dir
-            .commit(marker, Bounds { mark: durable, ..marker.bounds() }.starting_at(start))
+            .commit_manifest(
+                marker,
+                ManifestBounds { mark: durable, ..marker.bounds() }.starting_at(start),
+            )
             .await?;
         log.host().raise_start(start);
-        tiering.remote.known.borrow_mut().trim(start);
+        tiering.remote.manifest.borrow_mut().trim(start);
         tiering.update(|state| state.is_start_unknown = false);
-        tiering.update(|state| state.copies.made += 1);
+        tiering.update(|state| state.manifest_copy_requests.requested += 1);
         Ok(())
     }
 
@@ -195,14 +206,14 @@ impl<P: Platform> Round<'_, P> {
         }
         let segments = view.segments.borrow();
         let describe = |sealed: &SealedSegment| {
-            let facts = segments.facts(sealed.first_offset);
-            let ours = facts.filter(|_| sealed.first_offset >= view.foreign.end());
+            let facts = segments.sealed_info(sealed.first_offset);
+            let ours = facts.filter(|_| sealed.first_offset >= view.adopted.end());
             LocalSegment {
                 base: sealed.first_offset,
                 end: sealed.end_offset,
                 bytes: sealed.bytes,
                 last_timestamp: ours.map(|facts| facts.last_timestamp),
-                is_cut_short: facts.is_none() && sealed.bytes.is_some(),
+                has_damaged_end: facts.is_none() && sealed.bytes.is_some(),
             }
         };
         sealed.retain(|sealed| sealed.first_offset >= segments.first());

@@ -12,13 +12,13 @@ use corelog_format::tier::RemoteSegment;
 use corelog_io::{Clock, Platform};
 
 use super::Tiering;
-use super::round::{ROUND_SEGMENTS, Round};
+use super::round::{MAX_SEGMENTS_PER_ROUND, UploadRound};
 use crate::error::PollError;
 use crate::notice::Notice;
-use crate::partition::repair::{Batches, Gap, verified};
-use crate::read::{self, From, PollQuery, Reader};
+use crate::partition::repair::{Batches, GapFetcher, verified_batches};
+use crate::read::{self, From, PollQuery, ReaderKind};
 use crate::segment::audit::offsets_of;
-use crate::tier::{TierError, is_over};
+use crate::tier::{TierError, has_elapsed};
 
 const READ_BYTES: usize = 1 << 20;
 /// An object is built in memory, and ends once it has this length.
@@ -26,8 +26,8 @@ const OBJECT_BYTES: usize = 8 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Attempts without a result take at most this fraction of the time, up to the longest rest.
-const DUTY_DIVISOR: u32 = 20;
-const REST_MAX: Duration = Duration::from_secs(600);
+const DUTY_PAUSE_FACTOR: u32 = 20;
+const DUTY_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// When the next attempt may begin.
 #[derive(Default)]
@@ -38,59 +38,59 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// The visible offsets that are due: damaged segments, and the ranges between segments.
-    pub(super) fn due<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
+    pub(super) fn due_ranges<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
         let Tiering { log, repairer, tier, .. } = tiering;
-        if !log.shared.has_replicas() || !is_over(self.pause, self.since_us, tier.now_us()) {
+        if !log.shared.has_replicas() || !has_elapsed(self.pause, self.since_us, tier.now_us()) {
             return Vec::new();
         }
         let has_peers = repairer.has_peers();
         let (mut due, files) = (log.bucket_holes(has_peers), log.segments.borrow());
-        let limit = log.visible.get().min(log.marks.stored().segment);
+        let limit = log.visible.get().min(log.marks.stored_mark().segment);
         due.retain(|it| it.end <= limit && (has_peers || it.end > files.first()));
         due
     }
 }
 
-impl<P: Platform> Round<'_, P> {
+impl<P: Platform> UploadRound<'_, P> {
     /// Rewrites the ranges that are due, unless that would add nothing.
     pub(super) async fn refill(&mut self) -> Result<(), TierError> {
-        let due = self.state.refills.due(self.tiering);
+        let due = self.state.refill_backoff.due_ranges(self.tiering);
         if due.is_empty() {
             return Ok(());
         }
         let (began_us, mut rewritten) = (self.tier.now_us(), 0);
         for offsets in due {
-            if rewritten < ROUND_SEGMENTS && self.can_improve(&offsets).await? {
+            if rewritten < MAX_SEGMENTS_PER_ROUND && self.can_improve(&offsets).await? {
                 self.rewrite(offsets).await?;
                 rewritten += 1;
             }
         }
         let since_us = self.tier.now_us();
-        let rest =
-            REST_MAX.min(Duration::from_micros(since_us.saturating_sub(began_us)) * DUTY_DIVISOR);
-        let pause = (2 * self.state.refills.pause).clamp(PAUSE_MIN, PAUSE_MAX).max(rest);
-        self.state.refills =
+        let rest = DUTY_PAUSE_MAX
+            .min(Duration::from_micros(since_us.saturating_sub(began_us)) * DUTY_PAUSE_FACTOR);
+        let pause = (2 * self.state.refill_backoff.pause).clamp(PAUSE_MIN, PAUSE_MAX).max(rest);
+        self.state.refill_backoff =
             Backoff { since_us, pause: if rewritten > 0 { PAUSE_MIN } else { pause } };
         Ok(())
     }
 
     /// True if a rewrite of `offsets` would add something.
     pub(super) async fn can_improve(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
-        let Some(listed) = self.log.listed(offsets.start) else { return Ok(true) };
-        let audit = self.tier.audit(self.log.object(listed), &self.log.unpaced()).await?;
+        let Some(listed) = self.log.published_segment(offsets.start) else { return Ok(true) };
+        let audit = self.tier.audit(self.log.object(listed), &self.log.unthrottled()).await?;
         let mut is_refused = true;
-        for lost in audit.lost(offsets.clone()) {
-            let mut gap = Gap::new(self.repairer, lost.clone());
+        for lost in audit.lost_offsets(offsets.clone()) {
+            let mut gap = GapFetcher::new(self.repairer, lost.clone());
             let Err(why) = gap.fetch(lost.start).await else { return Ok(true) };
-            if gap.resume_after(lost.start).await < lost.end {
+            if gap.next_available_after(lost.start).await < lost.end {
                 return Ok(true);
             }
-            is_refused = is_refused && self.repairer.is_final(&lost, &why).await;
+            is_refused = is_refused && self.repairer.is_refusal_final(&lost, &why).await;
         }
         if is_refused {
-            self.repairer.object_refused(offsets);
+            self.repairer.count_object_refusal(offsets);
         }
-        Ok(audit.lost(offsets.clone()).next().is_none())
+        Ok(audit.lost_offsets(offsets.clone()).next().is_none())
     }
 
     /// Lists new objects for `offsets`, which are one published segment or have none. They hold every
@@ -102,18 +102,18 @@ impl<P: Platform> Round<'_, P> {
             // They would not count as garbage while the range is damaged.
             for kind in [FileKind::Log, FileKind::Index] {
                 for object in &objects {
-                    tier.store.delete(&object.key(self.log.place.incarnation, kind)).await?;
+                    tier.store.delete(&object.key(self.log.location.incarnation, kind)).await?;
                 }
             }
             return Err(error);
         }
         let start = self.log.visible_start.get();
         let lost = objects.iter().find(|it| it.is_damaged && it.end > start).map(|it| it.base);
-        self.publish_instead(offsets.clone(), objects).await?;
+        self.publish_replacing(offsets.clone(), objects).await?;
         self.remote.suspects.borrow_mut().remove(&offsets.start);
         match lost {
-            Some(segment) => self.log.shared.tell(&Notice::UploadedDamaged { segment }),
-            None => self.object_repaired(offsets.start),
+            Some(segment) => self.log.shared.notify(&Notice::UploadedDamaged { segment }),
+            None => self.report_object_repaired(offsets.start),
         }
         Ok(())
     }
@@ -124,20 +124,20 @@ impl<P: Platform> Round<'_, P> {
         objects: &mut Vec<RemoteSegment>,
     ) -> Result<(), TierError> {
         let (log, tier, mut next) = (self.log, self.tier, offsets.start);
-        let mut gap = Gap::new(self.repairer, offsets.clone());
+        let mut gap = GapFetcher::new(self.repairer, offsets.clone());
         while next < offsets.end {
-            let _turn = tier.buffer_turn(OBJECT_BYTES).await;
+            let _turn = tier.acquire_buffer_permit(OBJECT_BYTES).await;
             // Only a file that ends with an object can be evicted.
             let end = log.segments.borrow().after(next).unwrap_or(u64::MAX).min(offsets.end);
             let (base, mut bytes, mut last_timestamp) = (next, Vec::new(), 0);
             while next < end && bytes.len() < OBJECT_BYTES {
-                self.may_write()?;
+                self.writable_generation()?;
                 let batches = match self.own_batches(next).await? {
                     Ok(batches) => batches,
                     Err(_) if let Ok(batches) = gap.fetch(next).await => batches,
                     Err(_) if next > base => break,
                     Err(resume) => {
-                        next = gap.resume_after(next).await.min(resume).min(end);
+                        next = gap.next_available_after(next).await.min(resume).min(end);
                         last_timestamp = match self.own_batches(next).await? {
                             Ok(later) => later[0].0.base_timestamp,
                             Err(_) => log.end.extent().last_timestamp,
@@ -153,7 +153,7 @@ impl<P: Platform> Round<'_, P> {
                     next = offsets_of(header).end;
                 }
             }
-            let (end, generation) = (next, self.may_write()?);
+            let (end, generation) = (next, self.writable_generation()?);
             let segment =
                 RemoteSegment { base, end, generation, last_timestamp, ..Default::default() };
             objects.push(tier.upload_bytes(log.object(segment), bytes.into()).await?);
@@ -174,9 +174,9 @@ impl<P: Platform> Round<'_, P> {
                 }
                 read => break read,
             }
-            self.may_write()?;
+            self.writable_generation()?;
         };
-        Ok(self.batches_of(read, offset)?.map_err(|next| next.min(resume)))
+        Ok(self.verify_read_result(read, offset)?.map_err(|next| next.min(resume)))
     }
 
     /// The same from the disk alone.
@@ -185,34 +185,34 @@ impl<P: Platform> Round<'_, P> {
         offset: u64,
     ) -> Result<Result<Batches, u64>, TierError> {
         let view = &self.log.view;
-        let (start, end) = view.readable(Reader::Replicator).map_err(|_| TierError::Closed)?;
+        let (start, end) =
+            view.readable_range(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
         let first = view.segments.borrow().first().max(start);
         if !(first..end).contains(&offset) {
             return Ok(Err(if offset < first { first } else { u64::MAX }));
         }
         let query = PollQuery::new(From::Offset(offset), u32::MAX, READ_BYTES);
-        let replaced = self.log.replaced.get();
-        let read = Box::pin(read::poll(view, query, Reader::Replicator, start, end)).await;
-        if self.log.replaced.get() != replaced {
+        let replaced = self.log.replacement_count.get();
+        let read = Box::pin(read::poll(view, query, ReaderKind::Replicator, start, end)).await;
+        if self.log.replacement_count.get() != replaced {
             // It may have cached the file that a repair has replaced meanwhile.
-            view.forget_files();
+            view.invalidate_sealed_caches();
             return Err(TierError::Closed);
         }
         let read =
             read.map(|it| it.pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into());
-        self.batches_of(read, offset)
+        self.verify_read_result(read, offset)
     }
 
-    fn batches_of(
+    fn verify_read_result(
         &self,
         read: Result<Bytes, PollError>,
         offset: u64,
     ) -> Result<Result<Batches, u64>, TierError> {
         match read {
-            Ok(bytes) => {
-                Ok(verified(self.log.place.partition_id, &bytes, offset).map_err(|_| offset + 1))
-            }
-            Err(error) if let Some((_, resume)) = self.log.damage(&error) => {
+            Ok(bytes) => Ok(verified_batches(self.log.location.partition_id, &bytes, offset)
+                .map_err(|_| offset + 1)),
+            Err(error) if let Some((_, resume)) = self.log.damage_location(&error) => {
                 Ok(Err(resume.unwrap_or(u64::MAX).max(offset + 1)))
             }
             Err(error) => Err(TierError::unavailable(error.to_string())),

@@ -21,53 +21,53 @@ use corelog_io::task::join_all;
 use corelog_io::{IoError, IoOp, Open, Platform};
 
 use super::state::BucketEnd;
-use super::verify::Rechecks;
+use super::verify::LostObjectChecks;
 use super::{Tiering, refill};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::partition::files::LogFiles;
 use crate::partition::repair::Repairer;
 use crate::resources::scheduler::IoClass;
-use crate::tier::permit::Reason;
-use crate::tier::remote::{Remote, Suspicion};
-use crate::tier::upload::Local;
-use crate::tier::{Tier, TierError, is_over};
+use crate::tier::permit::DeletionReason;
+use crate::tier::remote::{DamageState, RemoteLog};
+use crate::tier::upload::UploadSource;
+use crate::tier::{Tier, TierError, has_elapsed};
 
 /// A round uploads up to this many segments, and stops adding more at this many bytes.
-pub(super) const ROUND_SEGMENTS: usize = 32;
-pub(super) const ROUND_BYTES: u64 = 256 << 20;
+pub(super) const MAX_SEGMENTS_PER_ROUND: usize = 32;
+pub(super) const MAX_BYTES_PER_ROUND: u64 = 256 << 20;
 
 /// What a partition remembers between rounds.
 #[derive(Default)]
-pub(super) struct Publisher {
+pub(super) struct PublisherState {
     /// `None` until the manifest was read, and after a write with an unknown result.
-    pub(super) stored: Option<Stored>,
+    pub(super) stored: Option<StoredManifest>,
     /// Uploaded and not known to be published.
     pub(super) pending: Vec<RemoteSegment>,
     /// Nothing has become garbage since the last listing.
     pub(super) is_swept: bool,
     /// That listing had objects that the next upload may turn into garbage.
-    pub(super) has_strays: bool,
+    pub(super) has_unlisted_objects: bool,
     /// The accepted losses that the last sweep has stored; `None` until one succeeds.
     pub(super) gaps: Option<Vec<Range<u64>>>,
     pub(super) garbage: Garbage,
-    pub(super) refills: refill::Backoff,
-    pub(super) rechecks: Rechecks,
+    pub(super) refill_backoff: refill::Backoff,
+    pub(super) rechecks: LostObjectChecks,
 }
 
 /// The manifest in the bucket.
 #[derive(Default)]
-pub(super) struct Stored {
+pub(super) struct StoredManifest {
     /// `None` if there is none.
     pub(super) version: Option<Version>,
     pub(super) sequence: u64,
     pub(super) start: u64,
     pub(super) offsets_checksum: u64,
-    pub(super) at_us: u64,
+    pub(super) written_at_us: u64,
     /// It lacks segments, or has some that are not wanted.
     pub(super) is_outdated: bool,
     /// The last write of this run made it.
-    pub(super) is_ours: bool,
+    pub(super) is_written_by_this_run: bool,
     /// While ownership is provisional, its segments. They stay listed whatever retention decides.
     pub(super) inherited: Option<Vec<RemoteSegment>>,
 }
@@ -77,59 +77,64 @@ impl<P: Platform> Tiering<P> {
         let Tiering { log, tier, remote, .. } = self;
         let (publisher, state) = (self.publisher.borrow(), self.state());
         if self.generation().is_none() {
-            return remote.is_awaited();
+            return remote.is_manifest_awaited();
         }
-        let (known, segments) = (remote.known.borrow(), log.segments.borrow());
+        let (known, segments) = (remote.manifest.borrow(), log.segments.borrow());
         let Some(stored) = &publisher.stored else {
             return segments.active() > 0
                 || log.awaits_offsets.get()
-                || state.checks.is_pending()
+                || state.manifest_check_requests.is_pending()
                 || matches!(state.bucket_end, BucketEnd::Ahead | BucketEnd::Unknown);
         };
         // The segment before the last one that begins within the visible log is sealed and visible.
-        let mut visible = segments.all().rev().skip_while(|base| *base > log.visible.get());
+        let mut visible =
+            segments.first_offsets().rev().skip_while(|base| *base > log.visible.get());
         visible.nth(1).is_some_and(|last| last >= known.end())
             || self.must_publish(stored)
-            || state.checks.is_pending()
+            || state.manifest_check_requests.is_pending()
             || state.is_diverged
-            || !remote.returned.borrow().is_empty()
-            || remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
-            || self.evictable(u64::MAX).is_some_and(|due| due > state.cleared_end)
-            || !publisher.rechecks.due(self).is_empty()
-            || !publisher.refills.due(self).is_empty()
-            || publisher.gaps != Some(log.gaps.repaired())
+            || !remote.evicted_with_file.borrow().is_empty()
+            || remote.suspects.borrow().values().any(|known| *known != DamageState::Lost)
+            || self.evictable_end(u64::MAX).is_some_and(|due| due > state.verified_end)
+            || !publisher.rechecks.due_segments(self).is_empty()
+            || !publisher.refill_backoff.due_ranges(self).is_empty()
+            || publisher.gaps != Some(log.gaps.accepted())
             || match publisher.garbage.keys.is_empty() {
                 true => !publisher.is_swept,
                 false => {
-                    is_over(tier.config.delete_after, publisher.garbage.since_us, tier.now_us())
-                        && log.permit(Reason::Garbage).is_ok()
+                    has_elapsed(tier.config.delete_after, publisher.garbage.since_us, tier.now_us())
+                        && log.deletion_permit(DeletionReason::Garbage).is_ok()
                 }
             }
     }
 
-    fn must_publish(&self, stored: &Stored) -> bool {
+    fn must_publish(&self, stored: &StoredManifest) -> bool {
         let has_changed = |offsets: Vec<_>| stored.offsets_checksum != checksum_of(&offsets);
         stored.is_outdated
             || match stored.inherited {
                 Some(_) => !self.tier.ownership.is_provisional(),
-                None => stored.start < self.remote.known.borrow().start,
+                None => stored.start < self.remote.manifest.borrow().start,
             }
-            || (is_over(self.tier.config.offsets_every, stored.at_us, self.tier.now_us())
-                && self.log.host().offsets().is_some_and(has_changed))
+            || (has_elapsed(
+                self.tier.config.offsets_every,
+                stored.written_at_us,
+                self.tier.now_us(),
+            ) && self.log.host().offsets().is_some_and(has_changed))
     }
 
-    pub(super) async fn round(self: &Rc<Self>) -> Result<(), TierError> {
+    pub(super) async fn run_round(self: &Rc<Self>) -> Result<(), TierError> {
         let Tiering { log, repairer, tier, remote, .. } = &**self;
-        let (generation, checks) = (self.generation(), self.state().checks);
-        if generation.is_none() && !remote.is_awaited() {
+        let (generation, checks) = (self.generation(), self.state().manifest_check_requests);
+        if generation.is_none() && !remote.is_manifest_awaited() {
             return Ok(());
         }
         let mut state = self.publisher.take();
         state.stored.take_if(|_| checks.is_pending());
-        let mut round = Round { log, repairer, tiering: self, tier, remote, generation, state };
+        let mut round =
+            UploadRound { log, repairer, tiering: self, tier, remote, generation, state };
         let result = round.run().await;
         self.publisher.replace(round.state);
-        self.update(|state| state.checks.served = checks.made);
+        self.update(|state| state.manifest_check_requests.completed = checks.requested);
         result
     }
 }
@@ -138,22 +143,22 @@ pub(super) fn checksum_of(offsets: &[OffsetEntry]) -> u64 {
     xxh3(&RemoteManifest { offsets: offsets.to_vec(), ..RemoteManifest::default() }.encode())
 }
 
-pub(super) fn unmeasured(path: &Path) -> TierError {
+pub(super) fn unknown_length_error(path: &Path) -> TierError {
     IoError::other(IoOp::Read, path, "the segment cannot be measured").into()
 }
 
-pub(super) struct Round<'a, P: Platform> {
+pub(super) struct UploadRound<'a, P: Platform> {
     pub(super) log: &'a LogFiles<P>,
     pub(super) repairer: &'a Rc<Repairer<P>>,
     pub(super) tiering: &'a Rc<Tiering<P>>,
     pub(super) tier: &'a Rc<Tier<P>>,
-    pub(super) remote: &'a Remote,
+    pub(super) remote: &'a RemoteLog,
     /// `None` while the partition may only read.
     pub(super) generation: Option<u64>,
-    pub(super) state: Publisher,
+    pub(super) state: PublisherState,
 }
 
-impl<P: Platform> Round<'_, P> {
+impl<P: Platform> UploadRound<'_, P> {
     async fn run(&mut self) -> Result<(), TierError> {
         if self.state.stored.is_none() {
             self.reconcile().await?;
@@ -163,16 +168,16 @@ impl<P: Platform> Round<'_, P> {
         if stored.is_outdated {
             self.publish().await?;
         }
-        let returned = Box::pin(self.settle_returned()).await;
+        let returned = Box::pin(self.process_returned_files()).await;
         // A full disk must not wait for an upload.
-        let cleared = self.clear_for_eviction(u64::MAX).await;
-        let fresh = self.next_upload();
+        let cleared = self.verify_for_eviction(u64::MAX).await;
+        let fresh = self.next_upload_offset();
         let uploaded = self.upload().await;
         let is_due = |stored| self.tiering.must_publish(stored);
         if !self.state.pending.is_empty() || self.state.stored.as_ref().is_some_and(is_due) {
             self.publish().await?;
         }
-        let cleared = if cleared.is_ok() { self.clear_for_eviction(fresh).await } else { cleared };
+        let cleared = if cleared.is_ok() { self.verify_for_eviction(fresh).await } else { cleared };
         self.log.forget_disproved_forks().await;
         let collected = self.collect_garbage().await;
         // The remaining steps read evicted objects, which waits for the returned files.
@@ -182,24 +187,24 @@ impl<P: Platform> Round<'_, P> {
     }
 
     /// The offset from which segments are not uploaded.
-    fn next_upload(&self) -> u64 {
-        let published = self.remote.known.borrow().end();
+    fn next_upload_offset(&self) -> u64 {
+        let published = self.remote.manifest.borrow().end();
         self.state.pending.last().map_or(published, |last| last.end)
     }
 
     /// The generation, if the partition may still write.
-    pub(super) fn may_write(&self) -> Result<u64, TierError> {
+    pub(super) fn writable_generation(&self) -> Result<u64, TierError> {
         let is_fenced = self.tier.ownership.is_fenced();
         self.generation.filter(|_| self.log.may_maintain() && !is_fenced).ok_or(TierError::Closed)
     }
 
     /// These segments are in the bucket. Retention may have passed some of them meanwhile.
-    pub(super) fn adopt(&self, segments: Vec<RemoteSegment>, last_timestamp: u64) {
-        let mut known = self.remote.known.borrow_mut();
+    pub(super) fn set_published(&self, segments: Vec<RemoteSegment>, last_timestamp: u64) {
+        let mut known = self.remote.manifest.borrow_mut();
         let has_changed = known.segments != segments;
         if segments.iter().any(|new| known.holding(new.base).is_some_and(|old| old != new)) {
-            self.tier.cache.forget(self.log.place.incarnation);
-            self.log.replaced.update(|count| count + 1);
+            self.tier.cache.invalidate_partition(self.log.location.incarnation);
+            self.log.replacement_count.update(|count| count + 1);
         }
         known.segments = segments;
         known.last_timestamp = known.last_timestamp.max(last_timestamp);
@@ -208,13 +213,14 @@ impl<P: Platform> Round<'_, P> {
         let end = known.end();
         drop(known);
         self.tiering.update(|state| state.confirmed_end = end);
-        self.tiering.update(|state| state.copies.made += u64::from(has_changed));
+        self.tiering
+            .update(|state| state.manifest_copy_requests.requested += u64::from(has_changed));
     }
 
     /// Uploads the next sealed segments. Those before the first failure become pending.
     async fn upload(&mut self) -> Result<(), TierError> {
-        let (log, generation) = (self.log, self.may_write()?);
-        let next = self.next_upload();
+        let (log, generation) = (self.log, self.writable_generation()?);
+        let next = self.next_upload_offset();
         let (mut sealed, mut bytes) = (self.log.local_segments().await, 0);
         // A replica's hidden batches may yet be truncated.
         let visible = log.visible.get();
@@ -224,14 +230,14 @@ impl<P: Platform> Round<'_, P> {
             Some(0) => return Err(TierError::Closed),
             sound => sealed.truncate(sound.unwrap_or(usize::MAX)),
         }
-        sealed.truncate(ROUND_SEGMENTS.saturating_sub(self.state.pending.len()));
+        sealed.truncate(MAX_SEGMENTS_PER_ROUND.saturating_sub(self.state.pending.len()));
         sealed.retain(|segment| {
-            let has_room = bytes < ROUND_BYTES;
+            let has_room = bytes < MAX_BYTES_PER_ROUND;
             bytes += segment.bytes.unwrap_or(0);
             has_room
         });
         let Some(last) = sealed.last() else { return Ok(()) };
-        let final_end = log.finalize(last.end_offset).await;
+        let final_end = log.finalize_segments(last.end_offset).await;
         sealed.retain(|segment| segment.end_offset <= final_end);
         if sealed.is_empty() {
             return Err(TierError::Closed);
@@ -256,28 +262,30 @@ impl<P: Platform> Round<'_, P> {
         generation: u64,
     ) -> Result<RemoteSegment, TierError> {
         let (log, tier, base) = (self.log, self.tier, sealed.first_offset);
-        let _turn = tier.upload_turn().await;
-        let is_returned = self.remote.returned.borrow().contains(&base);
-        let is_wanted =
-            || self.may_write().is_ok() && (is_returned || base >= log.segments.borrow().first());
+        let _turn = tier.acquire_upload_permit().await;
+        let is_returned = self.remote.evicted_with_file.borrow().contains(&base);
+        let is_wanted = || {
+            self.writable_generation().is_ok()
+                && (is_returned || base >= log.segments.borrow().first())
+        };
         let hints = log.stored_index(base).await.entries().to_vec();
         let path = log.log_path(base);
         let file = log.shared.open(&path, Open::default()).await?;
-        let bytes = sealed.bytes.ok_or_else(|| unmeasured(&path))?;
+        let bytes = sealed.bytes.ok_or_else(|| unknown_length_error(&path))?;
         let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
         let segment =
             RemoteSegment { base, end, generation, bytes, last_timestamp, ..Default::default() };
         let (file, object) = (log.shared.scheduled(IoClass::Upload, file), log.object(segment));
-        let local = Local { file, path: &path, object, hints, is_wanted: &is_wanted };
+        let local = UploadSource { file, path: &path, object, hints, is_wanted: &is_wanted };
         is_wanted().then_some(()).ok_or(TierError::Closed)?;
         let uploaded = tier.upload(&local).await?;
-        tier.count(|stats| {
+        tier.update_stats(|stats| {
             stats.uploaded_segments += 1;
             stats.uploaded_bytes += bytes;
             stats.damaged_uploads += u64::from(uploaded.is_damaged);
         });
         if uploaded.is_damaged {
-            log.shared.tell(&Notice::UploadedDamaged { segment: base });
+            log.shared.notify(&Notice::UploadedDamaged { segment: base });
             self.repairer.report_damage(base);
         }
         Ok(uploaded)
@@ -285,19 +293,19 @@ impl<P: Platform> Round<'_, P> {
 
     /// Writes the manifest with the pending segments, the log's start and the consumer offsets.
     pub(super) async fn publish(&mut self) -> Result<(), TierError> {
-        self.publish_instead(0..0, Vec::new()).await
+        self.publish_replacing(0..0, Vec::new()).await
     }
 
     /// As [`Round::publish`], with `objects` in place of the segments that hold `offsets`.
-    pub(super) async fn publish_instead(
+    pub(super) async fn publish_replacing(
         &mut self,
         offsets: Range<u64>,
         objects: Vec<RemoteSegment>,
     ) -> Result<(), TierError> {
-        let (log, tier, generation) = (self.log, self.tier, self.may_write()?);
+        let (log, tier, generation) = (self.log, self.tier, self.writable_generation()?);
         let unread = || TierError::unavailable("the last write of the manifest has failed");
         let stored = self.state.stored.take().ok_or_else(unread)?;
-        let mut manifest = self.remote.known.borrow().clone();
+        let mut manifest = self.remote.manifest.borrow().clone();
         let first = manifest.segments.partition_point(|listed| listed.end <= offsets.start);
         let end = manifest.segments.partition_point(|listed| listed.base < offsets.end);
         manifest.segments.splice(first..end, objects);
@@ -316,7 +324,7 @@ impl<P: Platform> Round<'_, P> {
         manifest.offsets = log.host().offsets().unwrap_or(manifest.offsets);
         let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
         let is_confirmed = stored.inherited.is_some() && !is_provisional;
-        self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_strays;
+        self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_unlisted_objects;
         let key = manifest_key(manifest.incarnation);
         let write = tier.store.put_if(&key, manifest.encode().into(), stored.version.as_ref());
         let version = match write.await {
@@ -328,21 +336,22 @@ impl<P: Platform> Round<'_, P> {
             written => written?,
         };
         self.state.pending.clear();
-        self.state.stored = Some(Stored {
+        self.state.stored = Some(StoredManifest {
             version: Some(version),
             sequence: manifest.sequence,
             start: manifest.start,
             offsets_checksum: checksum_of(&manifest.offsets),
-            at_us: tier.now_us(),
+            written_at_us: tier.now_us(),
             is_outdated: false,
-            is_ours: true,
+            is_written_by_this_run: true,
             inherited: is_provisional.then(|| manifest.segments.clone()),
         });
         let has_first_offsets =
             !manifest.offsets.is_empty() && stored.offsets_checksum == checksum_of(&[]);
-        self.tiering
-            .update(|state| state.copies.made += u64::from(has_dropped || has_first_offsets));
-        self.adopt(manifest.segments, manifest.last_timestamp);
+        self.tiering.update(|state| {
+            state.manifest_copy_requests.requested += u64::from(has_dropped || has_first_offsets)
+        });
+        self.set_published(manifest.segments, manifest.last_timestamp);
         Ok(())
     }
 }

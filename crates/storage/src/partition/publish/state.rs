@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::condition::Condition;
-use crate::tier::schedule::Job;
-use crate::tier::{Role, TierError, is_over};
+use crate::tier::schedule::TierJob;
+use crate::tier::{BucketRole, TierError, has_elapsed};
 
 /// How long a partition that was just opened waits for the store, and for the claim of the bucket. Time in
 /// a queue counts, so the wait does not grow with the number of partitions.
@@ -17,7 +17,7 @@ pub(in crate::partition) struct State {
     /// On the monotonic clock.
     opened_us: u64,
     /// A request has had to wait for the probe.
-    pub(super) is_awaited: bool,
+    pub(super) is_probe_awaited: bool,
     /// One of the two probe jobs is reading the manifest.
     pub(super) is_probing: bool,
     pub(super) bucket_end: BucketEnd,
@@ -25,17 +25,17 @@ pub(in crate::partition) struct State {
     /// The bucket's manifest has listed the segments below this, in this run. No others are evicted.
     pub(super) confirmed_end: u64,
     /// The objects below this were just verified. The next local job evicts their files, or resets this.
-    pub(super) cleared_end: u64,
+    pub(super) verified_end: u64,
     /// Requests to store the local copy of the bucket's manifest.
-    pub(super) copies: Requests,
+    pub(super) manifest_copy_requests: RequestCounter,
     /// Requests to read the bucket's manifest again.
-    pub(super) checks: Requests,
+    pub(super) manifest_check_requests: RequestCounter,
     /// The local manifest was lost, so only the bucket knows where the log begins.
     pub(in crate::partition) is_start_unknown: bool,
     /// No consumer offsets were found on the disk, so the bucket's count.
     pub(in crate::partition) lacks_offsets: bool,
     pub(super) are_files_measured: bool,
-    jobs: [JobState; Job::ALL.len()],
+    jobs: [JobState; TierJob::ALL.len()],
 }
 
 /// Where the bucket's log ends, compared with the local one.
@@ -53,14 +53,14 @@ pub(super) enum BucketEnd {
 
 /// Counts requests, so that one which arrives while the work is in flight stays pending.
 #[derive(Default, Clone, Copy)]
-pub(super) struct Requests {
-    pub(super) made: u64,
-    pub(super) served: u64,
+pub(super) struct RequestCounter {
+    pub(super) requested: u64,
+    pub(super) completed: u64,
 }
 
-impl Requests {
+impl RequestCounter {
     pub(super) fn is_pending(self) -> bool {
-        self.served < self.made
+        self.completed < self.requested
     }
 }
 
@@ -79,7 +79,7 @@ impl State {
         State { opened_us, is_start_unknown, ..State::default() }
     }
 
-    pub(super) fn job(&self, job: Job) -> JobState {
+    pub(super) fn job(&self, job: TierJob) -> JobState {
         self.jobs[job as usize]
     }
 
@@ -89,30 +89,35 @@ impl State {
     }
 
     /// A fenced directory runs no round that would make up for a failed probe, so it probes again.
-    pub(super) fn needs_probe(&self, role: Role) -> bool {
-        let is_repeated = self.bucket_end == BucketEnd::Unknown && role == Role::Fenced;
-        role != Role::ReadOnly && (self.bucket_end == BucketEnd::Unread || is_repeated)
+    pub(super) fn needs_probe(&self, role: BucketRole) -> bool {
+        let is_repeated = self.bucket_end == BucketEnd::Unknown && role == BucketRole::Fenced;
+        role != BucketRole::ReadOnly && (self.bucket_end == BucketEnd::Unread || is_repeated)
     }
 
     /// False while `job` is queued, or backs off after a failure.
-    pub(super) fn may_queue(&self, job: Job, now_us: u64) -> bool {
+    pub(super) fn may_queue(&self, job: TierJob, now_us: u64) -> bool {
         let JobState { is_queued, failures, failed_us, .. } = self.job(job);
         let pause = (RETRY_MIN * (1 << failures.min(8)) / 2).min(RETRY_MAX);
-        !is_queued && (failures == 0 || is_over(pause, failed_us, now_us))
+        !is_queued && (failures == 0 || has_elapsed(pause, failed_us, now_us))
     }
 
-    pub(super) fn queued(&mut self, job: Job) {
+    pub(super) fn mark_queued(&mut self, job: TierJob) {
         self.jobs[job as usize].is_queued = true;
     }
 
     /// A divergence lasts until a round succeeds: other failures do not disprove it.
-    pub(super) fn ended(&mut self, job: Job, result: &Result<(), TierError>, now_us: u64) {
+    pub(super) fn record_result(
+        &mut self,
+        job: TierJob,
+        result: &Result<(), TierError>,
+        now_us: u64,
+    ) {
         let state = &mut self.jobs[job as usize];
         (state.is_queued, state.has_disk_error) = (false, matches!(result, Err(TierError::Io(_))));
         match result {
             Ok(()) => {
                 state.failures = 0;
-                self.is_diverged &= job != Job::Remote;
+                self.is_diverged &= job != TierJob::Remote;
             }
             Err(TierError::Closed) => {}
             Err(error) => {
@@ -125,12 +130,13 @@ impl State {
     /// The conditions that depend on the bucket. `is_known` is true after the owner's first comparison.
     pub(super) fn conditions(
         &self,
-        role: Role,
+        role: BucketRole,
         is_known: bool,
         is_stale: bool,
         monotonic_us: u64,
     ) -> [(Condition, bool); 4] {
-        let (job, is_early) = (self.job(Job::Remote), !self.until_deadline(monotonic_us).is_zero());
+        let (job, is_early) =
+            (self.job(TierJob::Remote), !self.until_deadline(monotonic_us).is_zero());
         // A slow or failing local disk only delays the comparison.
         let is_expected = if job.failures == 0 {
             job.is_queued || is_early || self.bucket_end == BucketEnd::Unread
@@ -139,14 +145,15 @@ impl State {
         };
         let (is_starting, is_behind) = match (self.bucket_end, role) {
             // A read-only restore never claims the bucket. A fenced directory may still take it over.
-            (BucketEnd::NotAhead, _) | (_, Role::ReadOnly) => (false, false),
-            (BucketEnd::Ahead, Role::Undecided) => (is_early, !is_early),
-            (BucketEnd::Ahead, Role::Owner | Role::Fenced) => (false, true),
+            (BucketEnd::NotAhead, _) | (_, BucketRole::ReadOnly) => (false, false),
+            (BucketEnd::Ahead, BucketRole::Undecided) => (is_early, !is_early),
+            (BucketEnd::Ahead, BucketRole::Owner | BucketRole::Fenced) => (false, true),
             _ if is_stale => (is_early, !is_early),
             (BucketEnd::Unread | BucketEnd::Unlisted, _) => (is_early, false),
             (BucketEnd::Unknown, _) => (false, false),
         };
-        let may_compare = matches!(role, Role::Owner | Role::Undecided) || job.is_queued;
+        let may_compare =
+            matches!(role, BucketRole::Owner | BucketRole::Undecided) || job.is_queued;
         [
             (Condition::BehindBucket, is_behind),
             (Condition::Diverged, self.is_diverged),

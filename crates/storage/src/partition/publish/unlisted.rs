@@ -5,45 +5,46 @@ use std::collections::BTreeSet;
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
 use corelog_io::Platform;
 
-use super::round::Round;
+use super::round::UploadRound;
 use crate::partition::SealedSegment;
 use crate::tier::TierError;
 use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
-use crate::tier::salvage::{Listing, identity};
+use crate::tier::salvage::{ObjectListing, upload_id};
 
-impl<P: Platform> Round<'_, P> {
+impl<P: Platform> UploadRound<'_, P> {
     /// Adds those objects to `stored`.
-    pub(super) async fn salvage(
+    pub(super) async fn adopt_unlisted_objects(
         &self,
         stored: &mut RemoteManifest,
         is_lost: bool,
     ) -> Result<(), TierError> {
-        let Round { log, tier, remote, .. } = *self;
+        let UploadRound { log, tier, remote, .. } = *self;
         // If the write after a fall-back has failed, the bucket still lists the missing upload.
         let is_later = |theirs: &RemoteSegment| {
-            log.listed(theirs.base).is_some_and(|ours| identity(&ours) < identity(theirs))
+            log.published_segment(theirs.base)
+                .is_some_and(|ours| upload_id(&ours) < upload_id(theirs))
         };
-        let is_repeated = remote.is_known();
+        let is_repeated = remote.is_manifest_current();
         if stored.is_ended || (is_repeated && !stored.segments.iter().any(is_later)) {
             return Ok(());
         }
-        let mut listing = Listing::take(&*tier.store, stored.incarnation).await?;
+        let mut listing = ObjectListing::load(&*tier.store, stored.incarnation).await?;
         listing.evicted_end = remote.local_start.get();
         listing.gaps().filter(|_| !is_repeated).for_each(|(_, gap)| log.gaps.record(gap));
         let mut all =
-            RemoteManifest { segments: union(stored, &remote.known.borrow()), ..stored.clone() };
-        all.trim(remote.known.borrow().start);
+            RemoteManifest { segments: union(stored, &remote.manifest.borrow()), ..stored.clone() };
+        all.trim(remote.manifest.borrow().start);
         let listed = all.clone();
-        listing.substitute(&*tier.store, &mut all).await?;
+        listing.replace_damaged_logs(&*tier.store, &mut all).await?;
         for (missing, earlier) in listed.segments.iter().zip(&all.segments) {
-            if identity(earlier) < identity(missing) {
-                self.fall_back(stored, missing, *earlier);
+            if upload_id(earlier) < upload_id(missing) {
+                self.fall_back_to_earlier_upload(stored, missing, *earlier);
             }
         }
         if is_repeated {
             return Ok(());
         }
-        self.extend(&listing, &mut all).await?;
+        self.extend_with_needed_objects(&listing, &mut all).await?;
         if is_lost && !listing.logs_from(all.end(), all.generation).is_empty() {
             self.adopt_copies(&listing, &mut all).await?;
         }
@@ -54,72 +55,77 @@ impl<P: Platform> Round<'_, P> {
     }
 
     /// Replaces `missing` in both manifests, because their union would prefer it.
-    fn fall_back(
+    fn fall_back_to_earlier_upload(
         &self,
         stored: &mut RemoteManifest,
         missing: &RemoteSegment,
         earlier: RemoteSegment,
     ) {
-        let mut known = self.remote.known.borrow_mut();
+        let mut known = self.remote.manifest.borrow_mut();
         let segments = stored.segments.iter_mut().chain(&mut known.segments);
         segments.filter(|segment| *segment == missing).for_each(|segment| *segment = earlier);
         drop(known);
-        self.tiering.update(|state| state.copies.made += 1);
-        self.tier.cache.forget(stored.incarnation);
-        self.log.replaced.update(|count| count + 1);
+        self.tiering.update(|state| state.manifest_copy_requests.requested += 1);
+        self.tier.cache.invalidate_partition(stored.incarnation);
+        self.log.replacement_count.update(|count| count + 1);
     }
 
     /// Continues `all` at least up to the last object that the disk needs. Local files replace the
     /// missing or damaged objects before that one.
-    async fn extend(&self, listing: &Listing, all: &mut RemoteManifest) -> Result<(), TierError> {
+    async fn extend_with_needed_objects(
+        &self,
+        listing: &ObjectListing,
+        all: &mut RemoteManifest,
+    ) -> Result<(), TierError> {
         let (log, store) = (self.log, &*self.tier.store);
         let local = self.local_log().await;
         // Recovery may have continued the last segment that an outdated copy lists.
         all.segments.pop_if(|last| {
-            let is_ours = self.remote.known.borrow().holding(last.base) == Some(last);
-            is_ours && !log.shared.has_replicas() && local.has_outgrown(last)
+            let is_ours = self.remote.manifest.borrow().holding(last.base) == Some(last);
+            is_ours && !log.shared.has_replicas() && local.extends_beyond(last)
         });
         let logs = listing.logs_from(all.end(), all.generation);
-        let Some(needed) = self.last_needed(&logs, &local).await? else { return Ok(()) };
+        let Some(needed) = self.last_needed_object(&logs, &local).await? else { return Ok(()) };
         let first = local.sealed.first().map_or(local.active, |first| first.base);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
         let last = bases.range(..local.active.min(needed + 1)).next_back();
         let mut end = last.map_or(first, |last| first.max(last + 1));
         for file in &local.sealed {
             if (all.end()..end).contains(&file.base) {
-                listing.extend(store, all, file.base).await?;
+                listing.extend_manifest(store, all, file.base).await?;
             }
             if !(all.end()..end).contains(&file.base) {
                 continue;
             }
             // An upload would pass for proof that the segments before it belong to this log.
-            if self.generation.is_none() || merge(all, &self.remote.known.borrow(), &local).is_err()
+            if self.generation.is_none()
+                || merge(all, &self.remote.manifest.borrow(), &local).is_err()
             {
                 end = file.base;
                 break;
             }
-            all.segments.extend(self.upload_in_place(file, &bases).await?);
+            all.segments.extend(self.upload_as_substitute(file, &bases).await?);
         }
-        listing.extend(store, all, end).await
+        listing.extend_manifest(store, all, end).await
     }
 
     /// Continues `all` with the objects that match local files. A new manifest without them would disown
     /// them, and leave those files without a second copy until they are uploaded again.
     async fn adopt_copies(
         &self,
-        listing: &Listing,
+        listing: &ObjectListing,
         all: &mut RemoteManifest,
     ) -> Result<(), TierError> {
-        let Round { log, tier, remote, .. } = *self;
+        let UploadRound { log, tier, remote, .. } = *self;
         let local = self.local_log().await;
         let logs = listing.logs_from(all.end(), all.generation);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
-        let marked = log.marks.stored().segment;
+        let marked = log.marks.stored_mark().segment;
         let last = bases.range(..marked.min(log.visible.get())).next_back();
         loop {
             let mut longer = all.clone();
-            listing.extend(&*tier.store, &mut longer, 0).await?;
-            if longer.end() > marked || merge(&longer, &remote.known.borrow(), &local).is_err() {
+            listing.extend_manifest(&*tier.store, &mut longer, 0).await?;
+            if longer.end() > marked || merge(&longer, &remote.manifest.borrow(), &local).is_err() {
                 return Ok(());
             }
             *all = longer;
@@ -128,24 +134,26 @@ impl<P: Platform> Round<'_, P> {
                 local.sealed.iter().find(|it| it.end > all.end()).filter(|it| it.base >= all.end());
             let file = file.filter(|file| self.generation.is_some() && Some(&file.end) <= last);
             let Some(file) = file else { return Ok(()) };
-            let Some(uploaded) = self.upload_in_place(file, &bases).await? else { return Ok(()) };
+            let Some(uploaded) = self.upload_as_substitute(file, &bases).await? else {
+                return Ok(());
+            };
             all.segments.push(uploaded);
         }
     }
 
     /// The first offset of the last of `logs` that may hold batches which the disk lacks.
-    async fn last_needed(
+    async fn last_needed_object(
         &self,
         logs: &[RemoteSegment],
         local: &LocalLog,
     ) -> Result<Option<u64>, TierError> {
         let end = self.log.end.appended();
         for object in logs.iter().rev() {
-            let is_needed = match local.holding(object.base) {
+            let is_needed = match local.containing(object.base) {
                 Some(file) if file.base == object.base => {
-                    !self.log.is_sound(file.base..file.end).await?
+                    !self.log.has_all_intact(file.base..file.end).await?
                 }
-                Some(file) => file.is_cut_short,
+                Some(file) => file.has_damaged_end,
                 None => {
                     object.base < end.segment
                         || object.base >= end.next_offset
@@ -160,20 +168,20 @@ impl<P: Platform> Round<'_, P> {
     }
 
     /// Uploads `file`, unless it is damaged and one of the `objects` begins at its offset.
-    async fn upload_in_place(
+    async fn upload_as_substitute(
         &self,
         file: &LocalSegment,
         objects: &BTreeSet<u64>,
     ) -> Result<Option<RemoteSegment>, TierError> {
         // The file after it may be missing.
-        let next = objects.range(file.base + 1..file.end).next().filter(|_| file.is_cut_short);
+        let next = objects.range(file.base + 1..file.end).next().filter(|_| file.has_damaged_end);
         let end_offset = next.copied().unwrap_or(file.end);
-        if objects.contains(&file.base) && !self.log.is_sound(file.base..end_offset).await? {
+        if objects.contains(&file.base) && !self.log.has_all_intact(file.base..end_offset).await? {
             return Ok(None);
         }
         let last_timestamp = file.last_timestamp.unwrap_or(self.log.end.extent().last_timestamp);
         let (first_offset, bytes) = (file.base, file.bytes);
         let sealed = SealedSegment { first_offset, end_offset, bytes, last_timestamp };
-        self.upload_one(&sealed, self.may_write()?).await.map(Some)
+        self.upload_one(&sealed, self.writable_generation()?).await.map(Some)
     }
 }

@@ -8,58 +8,58 @@ use corelog_format::tier::RemoteSegment;
 use corelog_io::Platform;
 
 use super::Tiering;
-use super::round::{ROUND_BYTES, ROUND_SEGMENTS, Round};
+use super::round::{MAX_BYTES_PER_ROUND, MAX_SEGMENTS_PER_ROUND, UploadRound};
 use crate::canary::{self, Canary};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::partition::repair::Source;
 use crate::repair_source::SourceError;
 use crate::segment::audit::Audit;
-use crate::segment::set::Facts;
-use crate::tier::remote::Suspicion;
-use crate::tier::salvage::Listing;
-use crate::tier::schedule::Job;
-use crate::tier::{TierError, is_over};
+use crate::segment::set::SealedInfo;
+use crate::tier::remote::DamageState;
+use crate::tier::salvage::ObjectListing;
+use crate::tier::schedule::TierJob;
+use crate::tier::{TierError, has_elapsed};
 
 /// How often a partition checks whether its lost objects have come back.
 const RECHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// The state of the search for lost objects that have come back.
 #[derive(Default)]
-pub(super) struct Rechecks {
+pub(super) struct LostObjectChecks {
     checked_us: u64,
     /// The lost objects that exist and are corrupt, by first offset. Only a scrub or a listing of
     /// losses downloads them again.
     corrupt: BTreeSet<u64>,
 }
 
-impl Rechecks {
+impl LostObjectChecks {
     /// The segments whose objects should be looked for now.
-    pub(super) fn due<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<RemoteSegment> {
-        if !is_over(RECHECK_EVERY, self.checked_us, tiering.tier.now_us()) {
+    pub(super) fn due_segments<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<RemoteSegment> {
+        if !has_elapsed(RECHECK_EVERY, self.checked_us, tiering.tier.now_us()) {
             return Vec::new();
         }
         let suspects = tiering.remote.suspects.borrow();
-        let lost = suspects.iter().filter(|it| *it.1 == Suspicion::Lost).map(|it| *it.0);
+        let lost = suspects.iter().filter(|it| *it.1 == DamageState::Lost).map(|it| *it.0);
         lost.filter(|base| {
             !self.corrupt.contains(base) && !tiering.repairer.is_object_accepted(*base)
         })
-        .filter_map(|base| tiering.log.listed(base))
+        .filter_map(|base| tiering.log.published_segment(base))
         .collect()
     }
 }
 
-impl<P: Platform> Round<'_, P> {
+impl<P: Platform> UploadRound<'_, P> {
     /// Verifies the objects of the segments that are due for eviction, and lets their files go. Those from
     /// offset `fresh` on were uploaded in this round, and are not read back.
-    pub(super) async fn clear_for_eviction(&mut self, fresh: u64) -> Result<(), TierError> {
+    pub(super) async fn verify_for_eviction(&mut self, fresh: u64) -> Result<(), TierError> {
         let tiering = self.tiering;
         let fresh = if canary::is(Canary::UncheckedEviction) { 0 } else { fresh };
-        let Some(due) = tiering.evictable(u64::MAX) else { return Ok(()) };
+        let Some(due) = tiering.evictable_end(u64::MAX) else { return Ok(()) };
         let (mut next, mut bytes) =
-            (tiering.state().cleared_end.max(tiering.remote.local_start.get()), 0);
-        while next < due && bytes < ROUND_BYTES {
-            let segment = tiering.remote.known.borrow().from(next).first().copied();
+            (tiering.state().verified_end.max(tiering.remote.local_start.get()), 0);
+        while next < due && bytes < MAX_BYTES_PER_ROUND {
+            let segment = tiering.remote.manifest.borrow().from(next).first().copied();
             let segment = segment.filter(|segment| segment.base < due);
             // A repair may have filled a hole during its upload.
             let is_unchecked =
@@ -69,8 +69,8 @@ impl<P: Platform> Round<'_, P> {
                 bytes += segment.bytes;
             }
             next = segment.map_or(due, |segment| segment.end);
-            tiering.update(|state| state.cleared_end = next);
-            tiering.schedule(Job::Local);
+            tiering.update(|state| state.verified_end = next);
+            tiering.schedule(TierJob::Local);
         }
         Ok(())
     }
@@ -78,13 +78,13 @@ impl<P: Platform> Round<'_, P> {
     /// Verifies the objects that a listing, a poll or a scrub has found fault with.
     pub(super) async fn verify_suspects(&mut self) -> Result<(), TierError> {
         let remote = self.remote;
-        let listed = |base| self.log.listed(base).filter(|s| s.base == base);
+        let listed = |base| self.log.published_segment(base).filter(|s| s.base == base);
         remote.suspects.borrow_mut().retain(|base, _| listed(*base).is_some());
         let suspects = remote.suspects.borrow().clone().into_iter();
-        let suspects = suspects.filter(|(_, suspicion)| *suspicion != Suspicion::Lost);
+        let suspects = suspects.filter(|(_, suspicion)| *suspicion != DamageState::Lost);
         let mut result = Ok(());
-        for segment in suspects.filter_map(|(base, _)| listed(base)).take(ROUND_SEGMENTS) {
-            self.may_write()?;
+        for segment in suspects.filter_map(|(base, _)| listed(base)).take(MAX_SEGMENTS_PER_ROUND) {
+            self.writable_generation()?;
             result = result.and(self.verify(segment).await);
         }
         result.and(self.recheck_lost().await)
@@ -95,18 +95,19 @@ impl<P: Platform> Round<'_, P> {
         let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspects);
         let rechecks = &mut self.state.rechecks;
         rechecks.corrupt.retain(|base| suspects.borrow().contains_key(base));
-        let due = rechecks.due(self.tiering);
+        let due = rechecks.due_segments(self.tiering);
         if due.is_empty() {
             return Ok(());
         }
-        let listing = Listing::take(&*tier.store, log.place.incarnation).await?;
-        for segment in due.into_iter().filter(|it| listing.has_log(it)).take(ROUND_SEGMENTS) {
+        let listing = ObjectListing::load(&*tier.store, log.location.incarnation).await?;
+        for segment in due.into_iter().filter(|it| listing.has_log(it)).take(MAX_SEGMENTS_PER_ROUND)
+        {
             let object = log.object(segment);
             // A listing may show an object that reads do not find yet.
-            if segment.bytes > 0 && !tier.has_last_byte(object).await? {
+            if segment.bytes > 0 && !tier.has_full_length(object).await? {
                 continue;
             }
-            if tier.is_intact(object, &log.unpaced()).await? {
+            if tier.is_intact(object, &log.unthrottled()).await? {
                 suspects.borrow_mut().remove(&segment.base);
             } else {
                 rechecks.corrupt.insert(segment.base);
@@ -120,8 +121,10 @@ impl<P: Platform> Round<'_, P> {
     fn has_files(&self, segment: &RemoteSegment) -> bool {
         let local = self.log.segments.borrow();
         // A file without facts ends before the next one begins.
-        local.holding(segment.end - 1).is_some_and(|file| {
-            file >= segment.base || local.facts(file).is_some() || self.log.shared.has_replicas()
+        local.containing(segment.end - 1).is_some_and(|file| {
+            file >= segment.base
+                || local.sealed_info(file).is_some()
+                || self.log.shared.has_replicas()
         })
     }
 
@@ -129,30 +132,32 @@ impl<P: Platform> Round<'_, P> {
     async fn verify(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
         let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspects);
         let (object, offsets) = (log.object(segment), segment.base..segment.end);
-        let is_intact = tier.is_intact(object, &log.unpaced()).await?;
-        if is_intact && tier.repair_index(object, &log.unpaced()).await? {
-            self.object_repaired(segment.base);
+        let is_intact = tier.is_intact(object, &log.unthrottled()).await?;
+        if is_intact && tier.repair_index(object, &log.unthrottled()).await? {
+            self.report_object_repaired(segment.base);
         }
         let is_restorable = !is_intact
             && self.repairer.has_peers()
             && !self.has_files(&segment)
             && self.can_improve(&offsets).await?;
         let is_accepted = !is_intact
-            && log.gaps.touches(&offsets)
-            && self.repairer.judge_object(&segment, &self.log.audit_object(segment).await?);
+            && log.gaps.overlaps(&offsets)
+            && self
+                .repairer
+                .update_object_acceptance(&segment, &self.log.audit_object(segment).await?);
         if !is_intact
             && !is_accepted
-            && suspects.borrow_mut().insert(segment.base, Suspicion::Damaged)
-                != Some(Suspicion::Damaged)
+            && suspects.borrow_mut().insert(segment.base, DamageState::Damaged)
+                != Some(DamageState::Damaged)
         {
             let is_evicted = !self.has_files(&segment) && !is_restorable;
-            log.shared.tell(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
+            log.shared.notify(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
         }
         if is_restorable {
             return self.rewrite(offsets).await;
         }
-        let facts = Facts { bytes: segment.bytes, last_timestamp: segment.last_timestamp };
-        let is_same = log.segments.borrow().facts(segment.base) == Some(facts);
+        let facts = SealedInfo { bytes: segment.bytes, last_timestamp: segment.last_timestamp };
+        let is_same = log.segments.borrow().sealed_info(segment.base) == Some(facts);
         let is_sound = is_intact && !segment.is_damaged;
         if !(is_sound && is_same) && self.has_files(&segment) {
             let local = log.audit_offsets(offsets).await?;
@@ -167,21 +172,23 @@ impl<P: Platform> Round<'_, P> {
                     (false, _) if log.shared.has_replicas() && !is_same => {
                         return self.rewrite(segment.base..segment.end).await;
                     }
-                    (false, true) => return self.replace(segment, end, &local).await,
-                    (false, false) => return Err(self.both_damaged(&segment)),
+                    (false, true) => {
+                        return self.replace_from_local_files(segment, end, &local).await;
+                    }
+                    (false, false) => return Err(self.report_both_damaged(&segment)),
                 }
             }
         }
         match is_intact {
             true => suspects.borrow_mut().remove(&segment.base),
-            false => suspects.borrow_mut().insert(segment.base, Suspicion::Lost),
+            false => suspects.borrow_mut().insert(segment.base, DamageState::Lost),
         };
         Ok(())
     }
 
     /// The end of `segment`, or of the `local` batches after it that no object holds. A replica refills those.
     fn end_to_cover(&self, segment: &RemoteSegment, local: &Audit) -> u64 {
-        let known = self.remote.known.borrow();
+        let known = self.remote.manifest.borrow();
         let next = known.from(segment.end).first().map_or(u64::MAX, |next| next.base);
         let last = local.runs.last().filter(|_| !self.log.shared.has_replicas());
         last.map_or(0, |run| run.offsets.end.min(next)).max(segment.end)
@@ -189,15 +196,18 @@ impl<P: Platform> Round<'_, P> {
 
     /// Fails if the last sound local batch of `segment` is not the bucket's.
     async fn check_history(&self, local: &Audit, segment: &RemoteSegment) -> Result<(), TierError> {
-        let mut last =
-            local.runs.iter().rfind(|run| run.offsets.end <= segment.end).map(|run| run.last);
+        let mut last = local
+            .runs
+            .iter()
+            .rfind(|run| run.offsets.end <= segment.end)
+            .map(|run| run.last_header);
         if self.log.shared.has_replicas()
             && let Ok(batches) = self.local_batches(segment.end - 1).await?
         {
             last = Some(batches[0].0);
         }
         let Some(last) = last else { return Ok(()) };
-        match Source::Bucket.has(self.log, &last).await {
+        match Source::Bucket.confirm_batch(self.log, &last).await {
             Err(SourceError::Diverged) => Err(TierError::Diverged { offset: segment.base }),
             Err(SourceError::Unavailable(why)) => Err(TierError::unavailable(why)),
             _ => Ok(()),
@@ -205,7 +215,7 @@ impl<P: Platform> Round<'_, P> {
     }
 
     /// Uploads the local files of `segment` again up to offset `end`, and lists them in its place.
-    async fn replace(
+    async fn replace_from_local_files(
         &mut self,
         segment: RemoteSegment,
         end: u64,
@@ -216,11 +226,11 @@ impl<P: Platform> Round<'_, P> {
         let last = files.last_mut().filter(|_| local.runs.iter().all(|run| run.offsets.end <= end));
         let last = last.ok_or(TierError::Diverged { offset: segment.base })?;
         last.end_offset = last.end_offset.min(end);
-        self.replace_by(segment, &files, local).await
+        self.replace_with_files(segment, &files, local).await
     }
 
     /// Uploads `files`, whose sound batches are `local`, and lists them in place of `segment`.
-    pub(super) async fn replace_by(
+    pub(super) async fn replace_with_files(
         &mut self,
         segment: RemoteSegment,
         files: &[SealedSegment],
@@ -229,26 +239,26 @@ impl<P: Platform> Round<'_, P> {
         let mut uploads = Vec::new();
         self.state.is_swept = false;
         for file in files {
-            let upload = self.upload_one(file, self.may_write()?).await?;
-            if upload.is_damaged && local.lost(upload.base..upload.end).next().is_none() {
-                return Err(self.both_damaged(&segment));
+            let upload = self.upload_one(file, self.writable_generation()?).await?;
+            if upload.is_damaged && local.lost_offsets(upload.base..upload.end).next().is_none() {
+                return Err(self.report_both_damaged(&segment));
             }
             uploads.push(upload);
         }
-        self.publish_instead(segment.base..segment.end, uploads).await?;
+        self.publish_replacing(segment.base..segment.end, uploads).await?;
         self.remote.suspects.borrow_mut().remove(&segment.base);
-        self.object_repaired(segment.base);
+        self.report_object_repaired(segment.base);
         Ok(())
     }
 
-    pub(super) fn object_repaired(&self, segment: u64) {
-        self.tier.count(|stats| stats.repaired_objects += 1);
-        self.log.shared.tell(&Notice::ObjectRepaired { segment });
+    pub(super) fn report_object_repaired(&self, segment: u64) {
+        self.tier.update_stats(|stats| stats.repaired_objects += 1);
+        self.log.shared.notify(&Notice::ObjectRepaired { segment });
     }
 
     /// Starts the repair of the local file, after which it can replace the object.
-    fn both_damaged(&self, segment: &RemoteSegment) -> TierError {
+    fn report_both_damaged(&self, segment: &RemoteSegment) -> TierError {
         self.repairer.report_damage(segment.base);
-        TierError::BothDamaged { key: segment.key(self.log.place.incarnation, FileKind::Log) }
+        TierError::BothDamaged { key: segment.key(self.log.location.incarnation, FileKind::Log) }
     }
 }

@@ -13,19 +13,23 @@ use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
 use crate::repair_source::SourceError;
 use crate::segment::audit::Audit;
-use crate::signal::before;
+use crate::signal::run_with_deadline;
 
 /// A poll that has met damage waits this long for the other replicas' decisions.
-const LEARN_TIMEOUT: Duration = Duration::from_secs(2);
+const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<P: Platform> Repairer<P> {
     /// Accepts the loss of `offsets`, durably. The bucket gets the record in the next round.
     pub(super) async fn record_gap(&self, offsets: Range<u64>) -> Result<(), LogError> {
-        let _marker = self.log.marks.take().await.ok_or(AppendError::Closed)?;
+        let _marker = self.log.marks.lock_manifest().await.ok_or(AppendError::Closed)?;
         if !self.log.gaps.covers(&offsets) {
-            self.log.dir.record(&gap_file_name(&offsets)).await.map_err(LogError::NotRecorded)?;
+            self.log
+                .dir
+                .create_marker_file(&gap_file_name(&offsets))
+                .await
+                .map_err(LogError::NotRecorded)?;
             let Range { start, end } = offsets;
-            self.log.shared.tell(&Notice::LossAccepted { start, end });
+            self.log.shared.notify(&Notice::LossAccepted { start, end });
             self.log.gaps.record(offsets);
         }
         Ok(())
@@ -34,15 +38,15 @@ impl<P: Platform> Repairer<P> {
     /// Withdraws the acceptance of the offsets that `audit` found sound, so that it cannot hide new damage there.
     pub(crate) async fn withdraw_gaps(&self, audit: &Audit) -> Result<(), IoError> {
         for sound in
-            audit.runs.iter().map(|run| &run.offsets).filter(|it| self.log.gaps.touches(it))
+            audit.runs.iter().map(|run| &run.offsets).filter(|it| self.log.gaps.overlaps(it))
         {
-            let Some(_marker) = self.log.marks.take().await else { break };
+            let Some(_marker) = self.log.marks.lock_manifest().await else { break };
             let overlaps = |gap: &&Range<u64>| gap.start < sound.end && sound.start < gap.end;
-            for gap in self.log.gaps.repaired().iter().filter(overlaps) {
+            for gap in self.log.gaps.accepted().iter().filter(overlaps) {
                 let rest = [gap.start..sound.start, sound.end..gap.end];
                 let rest = rest.into_iter().filter(|it| !it.is_empty());
                 for part in rest.clone() {
-                    self.log.dir.record(&gap_file_name(&part)).await?;
+                    self.log.dir.create_marker_file(&gap_file_name(&part)).await?;
                 }
                 self.log.dir.remove(&gap_file_name(gap)).await?;
                 self.log.gaps.replace(gap, rest);
@@ -53,22 +57,26 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Adopts another replica's decision to give up `offset`, which this one cannot read. True if there is one.
-    pub(crate) async fn learn_gap(self: &Rc<Self>, offset: u64) -> Result<bool, SourceError> {
-        let Some(gap) = self.accepted_elsewhere(offset).await? else { return Ok(false) };
+    pub(crate) async fn adopt_gap_from_peers(
+        self: &Rc<Self>,
+        offset: u64,
+    ) -> Result<bool, SourceError> {
+        let Some(gap) = self.loss_accepted_by_peers(offset).await? else { return Ok(false) };
         self.adopt_gap(gap).await.map_err(|error| SourceError::Unavailable(error.to_string()))?;
         self.log.remote.iter().for_each(|remote| remote.check_again(offset));
         Ok(true)
     }
 
     /// The loss at `offset` that another replica has accepted. Fails if one that may know does not respond.
-    pub(super) async fn accepted_elsewhere(
+    pub(super) async fn loss_accepted_by_peers(
         &self,
         offset: u64,
     ) -> Result<Option<Range<u64>>, SourceError> {
-        let Some(source) = self.peers() else { return Ok(None) };
-        let timeout = self.log.shared.platform().clock().sleep(LEARN_TIMEOUT);
+        let Some(source) = self.peer_source() else { return Ok(None) };
+        let timeout = self.log.shared.platform().clock().sleep(PEER_QUERY_TIMEOUT);
         let silent = || SourceError::Unavailable("it does not respond".to_owned());
-        let accepted = before(timeout, source.accepted_loss(offset)).await.ok_or_else(silent)??;
+        let accepted =
+            run_with_deadline(timeout, source.accepted_loss(offset)).await.ok_or_else(silent)??;
         Ok(accepted.filter(|gap| gap.contains(&offset)))
     }
 
@@ -81,14 +89,14 @@ impl<P: Platform> Repairer<P> {
 
     /// True if all that the audited copy lacks of `offsets` was accepted as lost.
     pub(super) fn is_accepted(&self, audit: &Audit, offsets: Range<u64>) -> bool {
-        audit.lost(offsets).all(|lost| self.log.gaps.covers(&lost))
+        audit.lost_offsets(offsets).all(|lost| self.log.gaps.covers(&lost))
     }
 
     /// Remembers and returns whether the audited object is damaged, but only at accepted offsets.
-    pub(crate) fn judge_object(&self, segment: &RemoteSegment, audit: &Audit) -> bool {
+    pub(crate) fn update_object_acceptance(&self, segment: &RemoteSegment, audit: &Audit) -> bool {
         let offsets = segment.base..segment.end;
-        let is_accepted =
-            audit.lost(offsets.clone()).next().is_some() && self.is_accepted(audit, offsets);
+        let is_accepted = audit.lost_offsets(offsets.clone()).next().is_some()
+            && self.is_accepted(audit, offsets);
         let accepted = &mut self.state.borrow_mut().accepted_objects;
         accepted.retain(|base| *base != segment.base && *base >= self.log.end.extent().start);
         accepted.extend(is_accepted.then_some(segment.base));

@@ -15,16 +15,16 @@ use corelog_io::store::found;
 use corelog_io::{Clock, Platform};
 
 use super::Repairer;
-use super::source::Gap;
+use super::source::GapFetcher;
 use crate::condition::Condition;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
-use crate::read::Reader;
+use crate::read::ReaderKind;
 use crate::repair_source::SourceError;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::{Audit, offsets_of};
-use crate::tier::remote::{Remote, Suspicion};
-use crate::tier::salvage::fetch;
+use crate::tier::remote::{DamageState, RemoteLog};
+use crate::tier::salvage::fetch_manifest;
 use crate::tier::{Tier, TierError};
 
 /// A search ends with the segment in which it has found this many.
@@ -33,7 +33,7 @@ const LOSSES_MAX: usize = 1000;
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(10);
 
-type Searched = Result<(), TierError>;
+type SearchResult = Result<(), TierError>;
 
 /// What [`Partition::losses`](crate::Partition::losses) does.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub struct LostRange {
 
 /// The input and the results of one search.
 #[derive(Default)]
-struct Search {
+struct LossSearch {
     wanted: Vec<Range<u64>>,
     /// Also verifies the segments that are not suspected.
     reads_all: bool,
@@ -87,9 +87,10 @@ impl<P: Platform> Repairer<P> {
         self: &Rc<Self>,
         query: LossQuery,
     ) -> Result<Vec<LostRange>, LogError> {
-        let (start, end) = self.log.readable(Reader::Consumer).map_err(|_| AppendError::Closed)?;
+        let (start, end) =
+            self.log.readable_range(ReaderKind::Consumer).map_err(|_| AppendError::Closed)?;
         let bare = |offsets| LostRange { offsets, ..LostRange::default() };
-        let accepted = || self.log.gaps.repaired().into_iter().map(bare).collect();
+        let accepted = || self.log.gaps.accepted().into_iter().map(bare).collect();
         let (wanted, accepts) = match &query {
             LossQuery::Accepted => return Ok(accepted()),
             LossQuery::Adopt(gap) => return self.adopt_gap(gap.clone()).await.map(|()| Vec::new()),
@@ -101,11 +102,11 @@ impl<P: Platform> Repairer<P> {
             LossQuery::Known | LossQuery::All => (std::slice::from_ref(&(0..u64::MAX)), false),
         };
         let (wanted, reads_all) = (clip(wanted, start..end).collect(), query != LossQuery::Known);
-        let mut search = Search { wanted, reads_all, ..Search::default() };
+        let mut search = LossSearch { wanted, reads_all, ..LossSearch::default() };
         // This measures the sealed files, which reveals those that end early.
         self.log.local_segments().await;
         self.find_losses(&mut search, end).await;
-        let Search { mut wanted, mut losses, damaged, .. } = search;
+        let LossSearch { mut wanted, mut losses, damaged, .. } = search;
         self.check_manifest(&mut losses).await;
         losses.retain_mut(|loss| {
             loss.offsets = self.log.undeleted(loss.offsets.clone());
@@ -126,7 +127,7 @@ impl<P: Platform> Repairer<P> {
             }
             for (audit, offsets, object) in damaged {
                 if let Some(object) = object {
-                    self.judge_object(&object, &audit);
+                    self.update_object_acceptance(&object, &audit);
                 } else if self.is_accepted(&audit, offsets.clone()) {
                     self.forget_damage(offsets.start);
                 }
@@ -137,8 +138,8 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Searches each segment that holds a wanted offset.
-    async fn find_losses(self: &Rc<Self>, search: &mut Search, end: u64) {
-        let published = self.log.bucket().map_or(0, |(_, remote)| remote.known.borrow().end());
+    async fn find_losses(self: &Rc<Self>, search: &mut LossSearch, end: u64) {
+        let published = self.log.bucket().map_or(0, |(_, remote)| remote.manifest.borrow().end());
         let (mut unchecked_end, mut next) = (published.max(self.log.local_start()), 0);
         while search.losses.len() < LOSSES_MAX {
             let rest = self.log.undeleted(next..end);
@@ -153,8 +154,11 @@ impl<P: Platform> Repairer<P> {
             } else {
                 result = Box::pin(self.evicted_losses(at, search)).await;
                 // After a failure of the store, its other objects are not waited for.
-                next =
-                    if result.is_ok() { self.evicted_at(at).0.end } else { self.log.local_start() };
+                next = if result.is_ok() {
+                    self.evicted_range_at(at).0.end
+                } else {
+                    self.log.local_start()
+                };
             }
             if result.is_err() && self.log.undeleted(at..end).start > at {
                 // The deletion may have caused the error, so the search resumes at the new start.
@@ -172,13 +176,17 @@ impl<P: Platform> Repairer<P> {
 
     /// Until the bucket's manifest is adopted, it may list copies that the search could not try.
     async fn check_manifest(&self, losses: &mut [LostRange]) {
-        let unknown =
-            self.log.bucket().filter(|(_, remote)| !remote.is_known() && !self.has_peers());
+        let unknown = self
+            .log
+            .bucket()
+            .filter(|(_, remote)| !remote.is_manifest_current() && !self.has_peers());
         let Some((tier, _)) = unknown.filter(|_| losses.iter().any(|it| !it.is_uncertain)) else {
             return;
         };
-        let stored = fetch(&*tier.store, self.log.place.incarnation).await;
-        for loss in losses.iter_mut().filter(|it| self.log.listed(it.offsets.start).is_none()) {
+        let stored = fetch_manifest(&*tier.store, self.log.location.incarnation).await;
+        for loss in
+            losses.iter_mut().filter(|it| self.log.published_segment(it.offsets.start).is_none())
+        {
             let why = match &stored {
                 Ok(stored) if stored.manifest.holding(loss.offsets.start).is_none() => continue,
                 Ok(_) => "it lists these offsets; start the broker, and follow /ready".to_owned(),
@@ -192,33 +200,43 @@ impl<P: Platform> Repairer<P> {
     async fn check_bucket(&self) -> Result<(), TierError> {
         let (tier, remote) = self.bucket()?;
         let manifest =
-            found(tier.store.get_range(&manifest_key(self.log.place.incarnation), 0..1).await)?;
+            found(tier.store.get_range(&manifest_key(self.log.location.incarnation), 0..1).await)?;
         // The buckets of all replicas have a manifest of that name.
-        let is_ours = manifest.is_some() && (remote.is_known() || !self.log.shared.has_replicas());
+        let is_ours =
+            manifest.is_some() && (remote.is_manifest_current() || !self.log.shared.has_replicas());
         let why =
             "the bucket has no manifest of this partition; check --tier, and see the broker's log";
         is_ours.then_some(()).ok_or_else(|| TierError::unavailable(why))
     }
 
-    fn bucket(&self) -> Result<(&Rc<Tier<P>>, &Remote), TierError> {
+    fn bucket(&self) -> Result<(&Rc<Tier<P>>, &RemoteLog), TierError> {
         self.log.bucket().ok_or_else(|| TierError::unavailable(Condition::NoStore.to_string()))
     }
 
-    async fn local_losses(self: &Rc<Self>, segment: u64, search: &mut Search) -> Searched {
+    async fn local_losses(self: &Rc<Self>, segment: u64, search: &mut LossSearch) -> SearchResult {
         let ((offsets, bytes), earlier) = (self.log.extent_of(segment), search.losses.len());
-        let ends_early = bytes == u64::MAX && self.log.segments.borrow().facts(segment).is_none();
+        let ends_early =
+            bytes == u64::MAX && self.log.segments.borrow().sealed_info(segment).is_none();
         let is_reported = self.state.borrow().reported.contains_key(&segment);
-        if !(search.reads_all || ends_early || is_reported || self.log.gaps.touches(&offsets)) {
+        if !(search.reads_all || ends_early || is_reported || self.log.gaps.overlaps(&offsets)) {
             return Ok(());
         }
         let audit = self.log.audit_twice(IoClass::Scrub, (offsets.clone(), bytes)).await?;
-        for lost in audit.lost(offsets.clone()).filter(|_| self.log.segment_of(segment).is_some()) {
+        for lost in
+            audit.lost_offsets(offsets.clone()).filter(|_| self.log.segment_of(segment).is_some())
+        {
             let is_missing = audit.runs.last().map_or(audit.bytes == 0, |last| {
                 last.offsets.end == lost.start && last.positions.end == audit.bytes
             });
             let cause = if is_missing { "missing" } else { "corrupt or unreadable" };
             let cause = &format!("{cause} on the disk");
-            self.try_copies(lost.clone(), cause, is_missing.then_some(lost.start), search).await;
+            self.collect_unrecoverable(
+                lost.clone(),
+                cause,
+                is_missing.then_some(lost.start),
+                search,
+            )
+            .await;
         }
         self.withdraw_gaps(&audit).await?;
         match self.is_accepted(&audit, offsets.clone()) {
@@ -230,18 +248,18 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// The published segment that holds the evicted offset `at`, or else the hole between two.
-    fn evicted_at(&self, at: u64) -> (Range<u64>, Option<RemoteSegment>) {
+    fn evicted_range_at(&self, at: u64) -> (Range<u64>, Option<RemoteSegment>) {
         let next =
-            self.log.remote.as_ref().and_then(|it| it.known.borrow().from(at).first().copied());
+            self.log.remote.as_ref().and_then(|it| it.manifest.borrow().from(at).first().copied());
         let end = next.map_or(u64::MAX, |next| if next.base <= at { next.end } else { next.base });
         (at..end.min(self.log.local_start()), next.filter(|next| next.base <= at))
     }
 
-    async fn evicted_losses(self: &Rc<Self>, at: u64, search: &mut Search) -> Searched {
-        let (remote, listed) = (self.bucket()?.1, self.evicted_at(at).1);
+    async fn evicted_losses(self: &Rc<Self>, at: u64, search: &mut LossSearch) -> SearchResult {
+        let (remote, listed) = (self.bucket()?.1, self.evicted_range_at(at).1);
         let is_suspect = |it: RemoteSegment| {
             it.is_damaged
-                || self.log.gaps.touches(&(it.base..it.end))
+                || self.log.gaps.overlaps(&(it.base..it.end))
                 || remote.suspects.borrow().contains_key(&it.base)
         };
         if !(search.reads_all || listed.is_none_or(is_suspect)) {
@@ -255,43 +273,46 @@ impl<P: Platform> Repairer<P> {
             self.log.shared.platform().clock().sleep(PAUSE).await;
             waited += PAUSE;
         }
-        let ((offsets, listed), earlier) = (self.evicted_at(at), search.losses.len());
+        let ((offsets, listed), earlier) = (self.evicted_range_at(at), search.losses.len());
         if self.log.undeleted(offsets.clone()).is_empty() {
             return Ok(());
         }
         let Some(segment) = listed else {
             let cause = "evicted, and not listed in the bucket";
-            self.try_copies(offsets, cause, Some(at), search).await;
+            self.collect_unrecoverable(offsets, cause, Some(at), search).await;
             return self.mark_returned(at, &mut search.losses[earlier..]).await;
         };
         let audit = self.log.audit_object(segment).await?;
-        audit.newer.map_or(Ok(()), |why| Err(TierError::unavailable(why.to_string())))?;
-        for lost in audit.lost(offsets.clone()).filter(|_| self.evicted_at(at).1 == listed) {
+        audit.newer_format.map_or(Ok(()), |why| Err(TierError::unavailable(why.to_string())))?;
+        for lost in
+            audit.lost_offsets(offsets.clone()).filter(|_| self.evicted_range_at(at).1 == listed)
+        {
             let cause = "evicted, and corrupt or missing in the bucket";
-            self.try_copies(lost, cause, Some(segment.base), search).await;
+            self.collect_unrecoverable(lost, cause, Some(segment.base), search).await;
         }
         self.mark_returned(at, &mut search.losses[earlier..]).await?;
         self.withdraw_gaps(&audit).await?;
         // An unchecked suspicion may concern the index, which a round repairs.
-        let is_reported = remote.suspects.borrow().get(&segment.base) > Some(&Suspicion::Unchecked);
-        if is_reported && audit.lost(segment.base..segment.end).next().is_none() {
+        let is_reported =
+            remote.suspects.borrow().get(&segment.base) > Some(&DamageState::Unchecked);
+        if is_reported && audit.lost_offsets(segment.base..segment.end).next().is_none() {
             remote.suspects.borrow_mut().remove(&segment.base);
         }
-        if !self.judge_object(&segment, &audit) && search.losses.len() > earlier {
+        if !self.update_object_acceptance(&segment, &audit) && search.losses.len() > earlier {
             search.damaged.push((audit, offsets, listed));
-            let known = remote.suspects.borrow_mut().insert(segment.base, Suspicion::Lost);
+            let known = remote.suspects.borrow_mut().insert(segment.base, DamageState::Lost);
             let notice = Notice::ObjectDamaged { segment: segment.base, is_evicted: true };
-            if known != Some(Suspicion::Lost) {
-                self.log.shared.tell(&notice);
+            if known != Some(DamageState::Lost) {
+                self.log.shared.notify(&notice);
             }
         }
         Ok(())
     }
 
     /// Marks the `losses` in the evicted range at offset `at` of which a returned file holds a batch.
-    async fn mark_returned(&self, at: u64, losses: &mut [LostRange]) -> Searched {
+    async fn mark_returned(&self, at: u64, losses: &mut [LostRange]) -> SearchResult {
         let remote = self.bucket()?.1;
-        for base in remote.returned_for(at) {
+        for base in remote.evicted_files_at(at) {
             let file = self.log.audit_sealed(base..remote.range_at(base).end.max(base)).await?;
             for loss in &mut *losses {
                 loss.is_returned |= !Audit::default().covers(&file, loss.offsets.clone());
@@ -302,14 +323,14 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Adds the wanted parts of `lost` that are neither accepted nor in another copy.
-    async fn try_copies(
+    async fn collect_unrecoverable(
         self: &Rc<Self>,
         lost: Range<u64>,
         cause: &str,
         absent_from: Option<u64>,
-        Search { wanted, losses, .. }: &mut Search,
+        LossSearch { wanted, losses, .. }: &mut LossSearch,
     ) {
-        let (mut gap, mut next) = (Gap::new(self, lost.clone()), lost.start);
+        let (mut gap, mut next) = (GapFetcher::new(self, lost.clone()), lost.start);
         if absent_from.is_some() && self.log.segment_of(lost.start).is_none() {
             gap.restrict(false);
         }
@@ -324,13 +345,13 @@ impl<P: Platform> Repairer<P> {
                 }
                 Err(tried) => tried,
             };
-            match self.learn_gap(open.start).await {
+            match self.adopt_gap_from_peers(open.start).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(why) => tried.push(("peers", why)),
             }
             tried.dedup();
-            next = gap.resume_after(open.start).await.min(open.end);
+            next = gap.next_available_after(open.start).await.min(open.end);
             let is_uncertain = tried.iter().any(|it| matches!(it.1, SourceError::Unavailable(_)));
             let (offsets, cause) = (open.start..next, cause.to_owned());
             let (tried, is_returned) = (tried.iter().map(describe).collect(), false);

@@ -5,16 +5,16 @@
 //! read from the source meanwhile. `state` decides, and this file is its driver.
 
 mod accepted;
+mod fallback;
 mod losses;
 mod missing;
 mod rebuild;
 mod records;
-mod rescue;
 mod source;
 mod state;
 
 pub use losses::{LossQuery, LostRange};
-pub(super) use source::{Batches, Gap, Source, local_batch, verified};
+pub(super) use source::{Batches, GapFetcher, Source, local_batch_header, verified_batches};
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -29,60 +29,70 @@ use crate::condition::Operation;
 use crate::notice::Notice;
 use crate::repair_source::SourceError::{Behind, Damaged, Deleted};
 use crate::repair_source::{RepairError, RepairSource};
-use crate::signal::{Signal, before, first_of};
-use crate::turns::Tasks;
+use crate::semaphore::TaskTracker;
+use crate::signal::{Signal, first_of, run_with_deadline};
 
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Failing repairs read the disk for at most this fraction of the time, up to the longest pause.
-const DUTY_DIVISOR: u32 = 20;
+const DUTY_PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Attempts without disk space do no I/O, and are repeated this often.
-const SPACE_PAUSE: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Repairer<P: Platform> {
     log: Rc<LogFiles<P>>,
     state: RefCell<State>,
     pub(super) source: RefCell<Option<Arc<dyn RepairSource>>>,
     /// The running checks of recorded segments. A close waits for their files.
-    checks: Tasks,
+    check_tasks: TaskTracker,
     /// The tasks that update the records of damage.
-    records: Tasks,
+    record_tasks: TaskTracker,
     /// Ends the pause before the next attempt.
-    wanted: Rc<Signal>,
-    attempted: Rc<Signal>,
+    retry_now: Rc<Signal>,
+    attempt_finished: Rc<Signal>,
     /// A planned cut holds a clone.
-    holds: Arc<()>,
+    suspensions: Arc<()>,
 }
 
 impl<P: Platform> Repairer<P> {
     pub(super) fn new(log: &Rc<LogFiles<P>>) -> Rc<Self> {
-        let (state, source, checks, records, wanted, attempted, holds) = Default::default();
+        let (state, source, check_tasks, record_tasks, retry_now, attempt_finished, suspensions) =
+            Default::default();
         let log = Rc::clone(log);
-        Rc::new(Repairer { log, state, source, checks, records, wanted, attempted, holds })
+        Rc::new(Repairer {
+            log,
+            state,
+            source,
+            check_tasks,
+            record_tasks,
+            retry_now,
+            attempt_finished,
+            suspensions,
+        })
     }
 
     pub(super) fn set_source(self: &Rc<Self>, source: Option<Arc<dyn RepairSource>>) {
         self.source.replace(source);
         self.start();
-        self.fill_holes();
+        self.start_replica_repairs();
     }
 
     /// The embedder's source, or else the other replicas.
-    fn peers(&self) -> Option<Arc<dyn RepairSource>> {
-        let incarnation = self.log.place.incarnation;
+    fn peer_source(&self) -> Option<Arc<dyn RepairSource>> {
+        let incarnation = self.log.location.incarnation;
         let replicas = || Some(self.log.shared.coordinator()?.repair_source(incarnation));
         self.source.borrow().clone().or_else(replicas)
     }
 
     fn sources(&self) -> impl Iterator<Item = Source> + use<P> {
         let bucket = self.log.bucket().map(|_| Source::Bucket);
-        bucket.into_iter().chain(self.peers().map(Source::Embedder))
+        bucket.into_iter().chain(self.peer_source().map(Source::Embedder))
     }
 
     /// True for a replica with a source other than its bucket.
     pub(super) fn has_peers(&self) -> bool {
-        self.log.shared.has_replicas() && self.peers().is_some()
+        self.log.shared.has_replicas() && self.peer_source().is_some()
     }
 
     /// False if the coordinator has no disk space for `bytes` more.
@@ -97,39 +107,46 @@ impl<P: Platform> Repairer<P> {
 
     /// Continues after a condition that refused maintenance has ended.
     pub(super) fn resume(self: &Rc<Self>) {
-        self.fill_holes();
+        self.start_replica_repairs();
         self.record_damage_soon();
         self.start();
     }
 
     /// Starts the repairs that a replica's source and visible end now allow.
-    pub(super) fn fill_holes(self: &Rc<Self>) {
-        if self.state.borrow_mut().awaited.take_if(|end| *end <= self.log.visible.get()).is_some() {
+    pub(super) fn start_replica_repairs(self: &Rc<Self>) {
+        if self
+            .state
+            .borrow_mut()
+            .awaited_visible_end
+            .take_if(|end| *end <= self.log.visible.get())
+            .is_some()
+        {
             self.start();
         }
-        if !self.state.borrow().is_survey_started && self.has_peers() {
-            self.state.borrow_mut().is_survey_started = true;
+        if !self.state.borrow().is_hole_scan_started && self.has_peers() {
+            self.state.borrow_mut().is_hole_scan_started = true;
             let this = Rc::clone(self);
             self.log.spawn(async move {
-                let _turn = this.log.shared.repair_turn().await;
+                let _turn = this.log.shared.acquire_repair_lock().await;
                 if this.log.may_maintain() {
                     Box::pin(this.find_missing_files()).await;
-                    this.state.borrow_mut().is_surveyed = true;
-                    this.learn_last_timestamp();
+                    this.state.borrow_mut().is_hole_scan_done = true;
+                    this.update_last_timestamp();
                     this.start();
                 } else {
-                    this.state.borrow_mut().is_survey_started = false;
+                    this.state.borrow_mut().is_hole_scan_started = false;
                 }
             });
         }
     }
 
     /// A replica's mark does not know the time of batches that have filled a hole at its end.
-    fn learn_last_timestamp(&self) {
+    fn update_last_timestamp(&self) {
         let (log, segments) = (&self.log, self.log.segments.borrow());
         if log.shared.has_replicas()
-            && segments.active() > log.foreign.end()
-            && let Some(last) = segments.all().rev().find_map(|segment| segments.facts(segment))
+            && segments.active() > log.adopted.end()
+            && let Some(last) =
+                segments.first_offsets().rev().find_map(|segment| segments.sealed_info(segment))
         {
             log.host().raise_timestamp(last.last_timestamp);
         }
@@ -141,7 +158,7 @@ impl<P: Platform> Repairer<P> {
         for sealed in log.local_segments().await {
             // A replica must not pass for complete while it cannot read a file.
             if (sealed.bytes.is_some() || self.has_peers())
-                && log.segments.borrow().facts(sealed.first_offset).is_none()
+                && log.segments.borrow().sealed_info(sealed.first_offset).is_none()
             {
                 self.report_damage(sealed.first_offset);
             }
@@ -155,7 +172,7 @@ impl<P: Platform> Repairer<P> {
     pub(super) fn report_damage(self: &Rc<Self>, offset: u64) {
         if let Some(segment) = self.log.segment_of(offset)
             && self.log.status.allows(Operation::Poll)
-            && self.state.borrow_mut().report(segment, self.log.shared.count_damaged())
+            && self.state.borrow_mut().report(segment, self.log.shared.track_damaged_segment())
         {
             self.record_damage_soon();
             self.start();
@@ -165,7 +182,7 @@ impl<P: Platform> Repairer<P> {
     /// Polls must forget the file too, because an operator may have replaced it.
     fn forget_damage(&self, segment: u64) {
         if self.state.borrow_mut().reported.remove(&segment).is_some() {
-            self.log.forget_files();
+            self.log.invalidate_sealed_caches();
         }
     }
 
@@ -177,24 +194,24 @@ impl<P: Platform> Repairer<P> {
             // The hole before the first file is still there.
             self.report_damage(self.log.local_start());
         }
-        self.attempted.raise();
+        self.attempt_finished.raise();
         if self.state.borrow().reported.is_empty() {
-            self.wanted.raise();
+            self.retry_now.raise();
         }
         self.record_damage_soon();
     }
 
     /// Keeps repairs from changing files until the result is dropped.
-    pub(super) async fn hold(&self) -> Arc<()> {
-        let hold = Arc::clone(&self.holds);
+    pub(super) async fn suspend(&self) -> Arc<()> {
+        let hold = Arc::clone(&self.suspensions);
         // A repair that is installing its file has the marker.
-        drop(self.log.marks.take().await);
+        drop(self.log.marks.lock_manifest().await);
         hold
     }
 
     /// Records the known damage for the next run, and removes it from the shard's count.
     pub(super) async fn close(&self) {
-        self.checks.idle().await;
+        self.check_tasks.wait_until_idle().await;
         self.record_damage().await;
         self.state.borrow_mut().reported.clear();
     }
@@ -204,16 +221,16 @@ impl<P: Platform> Repairer<P> {
     pub(super) async fn await_attempt(&self, segment: u64, grace: Duration) -> bool {
         let attempted = async |is_final| {
             while self.state.borrow().awaits_attempt(segment, is_final) {
-                self.attempted.wait().await;
+                self.attempt_finished.wait().await;
             }
         };
-        first_of(attempted(false), self.log.status.refused(Operation::LongRead)).await;
+        first_of(attempted(false), self.log.status.wait_until_refused(Operation::LongRead)).await;
         first_of(attempted(true), self.log.shared.platform().clock().sleep(grace)).await;
         !self.state.borrow().reported.contains_key(&segment)
     }
 
     fn start(self: &Rc<Self>) {
-        self.wanted.raise();
+        self.retry_now.raise();
         if self.sources().next().is_some() && self.state.borrow_mut().start() {
             self.log.spawn(Rc::clone(self).run());
         }
@@ -221,7 +238,8 @@ impl<P: Platform> Repairer<P> {
 
     async fn run(self: Rc<Self>) {
         let (clock, mut backoff) = (self.log.shared.platform().clock(), RETRY_MIN);
-        let next = |from| self.state.borrow().next(from).filter(|_| self.log.may_maintain());
+        let next =
+            |from| self.state.borrow().next_segment(from).filter(|_| self.log.may_maintain());
         loop {
             let (mut from, mut wasted) = (0, Duration::ZERO);
             while let Some(segment) = next(from) {
@@ -230,17 +248,20 @@ impl<P: Platform> Repairer<P> {
             }
             if next(0).is_none() {
                 self.state.borrow_mut().is_running = false;
-                return self.attempted.raise();
+                return self.attempt_finished.raise();
             }
             if self.has_peers() && self.state.borrow().awaits_refusal() {
                 backoff = RETRY_MIN;
             }
-            let pause = (wasted * DUTY_DIVISOR).clamp(backoff, PAUSE_MAX);
-            let pause = if self.reserve_space(0) { pause } else { SPACE_PAUSE };
-            let was_awaiting = self.state.borrow().awaited.is_some();
-            let woken = first_of(self.wanted.wait(), self.log.status.refused(Operation::Maintain));
-            before(clock.sleep(pause), woken).await;
-            let is_now_visible = was_awaiting && self.state.borrow().awaited.is_none();
+            let pause = (wasted * DUTY_PAUSE_FACTOR).clamp(backoff, PAUSE_MAX);
+            let pause = if self.reserve_space(0) { pause } else { DISK_FULL_RETRY };
+            let was_awaiting = self.state.borrow().awaited_visible_end.is_some();
+            let woken = first_of(
+                self.retry_now.wait(),
+                self.log.status.wait_until_refused(Operation::Maintain),
+            );
+            run_with_deadline(clock.sleep(pause), woken).await;
+            let is_now_visible = was_awaiting && self.state.borrow().awaited_visible_end.is_none();
             backoff = if is_now_visible { RETRY_MIN } else { RETRY_MAX.min(2 * backoff) };
         }
     }
@@ -248,16 +269,17 @@ impl<P: Platform> Repairer<P> {
     /// Returns how long the disk was read in vain.
     async fn attempt(self: &Rc<Self>, segment: u64) -> Duration {
         let log = &self.log;
-        let (_turn, mut reading) = (log.shared.repair_turn().await, Duration::ZERO);
+        let (_turn, mut reading) = (log.shared.acquire_repair_lock().await, Duration::ZERO);
         let mut result = Box::pin(self.repair(segment, &mut reading)).await;
-        self.state.borrow_mut().copying = None;
+        self.state.borrow_mut().copy_progress = None;
         if let Err(RepairError::Source { offsets, why: why @ (Damaged | Behind | Deleted) }) =
             &mut result
             && offsets.end <= log.visible.get()
-            && let Some(open) =
-                log.gaps.first_uncovered(offsets.end - self.retained(offsets.clone())..offsets.end)
+            && let Some(open) = log
+                .gaps
+                .first_uncovered(offsets.end - self.count_retained(offsets.clone())..offsets.end)
         {
-            match Box::pin(self.learn_gap(open.start)).await {
+            match Box::pin(self.adopt_gap_from_peers(open.start)).await {
                 // The next attempt looks for further damage.
                 Ok(true) => result = Err(RepairError::Postponed),
                 Ok(false) => {}
@@ -268,16 +290,17 @@ impl<P: Platform> Repairer<P> {
             let is_accepted =
                 matches!(error, RepairError::Source { offsets, .. } if log.gaps.covers(offsets));
             let visible = log.shared.has_replicas().then(|| log.visible.get());
-            let warns = self.state.borrow_mut().failed(segment, error, is_accepted, visible);
+            let warns =
+                self.state.borrow_mut().record_failure(segment, error, is_accepted, visible);
             if warns && log.may_maintain() {
-                log.tally.add(|c| &c.repair_errors, 1);
-                log.shared.tell(&Notice::RepairFailed { segment, error });
+                log.counters.add(|c| &c.repair_errors, 1);
+                log.shared.notify(&Notice::RepairFailed { segment, error });
             }
         } else {
             self.forget_damage(segment);
         }
         self.record_damage_soon();
-        self.attempted.raise();
+        self.attempt_finished.raise();
         result.map_or(reading, |()| Duration::ZERO)
     }
 }

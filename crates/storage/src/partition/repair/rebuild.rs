@@ -11,7 +11,7 @@ use corelog_format::tier::{Summary, Walk};
 use corelog_io::{Clock, File, IoError, IoOp, Open, Platform, align_down, align_up};
 
 use super::Repairer;
-use super::source::Gap;
+use super::source::GapFetcher;
 use crate::canary::{self, Canary};
 use crate::dir::swap::TEMPORARY_FILE;
 use crate::dir::{read_range, write_padded};
@@ -19,10 +19,10 @@ use crate::notice::Notice;
 use crate::partition::files::LogFiles;
 use crate::repair_source::RepairError;
 use crate::repair_source::SourceError::{Damaged, Deleted, Diverged};
-use crate::resources::scheduler::{IoClass, Scheduled};
+use crate::resources::scheduler::{IoClass, ScheduledFile};
 use crate::segment::audit::{Audit, READ_BYTES, offsets_of};
 use crate::segment::index::SparseIndex;
-use crate::segment::set::Facts;
+use crate::segment::set::SealedInfo;
 
 impl<P: Platform> Repairer<P> {
     /// Repairs the file of `segment`, and the missing ones after it. `reading` receives the time that it took
@@ -42,17 +42,19 @@ impl<P: Platform> Repairer<P> {
         let (began_us, (offsets, bytes)) = (clock.now_us(), log.extent_of(segment));
         let audit = log.audit_twice(IoClass::Repair, (offsets.clone(), bytes)).await?;
         *reading = Duration::from_micros(clock.now_us().saturating_sub(began_us));
-        let lost = audit.lost(offsets.clone()).min_by_key(|lost| log.gaps.covers(lost));
+        let lost = audit.lost_offsets(offsets.clone()).min_by_key(|lost| log.gaps.covers(lost));
         let Some(lost) = lost else { return Ok(()) };
-        let unaccepted = audit.lost(offsets.clone()).filter(|lost| !log.gaps.covers(lost));
-        let missing = unaccepted.map(|lost| self.retained(lost)).sum();
-        self.state.borrow_mut().audited(segment, missing);
+        let unaccepted = audit.lost_offsets(offsets.clone()).filter(|lost| !log.gaps.covers(lost));
+        let missing = unaccepted.map(|lost| self.count_retained(lost)).sum();
+        self.state.borrow_mut().record_audit(segment, missing);
         // Nothing is sealed or copied in vain. This also waits for the bucket's segments to be known.
-        match Gap::new(self, lost.clone()).fetch(lost.start).await {
+        match GapFetcher::new(self, lost.clone()).fetch(lost.start).await {
             // Later missing files may have sound copies.
-            Err(Damaged) if log.listed(lost.start).is_some_and(|same| same.end < offsets.end) => {}
+            Err(Damaged)
+                if log.published_segment(lost.start).is_some_and(|same| same.end < offsets.end) => {
+            }
             Err(Damaged | Deleted)
-                if self.obtainable(&audit, offsets.clone()).await < offsets.end => {}
+                if self.next_obtainable_offset(&audit, offsets.clone()).await < offsets.end => {}
             Err(why) => return Err(RepairError::Source { offsets: lost, why }),
             Ok(_) => {}
         }
@@ -65,11 +67,13 @@ impl<P: Platform> Repairer<P> {
                 Err(RepairError::Postponed)
             };
         }
-        if log.finalize(offsets.end).await < offsets.end || log.is_pinned() {
+        if log.finalize_segments(offsets.end).await < offsets.end || log.is_pinned() {
             return Err(RepairError::Postponed);
         }
         let is_whole = matches!(&audit.runs[..], [run] if run.positions == (0..audit.bytes))
-            && log.listed(lost.start).is_none_or(|published| published.base == lost.start);
+            && log
+                .published_segment(lost.start)
+                .is_none_or(|published| published.base == lost.start);
         let (mut next, mut audit) =
             if is_whole { (lost.start, Audit::default()) } else { (segment, audit) };
         let mut result = Ok(());
@@ -81,14 +85,15 @@ impl<P: Platform> Repairer<P> {
                 return result.and(Err(RepairError::Postponed));
             }
             let sound_end = audit.runs.last().map_or(next + 1, |last| last.offsets.end);
-            let end =
-                log.listed(sound_end - 1).map_or(offsets.end, |same| same.end.min(offsets.end));
+            let end = log
+                .published_segment(sound_end - 1)
+                .map_or(offsets.end, |same| same.end.min(offsets.end));
             let audit = std::mem::take(&mut audit);
-            next = match self.replace(next..end, &audit).await {
+            next = match self.rebuild_file(next..end, &audit).await {
                 Ok(reached) => reached,
                 Err(error @ RepairError::Source { why: Damaged | Deleted, .. }) => {
                     result = result.and(Err(error));
-                    self.obtainable(&audit, next..end).await
+                    self.next_obtainable_offset(&audit, next..end).await
                 }
                 Err(error) => {
                     self.report_damage(next);
@@ -104,7 +109,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Where a new file can begin with batches of other replicas, after a file that should hold `offsets` and
     /// cannot be completed. Their end if nowhere.
-    async fn obtainable(&self, audit: &Audit, offsets: Range<u64>) -> u64 {
+    async fn next_obtainable_offset(&self, audit: &Audit, offsets: Range<u64>) -> u64 {
         if !self.has_peers() {
             return offsets.end;
         }
@@ -114,35 +119,41 @@ impl<P: Platform> Repairer<P> {
             }
             None => (offsets.start, offsets.start),
         };
-        Gap::new(self, missing..offsets.end).resume_after(last_passed).await
+        GapFetcher::new(self, missing..offsets.end).next_available_after(last_passed).await
     }
 
     /// Replaces or creates the file of `offsets`. Returns its end, which is earlier if it became too long.
-    async fn replace(&self, offsets: Range<u64>, audit: &Audit) -> Result<u64, RepairError> {
+    async fn rebuild_file(&self, offsets: Range<u64>, audit: &Audit) -> Result<u64, RepairError> {
         let log = &self.log;
         // Names change only under the marker, which a close and a backup wait for.
-        let marker = log.marks.take().await.ok_or(RepairError::Postponed)?;
+        let marker = log.marks.lock_manifest().await.ok_or(RepairError::Postponed)?;
         let file =
             log.dir.recreate(TEMPORARY_FILE, Open { write: true, ..Open::default() }).await?;
         drop(marker);
-        let walk = Walk::new(log.place.partition_id, offsets.clone(), 0..u64::MAX, Vec::new());
+        let walk = Walk::new(log.location.partition_id, offsets.clone(), 0..u64::MAX, Vec::new());
         let (file, summary) = (log.shared.scheduled(IoClass::Repair, file), Summary::new(walk));
-        let output =
-            Output { repairer: self, log, file, summary, unwritten: Vec::new(), reserved: 0 };
+        let output = ReplacementWriter {
+            repairer: self,
+            log,
+            file,
+            summary,
+            unwritten: Vec::new(),
+            reserved: 0,
+        };
         let built = output.build(offsets.clone(), audit).await;
-        let marker = log.marks.take().await.ok_or(RepairError::Postponed)?;
-        let is_held = log.is_pinned() || Arc::strong_count(&self.holds) > 1;
+        let marker = log.marks.lock_manifest().await.ok_or(RepairError::Postponed)?;
+        let is_held = log.is_pinned() || Arc::strong_count(&self.suspensions) > 1;
         let is_wanted = log.may_maintain() && !is_held && log.segment_of(offsets.start).is_some();
         let installed = match built {
             Ok(summary) if is_wanted => self.install(offsets.start, audit, summary).await,
             built => built.and(Err(RepairError::Postponed)),
         };
         if installed.is_err() {
-            log.dir.abandon(TEMPORARY_FILE).await;
+            log.dir.remove_incomplete(TEMPORARY_FILE).await;
         }
         drop(marker);
         let (end, index) = installed?;
-        log.save_sealed(offsets.start, &index, false).await;
+        log.save_sealed_index(offsets.start, &index, false).await;
         Ok(end)
     }
 
@@ -155,39 +166,39 @@ impl<P: Platform> Repairer<P> {
     ) -> Result<(u64, SparseIndex), RepairError> {
         let log = &self.log;
         let offsets = segment..summary.sound_end();
-        let original = log.dir.swap(segment, audit.bytes > 0).await?;
-        let facts = Facts { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
+        let original = log.dir.swap_in_repaired_segment(segment, audit.bytes > 0).await?;
+        let facts = SealedInfo { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
         log.segments.borrow_mut().replace(segment, offsets.end, facts);
-        log.forget_files();
-        log.replaced.update(|count| count + 1);
-        self.learn_last_timestamp();
-        log.tally.add(|c| &c.repaired_segments, 1);
-        let messages = audit.lost(offsets.clone()).map(|lost| lost.end - lost.start).sum();
-        log.shared.tell(&Notice::Repaired { segment, messages, original: original.as_deref() });
+        log.invalidate_sealed_caches();
+        log.replacement_count.update(|count| count + 1);
+        self.update_last_timestamp();
+        log.counters.add(|c| &c.repaired_segments, 1);
+        let messages = audit.lost_offsets(offsets.clone()).map(|lost| lost.end - lost.start).sum();
+        log.shared.notify(&Notice::Repaired { segment, messages, original: original.as_deref() });
         if let Some(remote) = &log.remote {
             remote.check_again(segment);
         }
-        for gap in log.gaps.fill(&offsets) {
+        for gap in log.gaps.remove_within(&offsets) {
             let _ = log.dir.remove(&gap_file_name(&gap)).await;
         }
         let mut index = SparseIndex::default();
-        summary.index.iter().for_each(|entry| index.note(*entry, log.config.index_step));
+        summary.index.iter().for_each(|entry| index.record_batch(*entry, log.config.index_step));
         Ok((offsets.end, index))
     }
 }
 
 /// The new file. Everything is verified again on its way into it.
-struct Output<'a, P: Platform> {
+struct ReplacementWriter<'a, P: Platform> {
     repairer: &'a Repairer<P>,
     log: &'a LogFiles<P>,
-    file: Scheduled<P>,
+    file: ScheduledFile<P>,
     summary: Summary,
     unwritten: Vec<u8>,
     /// The length for which it has disk space.
     reserved: u64,
 }
 
-impl<P: Platform> Output<'_, P> {
+impl<P: Platform> ReplacementWriter<'_, P> {
     async fn build(mut self, offsets: Range<u64>, audit: &Audit) -> Result<Summary, RepairError> {
         let (log, mut next) = (self.log, offsets.start);
         if audit.bytes > 0 {
@@ -205,8 +216,9 @@ impl<P: Platform> Output<'_, P> {
             next = run.offsets.end;
         }
         // A replica's damaged segment may stand for a hole of any length.
-        let is_bounded =
-            log.listed(next).is_some_and(|same| !(same.is_damaged && self.repairer.has_peers()));
+        let is_bounded = log
+            .published_segment(next)
+            .is_some_and(|same| !(same.is_damaged && self.repairer.has_peers()));
         let bytes_max =
             if is_bounded { u64::MAX } else { log.config.segment_bytes.max(audit.bytes) };
         let end = match self.fetch(next..offsets.end, bytes_max).await {
@@ -222,7 +234,7 @@ impl<P: Platform> Output<'_, P> {
             fetched => fetched?,
         };
         if self.summary.lost.is_some() || self.summary.sound_end() != end {
-            return Err(log.unstable(offsets.start).into());
+            return Err(log.unstable_read_error(offsets.start).into());
         }
         self.write(self.unwritten.len()).await?;
         self.file.set_len(self.summary.bytes).await?;
@@ -236,7 +248,7 @@ impl<P: Platform> Output<'_, P> {
     /// Appends the batches of `offsets` from a source, until the file has `bytes_max`. Returns their end.
     async fn fetch(&mut self, offsets: Range<u64>, bytes_max: u64) -> Result<u64, RepairError> {
         let mut next = offsets.start;
-        let mut gap = Gap::new(self.repairer, offsets.clone());
+        let mut gap = GapFetcher::new(self.repairer, offsets.clone());
         while next < offsets.end {
             let failed = |why| RepairError::Source { offsets: offsets.clone(), why };
             for (header, batch) in gap.fetch(next).await.map_err(failed)? {
@@ -245,7 +257,7 @@ impl<P: Platform> Output<'_, P> {
                 }
                 self.reserve_space(self.summary.bytes + batch.len() as u64)?;
                 self.push(&batch).await?;
-                self.repairer.state.borrow_mut().copied(header.message_count.into());
+                self.repairer.state.borrow_mut().record_copied(header.message_count.into());
                 next = offsets_of(&header).end;
                 if self.summary.bytes >= bytes_max {
                     return Ok(next);
@@ -258,7 +270,7 @@ impl<P: Platform> Output<'_, P> {
     fn reserve_space(&mut self, len: u64) -> Result<(), IoError> {
         if len > self.reserved && !self.repairer.reserve_space(len - self.reserved) {
             let full = ErrorKind::StorageFull.into();
-            return Err(IoError::new(IoOp::Allocate, &self.log.place.dir, full));
+            return Err(IoError::new(IoOp::Allocate, &self.log.location.dir, full));
         }
         self.reserved = self.reserved.max(len);
         Ok(())
@@ -272,7 +284,7 @@ impl<P: Platform> Output<'_, P> {
                 self.write(align_down(self.unwritten.len() as u64) as usize).await?;
             }
         }
-        self.log.unpaced()(0).await
+        self.log.unthrottled()(0).await
     }
 
     /// Writes the first `len` unwritten bytes, and pads the last block.

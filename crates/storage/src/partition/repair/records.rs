@@ -16,7 +16,7 @@ use crate::condition::Operation;
 use crate::notice::Notice;
 use crate::recover::OpenDamage;
 use crate::resources::scheduler::IoClass;
-use crate::tier::remote::{Remote, Suspicion};
+use crate::tier::remote::{DamageState, RemoteLog};
 
 impl<P: Platform> Repairer<P> {
     /// Reports what recovery has `found`, and the damage that `earlier` runs have recorded.
@@ -28,10 +28,12 @@ impl<P: Platform> Repairer<P> {
         }
         // What recovery has found needs no second look, unless its loss may have been accepted.
         let is_certain =
-            |offset: &u64| found.contains(offset) && !self.log.gaps.touches(&(*offset..u64::MAX));
+            |offset: &u64| found.contains(offset) && !self.log.gaps.overlaps(&(*offset..u64::MAX));
         for &offset in found.union(&earlier).filter(|offset| !is_certain(offset)) {
             match self.log.segment_of(offset) {
-                None => self.log.remote.iter().for_each(|remote| remote.suspect(offset)),
+                None => {
+                    self.log.remote.iter().for_each(|remote| remote.request_verification(offset))
+                }
                 // A repair verifies the segment itself.
                 Some(_) if self.sources().next().is_some() => {}
                 Some(segment) => self.log.spawn(Rc::clone(self).check_recorded(segment)),
@@ -41,12 +43,13 @@ impl<P: Platform> Repairer<P> {
     }
 
     async fn check_recorded(self: Rc<Self>, segment: u64) {
-        let (_turn, _running) = (self.log.shared.repair_turn().await, self.checks.begin());
+        let (_turn, _running) =
+            (self.log.shared.acquire_repair_lock().await, self.check_tasks.begin());
         if self.log.status.allows(Operation::LongRead)
-            && let Err(error) = Box::pin(self.verify(segment, &self.log.unpaced())).await
+            && let Err(error) = Box::pin(self.verify(segment, &self.log.unthrottled())).await
             && self.log.may_maintain()
         {
-            self.log.shared.tell(&Notice::ScrubFailed(&error.into()));
+            self.log.shared.notify(&Notice::ScrubFailed(&error.into()));
         }
         self.record_damage().await;
     }
@@ -61,7 +64,7 @@ impl<P: Platform> Repairer<P> {
             let (offsets, bytes) = self.log.extent_of(segment);
             let audit = self.log.audit(IoClass::Scrub, (offsets.clone(), bytes), pace).await?;
             self.withdraw_gaps(&audit).await?;
-            let lost = audit.lost(offsets).find(|lost| !self.log.gaps.covers(lost));
+            let lost = audit.lost_offsets(offsets).find(|lost| !self.log.gaps.covers(lost));
             let lost = lost.filter(|lost| self.log.segment_of(lost.start) == Some(segment));
             Ok::<_, IoError>(lost.map(|lost| (lost, audit.has_no_bad_bytes())))
         };
@@ -71,7 +74,7 @@ impl<P: Platform> Repairer<P> {
         self.forget_damage(segment);
         if let Some((Range { start, end }, is_hole)) = lost {
             if !(is_hole && is_refilling) {
-                self.log.shared.tell(&Notice::ScrubFoundDamage { segment, start, end });
+                self.log.shared.notify(&Notice::ScrubFoundDamage { segment, start, end });
             }
             self.report_damage(segment);
         }
@@ -84,22 +87,22 @@ impl<P: Platform> Repairer<P> {
         // After a restart, the records are checked before the peers are known.
         let is_expected = self.has_peers() || state.recorded.contains(&segment);
         self.expects_repair(segment)
-            || (self.log.shared.has_replicas() && !state.is_surveyed && is_expected)
+            || (self.log.shared.has_replicas() && !state.is_hole_scan_done && is_expected)
     }
 
     /// The number of objects that are known to be damaged, or were evicted with a loss that nobody has accepted.
-    pub(crate) fn damaged_objects(&self, remote: &Remote) -> u64 {
-        let (known, suspects) = (remote.known.borrow(), remote.suspects.borrow());
+    pub(crate) fn damaged_objects(&self, remote: &RemoteLog) -> u64 {
+        let (known, suspects) = (remote.manifest.borrow(), remote.suspects.borrow());
         let is_recorded = |base| self.state.borrow().recorded.contains(&base);
         let is_damaged = |segment: &&RemoteSegment| match suspects.get(&segment.base) {
-            Some(known) if *known != Suspicion::Unchecked || is_recorded(segment.base) => {
+            Some(known) if *known != DamageState::Unchecked || is_recorded(segment.base) => {
                 !self.is_object_accepted(segment.base)
             }
             _ => {
                 segment.is_damaged
                     && segment.end <= remote.local_start.get()
                     && segment.end > self.log.visible_start.get()
-                    && !self.log.gaps.touches(&(segment.base..segment.end))
+                    && !self.log.gaps.overlaps(&(segment.base..segment.end))
             }
         };
         known.segments.iter().filter(is_damaged).count() as u64
@@ -110,11 +113,11 @@ impl<P: Platform> Repairer<P> {
         let mut needed: BTreeSet<u64> = self.state.borrow().unresolved().collect();
         let recorded = self.state.borrow().recorded.clone();
         if let Some(remote) = &self.log.remote {
-            let evicted = remote.known.borrow().start..self.log.local_start();
-            let is_lost = |(base, known): &(&u64, &Suspicion)| {
+            let evicted = remote.manifest.borrow().start..self.log.local_start();
+            let is_lost = |(base, known): &(&u64, &DamageState)| {
                 evicted.contains(base)
                     && !self.is_object_accepted(**base)
-                    && (matches!(known, Suspicion::Polled | Suspicion::Lost)
+                    && (matches!(known, DamageState::FoundByPoll | DamageState::Lost)
                         || recorded.contains(base))
             };
             needed.extend(remote.suspects.borrow().iter().filter(is_lost).map(|(base, _)| base));
@@ -127,7 +130,7 @@ impl<P: Platform> Repairer<P> {
         if needed != recorded
             && !std::mem::replace(&mut self.state.borrow_mut().is_record_due, true)
         {
-            let (this, running) = (Rc::clone(self), self.records.begin());
+            let (this, running) = (Rc::clone(self), self.record_tasks.begin());
             self.log.spawn(async move {
                 this.record_damage().await;
                 drop(running);
@@ -137,12 +140,12 @@ impl<P: Platform> Repairer<P> {
 
     /// Brings the records up to date. After a failure, the next scrub or repair tries again.
     pub(crate) async fn record_damage(&self) {
-        let marker = self.log.marks.take().await;
+        let marker = self.log.marks.lock_manifest().await;
         self.state.borrow_mut().is_record_due = false;
         let (needed, recorded) = self.damage_records();
         let store = async {
             for offset in needed.difference(&recorded) {
-                self.log.dir.record(&SegmentNote::Damaged.file_name(*offset)).await?;
+                self.log.dir.create_marker_file(&SegmentNote::Damaged.file_name(*offset)).await?;
                 self.state.borrow_mut().recorded.insert(*offset);
             }
             // A partition that is closing or poisoned no longer verifies what it would forget.

@@ -12,20 +12,20 @@ use corelog_io::{Clock, Platform};
 use super::Repairer;
 use crate::error::PollError;
 use crate::partition::files::LogFiles;
-use crate::read::{self, From, PollQuery, Reader};
+use crate::read::{self, From, PollQuery, ReaderKind};
 use crate::repair_source::{RepairSource, SourceError};
 use crate::segment::audit::offsets_of;
-use crate::signal::before;
+use crate::signal::run_with_deadline;
 
-pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_BYTES: usize = 1 << 20;
 /// The search for the end of a loss tries about this many evenly spaced offsets.
-const SAMPLES: u64 = 16;
-pub(super) const PAUSE: Duration = Duration::from_millis(5);
+const SEARCH_SAMPLES: u64 = 16;
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// At least one verified batch, without gaps.
 pub(crate) type Batches = Vec<(BatchHeader, Bytes)>;
-type Tried = (&'static str, SourceError);
+type SourceFailure = (&'static str, SourceError);
 
 #[derive(Clone)]
 pub(in crate::partition) enum Source {
@@ -46,14 +46,15 @@ impl Source {
                 Source::Embedder(source) => source.read(offset).await,
             }
         };
-        let bytes = before(log.shared.platform().clock().sleep(TIMEOUT), read).await;
+        let bytes =
+            run_with_deadline(log.shared.platform().clock().sleep(FETCH_TIMEOUT), read).await;
         let bytes =
             bytes.ok_or_else(|| SourceError::Unavailable("it does not respond".to_owned()))??;
-        verified(log.place.partition_id, &bytes, offset)
+        verified_batches(log.location.partition_id, &bytes, offset)
     }
 
     /// Succeeds if the source holds this very batch.
-    pub(in crate::partition) async fn has<P: Platform>(
+    pub(in crate::partition) async fn confirm_batch<P: Platform>(
         &self,
         log: &LogFiles<P>,
         batch: &BatchHeader,
@@ -64,7 +65,7 @@ impl Source {
 }
 
 /// The sound batches at the beginning of `bytes`, the first of which must hold `offset`.
-pub(crate) fn verified(
+pub(crate) fn verified_batches(
     partition_id: u32,
     bytes: &Bytes,
     offset: u64,
@@ -87,7 +88,7 @@ async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Byte
     let (_, remote) = log.bucket().ok_or(SourceError::Behind)?;
     let unavailable = |error: PollError| SourceError::Unavailable(error.to_string());
     loop {
-        let failure = match log.listed(offset) {
+        let failure = match log.published_segment(offset) {
             Some(_) => match read::read_published(log, remote, offset, FETCH_BYTES).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(PollError::Fetching) => None,
@@ -102,12 +103,12 @@ async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Byte
             (Some(failure), Ok(())) => return Err(failure),
             (Some(_), Err(error)) => return Err(unavailable(error)),
         }
-        log.shared.platform().clock().sleep(PAUSE).await;
+        log.shared.platform().clock().sleep(RETRY_PAUSE).await;
     }
 }
 
 /// Damaged offsets, and the sound local batches next to them.
-pub(in crate::partition) struct Gap<'a, P: Platform> {
+pub(in crate::partition) struct GapFetcher<'a, P: Platform> {
     log: &'a LogFiles<P>,
     offsets: Range<u64>,
     /// The batches after and before it, once a source has had batches to check against them.
@@ -116,10 +117,10 @@ pub(in crate::partition) struct Gap<'a, P: Platform> {
     sources: Vec<(Source, bool)>,
 }
 
-impl<'a, P: Platform> Gap<'a, P> {
+impl<'a, P: Platform> GapFetcher<'a, P> {
     pub(crate) fn new(repairer: &'a Repairer<P>, offsets: Range<u64>) -> Self {
         let sources = repairer.sources().map(|source| (source, false)).collect();
-        Gap { log: &repairer.log, offsets, neighbours: None, sources }
+        GapFetcher { log: &repairer.log, offsets, neighbours: None, sources }
     }
 
     /// Uses only the bucket, or only the other sources.
@@ -129,7 +130,7 @@ impl<'a, P: Platform> Gap<'a, P> {
 
     /// Batches within the gap, from the one that holds `offset`, out of the first source that has them.
     /// The error has each source's name and reason.
-    pub(super) async fn try_each(&mut self, offset: u64) -> Result<Batches, Vec<Tried>> {
+    pub(super) async fn try_each(&mut self, offset: u64) -> Result<Batches, Vec<SourceFailure>> {
         let mut tried = Vec::new();
         for at in 0..self.sources.len() {
             match (self.fetch_from(at, offset).await, &self.sources[at].0) {
@@ -155,9 +156,9 @@ impl<'a, P: Platform> Gap<'a, P> {
 
     /// The first offset after `lost` at which a source has a batch, or else the end of the gap. Sources do
     /// not say where a loss ends, so this samples and bisects: it can miss a short run between two losses.
-    pub(crate) async fn resume_after(&mut self, mut lost: u64) -> u64 {
+    pub(crate) async fn next_available_after(&mut self, mut lost: u64) -> u64 {
         let (end, mut step) = (self.offsets.end, 1);
-        let (mut found, step_max) = (end, end.saturating_sub(lost).div_ceil(SAMPLES));
+        let (mut found, step_max) = (end, end.saturating_sub(lost).div_ceil(SEARCH_SAMPLES));
         while lost + 1 < found && self.log.may_maintain() {
             let offset =
                 if found < end { lost.midpoint(found) } else { (end - 1).min(lost + step) };
@@ -174,8 +175,9 @@ impl<'a, P: Platform> Gap<'a, P> {
         let (source, is_checked) = self.sources[at].clone();
         let mut batches = source.fetch(self.log, offset).await?;
         if self.neighbours.is_none() {
-            let previous = local_batch(self.log, self.offsets.start.wrapping_sub(1)).await;
-            self.neighbours = Some([local_batch(self.log, self.offsets.end).await, previous]);
+            let previous = local_batch_header(self.log, self.offsets.start.wrapping_sub(1)).await;
+            self.neighbours =
+                Some([local_batch_header(self.log, self.offsets.end).await, previous]);
         }
         let [next, previous] = self.neighbours.unwrap_or_default();
         if !is_checked {
@@ -186,7 +188,7 @@ impl<'a, P: Platform> Gap<'a, P> {
         let earliest = previous.map_or(0, |previous| previous.base_timestamp);
         let latest = next.map_or(u64::MAX, |next| next.base_timestamp);
         // Another server's timestamps may go back.
-        let is_foreign = self.offsets.start <= self.log.foreign.end() && self.log.foreign.end() > 0;
+        let is_foreign = self.offsets.start <= self.log.adopted.end() && self.log.adopted.end() > 0;
         let fits = |(batch, _): &(BatchHeader, Bytes)| {
             offsets_of(batch).end <= self.offsets.end
                 && (is_foreign || (earliest..=latest).contains(&batch.base_timestamp))
@@ -199,7 +201,7 @@ impl<'a, P: Platform> Gap<'a, P> {
     async fn check_history(&self, source: &Source) -> Result<(), SourceError> {
         let mut agreed = 0;
         for neighbour in self.neighbours.unwrap_or_default().into_iter().flatten() {
-            match source.has(self.log, &neighbour).await {
+            match source.confirm_batch(self.log, &neighbour).await {
                 Ok(()) => {
                     agreed = offsets_of(&neighbour).end;
                     break;
@@ -223,15 +225,15 @@ impl<'a, P: Platform> Gap<'a, P> {
 }
 
 /// The header of the batch that holds `offset`, if that is sound, local and visible.
-pub(in crate::partition) async fn local_batch<P: Platform>(
+pub(in crate::partition) async fn local_batch_header<P: Platform>(
     log: &LogFiles<P>,
     offset: u64,
 ) -> Option<BatchHeader> {
-    let (start, end) = log.readable(Reader::Consumer).ok()?;
+    let (start, end) = log.readable_range(ReaderKind::Consumer).ok()?;
     (start.max(log.segments.borrow().first())..end).contains(&offset).then_some(())?;
     let query = PollQuery::new(From::Offset(offset), 1, 1);
     let polled =
-        Box::pin(read::poll(&log.view, query, Reader::Replicator, start, end)).await.ok()?;
+        Box::pin(read::poll(&log.view, query, ReaderKind::Replicator, start, end)).await.ok()?;
     let bytes = polled.pieces.iter().flat_map(AsRef::as_ref).copied();
     BatchHeader::parse(&bytes.take(BATCH_HEADER_LEN).collect::<Vec<u8>>()).ok()
 }

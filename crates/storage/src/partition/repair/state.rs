@@ -8,14 +8,14 @@ use crate::repair_source::RepairError;
 use crate::repair_source::SourceError::{Behind, Unavailable};
 
 /// Other replicas start, and learn of a commit, a little later. They get this many attempts: about 4 s.
-const QUIET_FAILURES: u32 = 4;
+const FAILURES_BEFORE_WARNING: u32 = 4;
 /// No replica has a batch if all refuse it this often in a row. One refusal may hide a read that timed out.
-const REFUSALS: u32 = 2;
+const REFUSALS_MAX: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct State {
     /// By first offset. A segment extends to the next file, so it includes missing ones.
-    pub(super) reported: BTreeMap<u64, Report>,
+    pub(super) reported: BTreeMap<u64, DamageReport>,
     /// The offsets that have a `.damaged` file, and whether a task is about to update those.
     pub(super) recorded: BTreeSet<u64>,
     pub(super) is_record_due: bool,
@@ -24,20 +24,20 @@ pub(super) struct State {
     /// The task that repairs is running.
     pub(super) is_running: bool,
     /// The search of a replica's segments for holes has begun, and has ended.
-    pub(super) is_survey_started: bool,
-    pub(super) is_surveyed: bool,
+    pub(super) is_hole_scan_started: bool,
+    pub(super) is_hole_scan_done: bool,
     /// The running repair's segment, and the messages that it has yet to copy. It can outlast its report.
-    pub(super) copying: Option<(u64, u64)>,
+    pub(super) copy_progress: Option<(u64, u64)>,
     /// For the first offset and the end of a damaged object, how often no replica could improve it.
     pub(super) object_refusals: BTreeMap<(u64, u64), u32>,
     /// A repair waits until the visible end reaches this offset.
-    pub(super) awaited: Option<u64>,
+    pub(super) awaited_visible_end: Option<u64>,
 }
 
 #[derive(Default)]
-pub(super) struct Report {
+pub(super) struct DamageReport {
     /// In the shard's count. `None` if the operator has accepted the loss, which ends the attempts.
-    counted: Option<Rc<()>>,
+    count_guard: Option<Rc<()>>,
     is_attempted: bool,
     /// The last attempt has to wait, as for a backup or an eviction.
     is_postponed: bool,
@@ -49,31 +49,31 @@ pub(super) struct Report {
     missing: Option<u64>,
 }
 
-impl Report {
+impl DamageReport {
     /// Another copy may still supply its batches.
     fn is_obtainable(&self) -> bool {
-        self.counted.is_some() && self.refusals < REFUSALS
+        self.count_guard.is_some() && self.refusals < REFUSALS_MAX
     }
 }
 
 impl State {
     /// The repair of `segment` has found that it lacks this many messages.
-    pub(super) fn audited(&mut self, segment: u64, missing: u64) {
+    pub(super) fn record_audit(&mut self, segment: u64, missing: u64) {
         if let Some(report) = self.reported.get_mut(&segment).filter(|it| it.is_obtainable()) {
-            (report.missing, self.copying) = (Some(missing), Some((segment, missing)));
+            (report.missing, self.copy_progress) = (Some(missing), Some((segment, missing)));
         }
     }
 
     /// The last message counts until its file is installed.
-    pub(super) fn copied(&mut self, messages: u64) {
-        if let Some((_, left @ 1..)) = &mut self.copying {
+    pub(super) fn record_copied(&mut self, messages: u64) {
+        if let Some((_, left @ 1..)) = &mut self.copy_progress {
             *left = left.saturating_sub(messages).max(1);
         }
     }
 
     /// How many of the `messages` of `segment` wait for a repair, apart from the running one.
-    pub(super) fn missing(&self, segment: u64, messages: u64) -> u64 {
-        let is_running = self.copying.is_some_and(|it| it.0 == segment);
+    pub(super) fn queued_missing_messages(&self, segment: u64, messages: u64) -> u64 {
+        let is_running = self.copy_progress.is_some_and(|it| it.0 == segment);
         let waiting = self.reported.get(&segment).filter(|it| it.is_obtainable() && !is_running);
         waiting.map_or(0, |it| it.missing.unwrap_or(messages).min(messages))
     }
@@ -84,13 +84,13 @@ impl State {
     }
 
     pub(super) fn is_object_obtainable(&self, offsets: &Range<u64>) -> bool {
-        self.object_refusals.get(&(offsets.start, offsets.end)).is_none_or(|it| *it < REFUSALS)
+        self.object_refusals.get(&(offsets.start, offsets.end)).is_none_or(|it| *it < REFUSALS_MAX)
     }
 
     /// True if the report is new.
     pub(super) fn report(&mut self, segment: u64, counted: Rc<()>) -> bool {
         let is_new = !self.reported.contains_key(&segment);
-        let report = Report { counted: Some(counted), ..Report::default() };
+        let report = DamageReport { count_guard: Some(counted), ..DamageReport::default() };
         self.reported.entry(segment).or_insert(report);
         is_new
     }
@@ -102,29 +102,30 @@ impl State {
 
     /// The damaged segments whose loss was not accepted.
     pub(super) fn unresolved(&self) -> impl Iterator<Item = u64> {
-        self.reported.iter().filter(|(_, it)| it.counted.is_some()).map(|(segment, _)| *segment)
+        self.reported.iter().filter(|(_, it)| it.count_guard.is_some()).map(|(segment, _)| *segment)
     }
 
     /// The segment to repair in a pass that has reached `from`. New reports go first.
-    pub(super) fn next(&self, from: u64) -> Option<u64> {
+    pub(super) fn next_segment(&self, from: u64) -> Option<u64> {
         let new = self.reported.iter().find(|(_, it)| !it.is_attempted);
         new.map(|(segment, _)| *segment).or_else(|| self.unresolved().find(|it| *it >= from))
     }
 
     /// True until `segment` has had an attempt, and with `is_final` one that was not postponed.
     pub(super) fn awaits_attempt(&self, segment: u64, is_final: bool) -> bool {
-        let awaits = |it: &Report| !it.is_attempted || (is_final && it.is_postponed);
+        let awaits = |it: &DamageReport| !it.is_attempted || (is_final && it.is_postponed);
         self.is_running && self.reported.get(&segment).is_some_and(awaits)
     }
 
     /// True during the first attempts to repair `segment`.
     pub(super) fn expects_repair(&self, segment: u64) -> bool {
-        let is_early = |it: &Report| it.counted.is_some() && it.failures <= QUIET_FAILURES;
+        let is_early =
+            |it: &DamageReport| it.count_guard.is_some() && it.failures <= FAILURES_BEFORE_WARNING;
         self.is_running && self.reported.get(&segment).is_some_and(is_early)
     }
 
     /// Counts a failed attempt. True if it deserves a warning. `visible` is a replica's visible end.
-    pub(super) fn failed(
+    pub(super) fn record_failure(
         &mut self,
         segment: u64,
         error: &RepairError,
@@ -134,14 +135,15 @@ impl State {
         let Some(report) = self.reported.get_mut(&segment) else { return false };
         report.is_attempted = true;
         report.is_postponed = matches!(error, RepairError::Postponed);
-        report.counted.take_if(|_| is_accepted);
+        report.count_guard.take_if(|_| is_accepted);
         let is_expected = match error {
             RepairError::Source { offsets, .. } if visible.is_some_and(|it| it < offsets.end) => {
-                self.awaited = Some(offsets.end.min(self.awaited.unwrap_or(u64::MAX)));
+                self.awaited_visible_end =
+                    Some(offsets.end.min(self.awaited_visible_end.unwrap_or(u64::MAX)));
                 return false;
             }
             RepairError::Source { why: Behind | Unavailable(_), .. } => {
-                visible.is_some() && report.failures < QUIET_FAILURES
+                visible.is_some() && report.failures < FAILURES_BEFORE_WARNING
             }
             _ => report.is_postponed,
         };

@@ -12,22 +12,22 @@ use super::OpenReport;
 use super::step::{COPY_FILE, COPY_INTENT, Step};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
-use crate::dir::manifest::Marker;
-use crate::dir::{Content, Create, DirReader, PartitionDir};
+use crate::dir::manifest::ManifestState;
+use crate::dir::{CreateSegmentError, DirReader, FileContent, PartitionDir};
 use crate::error::OpenError;
 use crate::resources::FileOf;
-use crate::resources::scheduler::close_last;
+use crate::resources::scheduler::close_if_last;
 use crate::segment::index;
 
 pub(super) struct Executor<'a, P: Platform> {
     pub(super) dir: &'a PartitionDir<P>,
     config: &'a LogConfig,
     /// `None` until the log has a manifest.
-    pub(super) marker: Option<Marker>,
+    pub(super) marker: Option<ManifestState>,
     /// The active segment and its locked file.
     pub(super) active: Option<(u64, Rc<FileOf<P>>)>,
     /// Why a [`Step::Skip`] has failed.
-    pub(super) failure: Option<IoError>,
+    pub(super) commit_error: Option<IoError>,
     pub(super) report: &'a mut OpenReport,
 }
 
@@ -35,49 +35,56 @@ impl<'a, P: Platform> Executor<'a, P> {
     pub(super) fn new(
         dir: &'a PartitionDir<P>,
         config: &'a LogConfig,
-        marker: Option<Marker>,
+        marker: Option<ManifestState>,
         report: &'a mut OpenReport,
     ) -> Self {
-        Executor { dir, config, marker, active: None, failure: None, report }
+        Executor { dir, config, marker, active: None, commit_error: None, report }
     }
 
     pub(super) async fn run(&mut self, mut steps: Vec<Step>) -> Result<(), OpenError> {
-        assert!(steps.is_sorted_by_key(|step| !step.is_evidence()), "the evidence is stored first");
+        assert!(
+            steps.is_sorted_by_key(|step| !step.saves_evidence()),
+            "the evidence is stored first"
+        );
         if canary::is(Canary::LateEvidence) {
             steps.sort_by_key(|step| {
-                matches!(step, Step::RecordDamage(_) | Step::KeepAltered { .. })
+                matches!(step, Step::RecordDamage(_) | Step::QuarantineAltered { .. })
             });
         }
         for step in steps {
-            Box::pin(self.step(step)).await?;
+            Box::pin(self.run_step(step)).await?;
         }
         Ok(())
     }
 
-    async fn step(&mut self, step: Step) -> Result<(), IoError> {
+    async fn run_step(&mut self, step: Step) -> Result<(), IoError> {
         let dir = self.dir;
         match step {
             Step::RecordDamage(offset) => {
-                dir.record(&SegmentNote::Damaged.file_name(offset)).await?
+                dir.create_marker_file(&SegmentNote::Damaged.file_name(offset)).await?
             }
-            Step::RecordFork(fork) => dir.record(&fork.file_name()).await?,
-            Step::KeepAltered { offset, range } => {
+            Step::RecordFork(fork) => dir.create_marker_file(&fork.file_name()).await?,
+            Step::QuarantineAltered { offset, range } => {
                 let tail = self.active.as_ref().map(|(_, file)| (&**file, range));
-                self.report.altered = Some(dir.keep_altered(offset, tail).await?);
+                self.report.altered = Some(dir.quarantine_altered_tail(offset, tail).await?);
             }
-            Step::KeepPart { segment, stem, range } => {
+            Step::QuarantineRange { segment, stem, range } => {
                 // After a power cut the next attempt must see the same bytes, or it would keep a second copy.
-                let file = self.handle(segment).await?;
+                let file = self.segment_file(segment).await?;
                 file.sync().await?;
-                self.report.quarantined.push(dir.keep_part(&stem, &file, range).await?);
+                self.report.quarantined.push(dir.quarantine_range(&stem, &file, range).await?);
             }
-            Step::KeepBatches(name, bytes) => {
-                self.report.quarantined.push(dir.keep(&name, Content::Bytes(&bytes)).await?);
+            Step::QuarantineBatches(name, bytes) => {
+                self.report
+                    .quarantined
+                    .push(dir.quarantine_content(&name, FileContent::Bytes(&bytes)).await?);
                 self.report.quarantined.dedup();
             }
             Step::CreateDirectory => dir.create_all().await?,
             Step::Touch(name) => dir.touch(&name).await?,
-            Step::Install(name, bytes) => dir.install(name, Content::Bytes(&bytes)).await?,
+            Step::ReplaceFile(name, bytes) => {
+                dir.write_atomically(name, FileContent::Bytes(&bytes)).await?
+            }
             Step::Rename(from, to) => dir.rename(&from, &to).await?,
             Step::Remove(name) => dir.remove(&name).await?,
             Step::RemoveLeftovers(names) => {
@@ -92,61 +99,68 @@ impl<'a, P: Platform> Executor<'a, P> {
             Step::SyncDirectory => dir.sync().await?,
             Step::SyncQuarantine => dir.sync_quarantine().await?,
             Step::CreateSegment(segment) => self.create_segment(segment).await?,
-            Step::RenewSegment(segment) => {
+            Step::RecreateSegment(segment) => {
                 self.close().await?;
-                dir.write(COPY_FILE, Content::Bytes(&[])).await?;
+                dir.write(COPY_FILE, FileContent::Bytes(&[])).await?;
                 dir.remove(&index_file_name(segment)).await?;
                 dir.rename(COPY_FILE, &segment_file_name(segment)).await?;
                 dir.sync().await?;
                 self.activate(segment).await?;
             }
-            Step::Close => self.close().await?,
-            Step::SyncSegment(segment) => self.handle(segment).await?.sync().await?,
-            Step::Rewrite(above, len) => {
+            Step::CloseActive => self.close().await?,
+            Step::SyncSegment(segment) => self.segment_file(segment).await?.sync().await?,
+            Step::Rewrite(unsynced, len) => {
                 // A file that a backup shares was durable when it was sealed, and must not change.
-                let file = self.handle(above.segment).await?;
+                let file = self.segment_file(unsynced.segment).await?;
                 if !file.is_linked().await? {
-                    Rewriter::new(dir, above.segment, file).rewrite(&above, len).await?;
-                    self.report.rewritten_bytes += above.range.end - above.range.start;
+                    Rewriter::new(dir, unsynced.segment, file).rewrite(&unsynced, len).await?;
+                    self.report.rewritten_bytes += unsynced.range.end - unsynced.range.start;
                 }
             }
             Step::Restore { position, bytes, len } => {
                 let (segment, file) = self.active();
                 Rewriter::new(dir, segment, file).overwrite(position, &bytes, len).await?;
             }
-            Step::Unshare(len) => {
+            Step::BreakHardLink(len) => {
                 let (segment, file) = self.active();
                 self.replace_by_copy(segment, &file, len).await?;
                 self.activate(segment).await?;
             }
-            Step::SetLen(len) => set_len(&*self.active().1, len).await?,
+            Step::SetLen(len) => set_len_and_sync(&*self.active().1, len).await?,
             Step::ReleaseSpace { segment, len } => {
                 let file = dir.lock_segment(segment, false).await?;
                 let allocated = file.len().await?;
                 if allocated > len && allocated == align_up(allocated) && !file.is_linked().await? {
-                    set_len(&file, len).await?;
+                    set_len_and_sync(&file, len).await?;
                 }
                 file.close().await?;
             }
-            Step::CutSegment { end, must_copy } => self.cut_segment(end, must_copy).await?,
-            Step::SetAside { segment, used } => self.set_aside(segment, used).await?,
+            Step::TruncateSegment { end, must_copy } => {
+                self.truncate_segment(end, must_copy).await?
+            }
+            Step::QuarantineSegment { segment, used } => {
+                self.quarantine_segment(segment, used).await?
+            }
             Step::RemoveSegment(segment) => {
                 dir.remove(&index_file_name(segment)).await?;
                 dir.remove(&segment_file_name(segment)).await?;
-                dir.or_leave(dir.sync().await, &segment_file_name(segment)).await?;
+                dir.leave_marker_on_error(dir.sync().await, &segment_file_name(segment)).await?;
             }
             Step::CreateManifest => dir.create_manifest().await?,
-            Step::SettleManifest => dir.rewrite_manifest(self.marker()).await?,
-            Step::Advance(mark) => drop(dir.advance(self.marker(), mark, true).await),
-            Step::Commit(bounds) => {
-                dir.commit(self.marker.get_or_insert(Marker::new(bounds)), bounds).await?
+            Step::RewriteManifest => dir.rewrite_manifest(self.marker()).await?,
+            Step::AdvanceMark(mark) => drop(dir.advance_mark(self.marker(), mark, true).await),
+            Step::CommitManifest(bounds) => {
+                dir.commit_manifest(self.marker.get_or_insert(ManifestState::new(bounds)), bounds)
+                    .await?
             }
-            Step::Skip(bounds) => self.failure = dir.commit(self.marker(), bounds).await.err(),
+            Step::CommitAfterDamage(bounds) => {
+                self.commit_error = dir.commit_manifest(self.marker(), bounds).await.err()
+            }
         }
         Ok(())
     }
 
-    fn marker(&mut self) -> &mut Marker {
+    fn marker(&mut self) -> &mut ManifestState {
         self.marker.as_mut().expect("the plan has seen a manifest")
     }
 
@@ -161,11 +175,11 @@ impl<'a, P: Platform> Executor<'a, P> {
     }
 
     async fn close(&mut self) -> Result<(), IoError> {
-        close_last(self.active.take().map(|(_, file)| file)).await
+        close_if_last(self.active.take().map(|(_, file)| file)).await
     }
 
     /// The active file, or a new handle without a lock.
-    async fn handle(&self, segment: u64) -> Result<Rc<FileOf<P>>, IoError> {
+    async fn segment_file(&self, segment: u64) -> Result<Rc<FileOf<P>>, IoError> {
         if let Some((_, file)) = self.active.clone().filter(|(active, _)| *active == segment) {
             return Ok(file);
         }
@@ -176,16 +190,18 @@ impl<'a, P: Platform> Executor<'a, P> {
     async fn create_segment(&mut self, segment: u64) -> Result<(), IoError> {
         self.close().await?;
         let created = self.dir.create_segment(segment, self.config.enforce_fsync).await;
-        let file = created.map_err(|(Create::NotNow(error) | Create::Fault(error))| error)?;
+        let file = created.map_err(
+            |(CreateSegmentError::Retryable(error) | CreateSegmentError::Fatal(error))| error,
+        )?;
         self.active = Some((segment, Rc::new(file)));
         Ok(())
     }
 
-    async fn set_aside(&mut self, segment: u64, used: u64) -> Result<(), IoError> {
+    async fn quarantine_segment(&mut self, segment: u64, used: u64) -> Result<(), IoError> {
         let (dir, name) = (self.dir, segment_file_name(segment));
         let file = dir.lock_segment(segment, false).await?;
         if used > 0 && !file.is_linked().await? {
-            set_len(&file, used).await?;
+            set_len_and_sync(&file, used).await?;
         }
         file.close().await?;
         // Its index must not describe a later file of the same name.
@@ -194,19 +210,19 @@ impl<'a, P: Platform> Executor<'a, P> {
             dir.remove(&name).await?;
             self.report.blank_removed += 1;
         } else {
-            let (_, kept) = dir.copies(&name).await?;
+            let (_, kept) = dir.list_quarantined_copies(&name).await?;
             dir.rename(&name, &kept).await?;
             self.report.cut_bytes += used;
             self.report.quarantined.push(dir.path(&kept));
-            dir.or_leave(dir.sync_quarantine().await, &name).await?;
+            dir.leave_marker_on_error(dir.sync_quarantine().await, &name).await?;
         }
-        dir.or_leave(dir.sync().await, &name).await
+        dir.leave_marker_on_error(dir.sync().await, &name).await
     }
 
-    async fn cut_segment(&self, end: Mark, must_copy: bool) -> Result<(), IoError> {
+    async fn truncate_segment(&self, end: Mark, must_copy: bool) -> Result<(), IoError> {
         let (dir, name) = (self.dir, index_file_name(end.segment));
         let mut index = DirReader::new(dir).index(end.segment, self.config.index_step).await;
-        index.cut(end.position);
+        index.truncate_at(end.position);
         // Entries above the cut must not come back to describe other batches.
         dir.remove(&name).await?;
         dir.sync().await?;
@@ -224,8 +240,8 @@ impl<'a, P: Platform> Executor<'a, P> {
             }
         }
         file.close().await?;
-        if let Some(write) = index.excerpt(0, usize::MAX).save(|len| dir.shared.alloc(len))
-            && let Ok(file) = dir.create(&name, index::OPEN).await
+        if let Some(write) = index.excerpt(0, usize::MAX).prepare_write(|len| dir.shared.alloc(len))
+            && let Ok(file) = dir.create(&name, index::OPEN_OPTIONS).await
         {
             // Without it, the next start walks the segment to rebuild it.
             let _ = write.run(&file).await;
@@ -241,7 +257,7 @@ impl<'a, P: Platform> Executor<'a, P> {
         file: &FileOf<P>,
         len: u64,
     ) -> Result<(), IoError> {
-        self.dir.write(COPY_FILE, Content::Copy(file, 0..len)).await?;
+        self.dir.write(COPY_FILE, FileContent::Copy(file, 0..len)).await?;
         self.dir.touch(COPY_INTENT).await?;
         self.dir.rename(COPY_FILE, &segment_file_name(segment)).await?;
         self.dir.sync().await?;
@@ -249,7 +265,7 @@ impl<'a, P: Platform> Executor<'a, P> {
     }
 }
 
-async fn set_len<F: File>(file: &F, len: u64) -> Result<(), IoError> {
+async fn set_len_and_sync<F: File>(file: &F, len: u64) -> Result<(), IoError> {
     file.set_len(len).await?;
     file.sync().await
 }

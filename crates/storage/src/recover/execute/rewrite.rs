@@ -11,9 +11,9 @@ use corelog_format::segment_file_name;
 use corelog_io::{BLOCK, File, IoError, IoOp, Platform, align_down, align_up};
 
 use crate::dir::{PartitionDir, write_padded};
-use crate::recover::survey::walk::Above;
+use crate::recover::survey::walk::UnsyncedBatches;
 use crate::resources::FileOf;
-use crate::segment::scanner::{Damage, ReadFault, Walker, expect_at};
+use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_at};
 
 /// Bytes read and written at once.
 const COPY_BYTES: usize = 256 << 10;
@@ -40,28 +40,34 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     }
 
     /// Rewrites the batches in `above`, sets the file's length to `len`, and syncs it.
-    pub(super) async fn rewrite(mut self, above: &Above, len: u64) -> Result<(), IoError> {
-        let expect = expect_at(self.dir.place.partition_id, above.next_offset);
-        let mut walker = Walker::new(
+    pub(super) async fn rewrite(
+        mut self,
+        unsynced: &UnsyncedBatches,
+        len: u64,
+    ) -> Result<(), IoError> {
+        let expect = expect_at(self.dir.location.partition_id, unsynced.first_offset);
+        let mut walker = BatchWalker::new(
             Rc::clone(&self.file),
-            above.range.start,
-            above.range.end,
+            unsynced.range.start,
+            unsynced.range.end,
             u64::MAX,
             expect,
             COPY_BYTES,
         );
-        self.seek(above.range.start).await?;
+        self.seek(unsynced.range.start).await?;
         loop {
             match walker.next().await {
                 Ok(Some(found)) => self.push(&found.bytes.as_ref()[found.range]).await?,
                 Ok(None) => break,
                 Err(ReadFault::Io(error)) => return Err(error),
-                Err(ReadFault::Damage(Damage { at, .. })) => return Err(self.unstable(at)),
+                Err(ReadFault::Damage(Damage { at, .. })) => {
+                    return Err(self.unstable_read_error(at));
+                }
             }
         }
         self.finish(len).await?;
         // The length is in doubt too, and a sync covers it only after a change.
-        if above.len == len {
+        if unsynced.file_len == len {
             self.file.set_len(align_up(len) + BLOCK as u64).await?;
         }
         self.file.set_len(len).await?;
@@ -84,7 +90,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     async fn seek(&mut self, position: u64) -> Result<(), IoError> {
         self.start = align_down(position);
         if position > self.start {
-            self.unwritten = self.block(self.start).await?;
+            self.unwritten = self.read_block_twice(self.start).await?;
             self.unwritten.truncate((position - self.start) as usize);
         }
         Ok(())
@@ -105,7 +111,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
         let (end, filled) =
             (self.start + self.unwritten.len() as u64, self.unwritten.len() % BLOCK);
         if filled > 0 && len > end {
-            let block = self.block(align_down(end)).await?;
+            let block = self.read_block_twice(align_down(end)).await?;
             self.unwritten.extend_from_slice(&block[filled..]);
         }
         self.write(self.unwritten.len()).await
@@ -119,16 +125,16 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     }
 
     /// One block, padded with zeros. No checksum covers a part of a batch, so two reads must agree.
-    async fn block(&self, start: u64) -> Result<Vec<u8>, IoError> {
+    async fn read_block_twice(&self, start: u64) -> Result<Vec<u8>, IoError> {
         let mut block = self.file.read_at(start, BLOCK).await?.as_ref().to_vec();
         if block != self.file.read_at(start, BLOCK).await?.as_ref() {
-            return Err(self.unstable(start));
+            return Err(self.unstable_read_error(start));
         }
         block.resize(BLOCK, 0);
         Ok(block)
     }
 
-    fn unstable(&self, at: u64) -> IoError {
+    fn unstable_read_error(&self, at: u64) -> IoError {
         let why = "two reads returned different bytes; open again";
         IoError::other(IoOp::Read, &self.path, why).at(at)
     }

@@ -13,16 +13,16 @@ use std::ops::Range;
 use corelog_format::tier::Fork;
 use corelog_format::{Mark, gap_file_name, index_file_name, segment_file_name};
 
-use super::{Context, Outcome, directory};
+use super::{PlannedLog, RecoveryContext, directory};
 use crate::canary::{self, Canary};
-use crate::dir::manifest::{Bounds, empty_at};
-use crate::recover::step::{COPY_INTENT, CUT_INTENT, Step};
+use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
+use crate::recover::step::{COPY_INTENT, Step, TRUNCATE_INTENT};
 use crate::recover::survey::Survey;
 use crate::recover::{OpenDamage, OpenReport};
 
 /// A change to a closed log.
 #[derive(Debug)]
-pub(crate) enum Change {
+pub(crate) enum ClosedLogChange {
     Truncate(Mark),
     /// The damaged segment, if it has a file, ends at `kept`. The log continues in a new one at `end`.
     TruncateDamaged {
@@ -30,38 +30,40 @@ pub(crate) enum Change {
         end: u64,
     },
     /// The log, which ends at the mark, spans at least these offsets.
-    Widen(Mark, Range<u64>),
+    Extend(Mark, Range<u64>),
     /// The log becomes empty, and continues at this offset.
     Reset(u64),
     /// The log continues in this empty segment. Polls report the offsets before it as damaged.
     SkipTo(Mark),
 }
 
-impl Change {
+impl ClosedLogChange {
     pub(in crate::recover) fn plan(
         self,
         survey: &Survey,
-        mut bounds: Bounds,
+        mut bounds: ManifestBounds,
         is_tiered: bool,
     ) -> Vec<Step> {
         let mut steps = Vec::from_iter(directory::finish_repairs(survey));
         let (begin, finish) =
-            (Step::Touch(CUT_INTENT.to_owned()), Step::Remove(CUT_INTENT.to_owned()));
-        let truncate = |bounds: Bounds, end| truncate(survey, &survey.logs, bounds.ending_at(end));
+            (Step::Touch(TRUNCATE_INTENT.to_owned()), Step::Remove(TRUNCATE_INTENT.to_owned()));
+        let truncate = |bounds: ManifestBounds, end| {
+            truncation_steps(survey, &survey.segments, bounds.ending_at(end))
+        };
         match self {
-            Change::Truncate(end) => steps.extend(truncate(bounds, end)),
-            Change::TruncateDamaged { kept, end } => {
+            ClosedLogChange::Truncate(end) => steps.extend(truncate(bounds, end)),
+            ClosedLogChange::TruncateDamaged { kept, end } => {
                 // First, because recovery would not remove batches from a segment before the mark.
-                steps.extend(kept.map(|end| Step::CutSegment { end, must_copy: false }));
+                steps.extend(kept.map(|end| Step::TruncateSegment { end, must_copy: false }));
                 steps.extend(truncate(
                     bounds,
-                    empty_at(end, kept.map_or(0, |kept| kept.last_timestamp)),
+                    empty_segment_mark(end, kept.map_or(0, |kept| kept.last_timestamp)),
                 ));
             }
-            Change::Widen(mut end, Range { start, end: end_offset }) => {
+            ClosedLogChange::Extend(mut end, Range { start, end: end_offset }) => {
                 steps.push(begin);
                 if end_offset > end.next_offset {
-                    end = empty_at(end_offset, end.last_timestamp);
+                    end = empty_segment_mark(end_offset, end.last_timestamp);
                     steps.push(Step::CreateSegment(end_offset));
                 }
                 if start < bounds.start {
@@ -72,7 +74,7 @@ impl Change {
                         // Retention deletes files, so the hole needs one.
                         steps.extend(
                             survey
-                                .logs
+                                .segments
                                 .first()
                                 .is_none_or(|log| *log > start)
                                 .then_some(Step::CreateSegment(start)),
@@ -81,43 +83,46 @@ impl Change {
                     }
                     bounds.start = start;
                 }
-                steps.extend([Step::Commit(bounds.ending_at(end)), finish]);
+                steps.extend([Step::CommitManifest(bounds.ending_at(end)), finish]);
             }
-            Change::Reset(offset) => {
-                if survey.logs.last().is_some_and(|last| *last >= offset) {
-                    steps.extend(truncate(bounds, empty_at(bounds.local_start, 0)));
+            ClosedLogChange::Reset(offset) => {
+                if survey.segments.last().is_some_and(|last| *last >= offset) {
+                    steps.extend(truncate(bounds, empty_segment_mark(bounds.local_start, 0)));
                 }
                 steps.extend([
                     begin,
                     Step::CreateSegment(offset),
-                    Step::Commit(Bounds::empty(empty_at(offset, 0))),
+                    Step::CommitManifest(ManifestBounds::empty(empty_segment_mark(offset, 0))),
                 ]);
-                let logs =
-                    survey.logs.iter().chain([&bounds.local_start]).filter(|log| **log < offset);
+                let logs = survey
+                    .segments
+                    .iter()
+                    .chain([&bounds.local_start])
+                    .filter(|log| **log < offset);
                 let names = logs.flat_map(|log| [index_file_name(*log), segment_file_name(*log)]);
                 steps.extend(
                     names.chain(survey.records.gaps.iter().map(gap_file_name)).map(Step::Remove),
                 );
                 steps.extend([Step::SyncDirectory, finish]);
             }
-            Change::SkipTo(end) => {
+            ClosedLogChange::SkipTo(end) => {
                 let lost = bounds.mark.next_offset;
                 steps.splice(..0, (lost < end.next_offset).then_some(Step::RecordDamage(lost)));
                 steps.extend([
                     Step::CreateSegment(end.segment),
-                    Step::Commit(bounds.ending_at(end)),
+                    Step::CommitManifest(bounds.ending_at(end)),
                 ]);
             }
         }
-        steps.push(Step::Close);
+        steps.push(Step::CloseActive);
         steps
     }
 }
 
 /// Makes the segments `logs` end at the mark of `bounds`.
-fn truncate(survey: &Survey, logs: &[u64], bounds: Bounds) -> Vec<Step> {
-    let (end, mut steps) = (bounds.mark, vec![Step::Touch(CUT_INTENT.to_owned())]);
-    steps.extend((!canary::is(Canary::HighMark)).then_some(Step::Commit(bounds)));
+fn truncation_steps(survey: &Survey, logs: &[u64], bounds: ManifestBounds) -> Vec<Step> {
+    let (end, mut steps) = (bounds.mark, vec![Step::Touch(TRUNCATE_INTENT.to_owned())]);
+    steps.extend((!canary::is(Canary::HighMark)).then_some(Step::CommitManifest(bounds)));
     steps.extend(
         logs.iter()
             .copied()
@@ -129,38 +134,39 @@ fn truncate(survey: &Survey, logs: &[u64], bounds: Bounds) -> Vec<Step> {
     steps.extend(gaps.map(gap_file_name).map(Step::Remove));
     steps.push(match end.position {
         0 => Step::CreateSegment(end.segment),
-        _ => Step::CutSegment { end, must_copy: survey.has_copy_intent },
+        _ => Step::TruncateSegment { end, must_copy: survey.has_copy_intent },
     });
-    steps.extend([COPY_INTENT, CUT_INTENT].map(|name| Step::Remove(name.to_owned())));
+    steps.extend([COPY_INTENT, TRUNCATE_INTENT].map(|name| Step::Remove(name.to_owned())));
     steps
 }
 
 /// The steps that a recovered log still needs. It must be surveyed again after them.
-pub(in crate::recover) fn follow_up(
-    context: &mut Context<'_>,
+pub(in crate::recover) fn follow_up_steps(
+    context: &mut RecoveryContext<'_>,
     survey: &Survey,
-    outcome: &Outcome,
+    outcome: &PlannedLog,
     report: &mut OpenReport,
 ) -> Option<Vec<Step>> {
     let (mut bounds, end) = (outcome.bounds, outcome.bounds.mark);
     if survey.has_intent && !std::mem::replace(&mut context.progress.has_truncated, true) {
         // A truncation to the log's own end repeats every change that may not be durable. That includes the removal
         // of the next segment, so its name is created and removed again.
-        let mut steps = vec![Step::Close, Step::Touch(segment_file_name(end.next_offset))];
-        steps.extend(truncate(survey, &[end.next_offset], bounds.ending_at(end)));
+        let mut steps = vec![Step::CloseActive, Step::Touch(segment_file_name(end.next_offset))];
+        steps.extend(truncation_steps(survey, &[end.next_offset], bounds.ending_at(end)));
         return Some(steps);
     }
     // Published offsets are never issued again. A replica is left alone: its leader decides where its log ends.
     let remote = survey.records.remote.as_ref().filter(|_| !context.is_replica)?;
     let (is_behind, mut steps) = (end.next_offset < remote.end(), Vec::new());
     if !(is_behind || bounds.start < remote.start)
-        || std::mem::replace(&mut context.progress.has_rejoined, true)
+        || std::mem::replace(&mut context.progress.has_aligned_with_bucket, true)
     {
         return None;
     }
     if is_behind {
         report.add_damage([OpenDamage::MissingSegment { offset: end.next_offset }]);
-        bounds.mark = empty_at(remote.end(), end.last_timestamp.max(remote.last_timestamp));
+        bounds.mark =
+            empty_segment_mark(remote.end(), end.last_timestamp.max(remote.last_timestamp));
         if end.next_offset == bounds.local_start {
             bounds.local_start = remote.end();
         } else {
@@ -171,7 +177,7 @@ pub(in crate::recover) fn follow_up(
         steps.extend([Step::RecordFork(fork), Step::CreateSegment(remote.end())]);
     }
     bounds = bounds.starting_at(bounds.start.max(remote.start));
-    steps.push(Step::Commit(bounds));
+    steps.push(Step::CommitManifest(bounds));
     if is_behind && end.next_offset <= bounds.local_start {
         // They are trimmed, or hold no batch.
         steps.extend(outcome.segments.iter().copied().map(Step::RemoveSegment));

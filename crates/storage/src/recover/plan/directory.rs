@@ -5,15 +5,15 @@ use std::mem::take;
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE};
 use corelog_format::{SegmentNote, segment_file_name};
 
-use super::{Context, Space};
-use crate::dir::manifest::{Bounds, empty_at};
+use super::{DiskSpace, RecoveryContext};
+use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::recover::step::Step;
 use crate::recover::survey::Survey;
 use crate::recover::{OpenDamage, OpenReport};
 
 /// Returns the steps, and updates `survey` to the state after them.
 pub(in crate::recover) fn prepare(
-    context: &Context<'_>,
+    context: &RecoveryContext<'_>,
     survey: &mut Survey,
     report: &mut OpenReport,
 ) -> Vec<Step> {
@@ -21,38 +21,40 @@ pub(in crate::recover) fn prepare(
     // start relies on.
     let mut steps = Vec::from_iter(survey.has_quarantine.then_some(Step::SyncQuarantine));
     steps.extend(
-        (survey.has_quarantine || survey.has_intent || survey.is_unsettled)
+        (survey.has_quarantine || survey.has_intent || survey.manifest_may_be_unsynced)
             .then_some(Step::SyncDirectory),
     );
     let has_leftovers = !survey.temporary.is_empty() || !survey.trimmed.is_empty();
     // The slots also agree if only the write of the second has failed, so any sign of a recent commit counts.
-    let may_follow_commit = survey.bounds.is_some_and(|Bounds { local_start, mark, .. }| {
-        survey.has_intent
-            || has_leftovers
-            || !survey.records.returned.is_empty()
-            || (mark.position == 0 && mark.segment > local_start)
-    });
-    let mut is_in_doubt = survey.is_unsettled || may_follow_commit;
-    if is_in_doubt && context.space == Space::Available {
-        steps.push(Step::SettleManifest);
-        (survey.is_unsettled, is_in_doubt) = (false, false);
+    let may_follow_commit =
+        survey.bounds.is_some_and(|ManifestBounds { local_start, mark, .. }| {
+            survey.has_intent
+                || has_leftovers
+                || !survey.records.evicted_with_file.is_empty()
+                || (mark.position == 0 && mark.segment > local_start)
+        });
+    let mut is_in_doubt = survey.manifest_may_be_unsynced || may_follow_commit;
+    if is_in_doubt && context.space == DiskSpace::Available {
+        steps.push(Step::RewriteManifest);
+        (survey.manifest_may_be_unsynced, is_in_doubt) = (false, false);
     }
     steps.extend(finish_repairs(survey));
     survey.repaired.clear();
     // The old start may come back, and needs its segments. No start needs a temporary file.
-    let mut removable = if survey.is_unsettled { Vec::new() } else { take(&mut survey.temporary) };
+    let mut removable =
+        if survey.manifest_may_be_unsynced { Vec::new() } else { take(&mut survey.temporary) };
     if !is_in_doubt {
         removable.append(&mut survey.trimmed);
     }
     if has_leftovers {
         let needed = survey.temporary.iter().chain(&survey.trimmed);
-        report.left = needed.map(|name| context.place.dir.join(name)).collect();
+        report.left = needed.map(|name| context.location.dir.join(name)).collect();
     }
     steps.extend((!removable.is_empty()).then_some(Step::RemoveLeftovers(removable)));
     // On a full disk, the mark passes damage without a record and without the new segment.
-    if let (Some(mark), Some(&last)) = (survey.mark(), survey.logs.last())
+    if let (Some(mark), Some(&last)) = (survey.mark(), survey.segments.last())
         && (mark.position == 0 && last < mark.segment && !survey.has_intent)
-        && context.space == Space::Available
+        && context.space == DiskSpace::Available
         && survey.records.damaged.insert(last)
     {
         steps.insert(0, Step::RecordDamage(last));
@@ -60,8 +62,11 @@ pub(in crate::recover) fn prepare(
     let records = &mut survey.records;
     match survey.published.take() {
         Some(Some(remote)) => {
-            steps.extend([Step::Install(MANIFEST_COPY_FILE, remote.encode()), Step::SyncDirectory]);
-            (records.remote, survey.has_copy) = (Some(Box::new(remote)), true);
+            steps.extend([
+                Step::ReplaceFile(MANIFEST_COPY_FILE, remote.encode()),
+                Step::SyncDirectory,
+            ]);
+            (records.remote, survey.has_remote_manifest_copy) = (Some(Box::new(remote)), true);
         }
         Some(None) if survey.is_new && records.forks.is_empty() => {
             records.forks.push(Fork { offset: 0, epoch: context.now_us });
@@ -71,7 +76,7 @@ pub(in crate::recover) fn prepare(
     }
     report.ignored.clone_from(&survey.ignored);
     if survey.is_new {
-        if survey.has_copy && (records.remote.is_none() || context.is_replica) {
+        if survey.has_remote_manifest_copy && (records.remote.is_none() || context.is_replica) {
             steps.push(Step::Remove(MANIFEST_COPY_FILE.to_owned()));
             records.remote = None;
         }
@@ -79,16 +84,17 @@ pub(in crate::recover) fn prepare(
     }
     // Only the reference server's directories have segments and no manifest.
     let is_ours = survey.is_manifest_damaged
-        || survey.has_copy
-        || (context.is_tiered && !records.offsets.reference);
+        || survey.has_remote_manifest_copy
+        || (context.is_tiered && !records.offsets.has_reference_dir);
     report.adopted |= survey.bounds.is_none();
     report.add_damage((survey.bounds.is_none() && is_ours).then_some(OpenDamage::Manifest));
     report.add_damage(
-        (survey.has_copy && records.remote.is_none()).then_some(OpenDamage::RemoteManifestCopy),
+        (survey.has_remote_manifest_copy && records.remote.is_none())
+            .then_some(OpenDamage::RemoteManifestCopy),
     );
-    if let Some(bounds) = past_published(survey).filter(|_| !context.is_replica) {
-        steps.extend(survey.empty_last.map(Step::RenewSegment));
-        steps.extend([Step::Close, Step::SyncDirectory, Step::Commit(bounds)]);
+    if let Some(bounds) = bounds_after_published(survey).filter(|_| !context.is_replica) {
+        steps.extend(survey.empty_last_segment.map(Step::RecreateSegment));
+        steps.extend([Step::CloseActive, Step::SyncDirectory, Step::CommitManifest(bounds)]);
         survey.bounds = Some(bounds);
     }
     steps
@@ -111,9 +117,9 @@ pub(super) fn finish_repairs(survey: &Survey) -> impl Iterator<Item = Step> {
 
 /// The bounds with the mark after the published segments, if it is outdated. From such a mark the walk would stop
 /// at an evicted segment, and discard the files after it.
-fn past_published(survey: &Survey) -> Option<Bounds> {
+fn bounds_after_published(survey: &Survey) -> Option<ManifestBounds> {
     let (bounds, remote) = (survey.bounds?, survey.records.remote.as_ref()?);
-    let later = *survey.logs.iter().find(|log| **log >= remote.end())?;
+    let later = *survey.segments.iter().find(|log| **log >= remote.end())?;
     let mut needed = remote
         .from(bounds.mark.segment)
         .iter()
@@ -121,10 +127,10 @@ fn past_published(survey: &Survey) -> Option<Bounds> {
         .chain([bounds.mark.segment, remote.end()]);
     let is_outdated = bounds.mark.segment < remote.end()
         && bounds.mark.next_offset <= later
-        && needed.any(|log| survey.logs.binary_search(&log).is_err());
+        && needed.any(|log| survey.segments.binary_search(&log).is_err());
     let last = remote.segments.last().filter(|last| !last.is_damaged && !last.time_goes_back);
-    is_outdated.then_some(Bounds {
-        mark: empty_at(later, last.map_or(0, |last| last.last_timestamp)),
+    is_outdated.then_some(ManifestBounds {
+        mark: empty_segment_mark(later, last.map_or(0, |last| last.last_timestamp)),
         ..bounds
     })
 }

@@ -16,15 +16,18 @@ use bytes::Bytes;
 use corelog_format::{JournalTear, Mark, segment_file_name};
 use corelog_io::{IoError, IoOp};
 
-use super::Context;
-use crate::journal::backlog::Entry;
+use super::RecoveryContext;
+use crate::journal::backlog::BacklogEntry;
 use crate::recover::OpenDamage;
 use crate::recover::step::Step;
-use crate::recover::survey::walk::Walked;
+use crate::recover::survey::walk::TailWalk;
 use crate::segment::set::log_path;
 
 /// The step that quarantines `batches`. The same batches get the same name, so a repeat replaces its copy.
-pub(in crate::recover) fn keep(batches: &[Entry], tear: Option<JournalTear>) -> Option<Step> {
+pub(in crate::recover) fn quarantine_step(
+    batches: &[BacklogEntry],
+    tear: Option<JournalTear>,
+) -> Option<Step> {
     let first = batches.first()?;
     let name = format!(
         "{}.journal-{}-{}{}.0",
@@ -33,51 +36,52 @@ pub(in crate::recover) fn keep(batches: &[Entry], tear: Option<JournalTear>) -> 
         batches.len(),
         tear.map(|tear| tear.to_string()).unwrap_or_default()
     );
-    Some(Step::KeepBatches(name, batches.iter().flat_map(|it| &it.bytes).copied().collect()))
+    Some(Step::QuarantineBatches(name, batches.iter().flat_map(|it| &it.bytes).copied().collect()))
 }
 
 /// The journaled batches whose offsets recovery is about to pass over because of damage.
 ///
 /// # Errors
 /// Some may exist only in the journal, and another attempt may be able to read the segment.
-pub(super) fn passed_over(
-    context: &Context<'_>,
-    walked: &Walked,
+pub(super) fn skipped_batches(
+    context: &RecoveryContext<'_>,
+    walked: &TailWalk,
     damage: &[OpenDamage],
-) -> Result<Vec<Entry>, IoError> {
-    let Context { place, journaled, .. } = context;
-    if walked.is_proven() {
+) -> Result<Vec<BacklogEntry>, IoError> {
+    let RecoveryContext { location, journaled, .. } = context;
+    if walked.is_proven_synced() {
         return Ok(Vec::new());
     }
-    let (from, to) = (walked.end.next_offset, walked.known.and(walked.found).next_offset);
-    let is_passed = |entry: &&Entry| {
+    let (from, to) =
+        (walked.end.next_offset, walked.known_end.max_with(walked.possible_end).next_offset);
+    let is_passed = |entry: &&BacklogEntry| {
         !entry.bytes.is_empty() && entry.end_offset() > from && entry.base_offset < to
     };
-    let passed: Vec<Entry> = journaled.iter().filter(is_passed).cloned().collect();
+    let passed: Vec<BacklogEntry> = journaled.iter().filter(is_passed).cloned().collect();
     let is_only_copy =
-        passed.last().is_some_and(|last| last.end_offset() > walked.known.next_offset);
+        passed.last().is_some_and(|last| last.end_offset() > walked.known_end.next_offset);
     for damage in damage.iter().filter(|_| is_only_copy) {
         if let OpenDamage::Unreadable { segment, position } = damage {
             let why = format!(
                 "unreadable from byte {position}, so the journaled batches cannot be placed; reopen \
                  the partition, or first replace the file with a copy of its readable blocks"
             );
-            return Err(IoError::other(IoOp::Read, log_path(&place.dir, *segment), why));
+            return Err(IoError::other(IoOp::Read, log_path(&location.dir, *segment), why));
         }
     }
     Ok(passed)
 }
 
 /// Batches without a gap.
-pub(crate) struct Run {
+pub(crate) struct ReplayRun {
     pub(crate) start: u64,
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: Vec<BacklogEntry>,
 }
 
 /// The journaled batches that continue the segments' durable part, from `from` up to their `end`.
-fn unsynced_copies(entries: &[Entry], from: Mark, end: Mark) -> Vec<Entry> {
+fn unsynced_copies(entries: &[BacklogEntry], from: Mark, end: Mark) -> Vec<BacklogEntry> {
     let (mut next, mut last_us) = (from.next_offset, from.last_timestamp);
-    let continues = |entry: &&Entry| {
+    let continues = |entry: &&BacklogEntry| {
         let is_next = entry.base_offset == next && entry.base_timestamp > last_us;
         (next, last_us) = (entry.end_offset(), entry.base_timestamp);
         is_next && next <= end.next_offset && !entry.bytes.is_empty() && !entry.may_be_torn
@@ -86,52 +90,54 @@ fn unsynced_copies(entries: &[Entry], from: Mark, end: Mark) -> Vec<Entry> {
     above.take_while(continues).cloned().collect()
 }
 
-pub(crate) struct Plan {
+pub(crate) struct ReplayPlan {
     /// At least one; only the last may be empty.
-    pub(crate) runs: Vec<Run>,
+    pub(crate) runs: Vec<ReplayRun>,
     /// Where the log ends afterwards.
     pub(crate) end: u64,
     /// Batches that the segments hold too, but could not make durable.
-    pub(crate) copies: Vec<Entry>,
+    pub(crate) unsynced_copies: Vec<BacklogEntry>,
     /// Valid batches that are not replayed and may exist nowhere else.
-    pub(crate) strays: Vec<Entry>,
+    pub(crate) unreplayed: Vec<BacklogEntry>,
     /// The record that some of them follow a torn write.
     pub(crate) tear: Option<JournalTear>,
     /// Offsets that are lost.
     pub(crate) lost: Vec<Range<u64>>,
     /// Later timestamps are above this, so that a stray never continues the log at a later replay.
-    pub(crate) floor_us: u64,
+    pub(crate) timestamp_floor_us: u64,
 }
 
-impl Plan {
+impl ReplayPlan {
     /// `is_damaged` says that recovery found damage in the segments, which end at `end` and are durable
     /// below `unsynced_from`. `salt` is that of the earlier run's journal, if `entries` come from there.
     pub(crate) fn new(
-        mut entries: Vec<Entry>,
+        mut entries: Vec<BacklogEntry>,
         (end, unsynced_from): (Mark, Option<Mark>),
         is_damaged: bool,
         salt: Option<u64>,
         tears: &[JournalTear],
-    ) -> Plan {
+    ) -> ReplayPlan {
         let torn_at = salt.and_then(|salt| JournalTear::first(tears, salt));
-        torn_at.inspect(|offset| tear_at(&mut entries, *offset));
+        torn_at.inspect(|offset| apply_recorded_tear(&mut entries, *offset));
         let copies =
             unsynced_from.map_or_else(Vec::new, |from| unsynced_copies(&entries, from, end));
-        let (mut runs, mut strays, mut lost) = (Vec::new(), Vec::new(), Vec::<Range<u64>>::new());
-        let mut run = Run { start: end.next_offset, entries: Vec::new() };
-        let (mut next, mut last_us, mut floor_us) = (run.start, None, end.last_timestamp);
+        let (mut runs, mut unreplayed, mut lost) =
+            (Vec::new(), Vec::new(), Vec::<Range<u64>>::new());
+        let mut run = ReplayRun { start: end.next_offset, entries: Vec::new() };
+        let (mut next, mut last_us, mut timestamp_floor_us) = (run.start, None, end.last_timestamp);
         for entry in entries {
-            floor_us = floor_us.max(entry.base_timestamp);
+            timestamp_floor_us = timestamp_floor_us.max(entry.base_timestamp);
             let is_intact = !entry.bytes.is_empty();
             if entry.end_offset() <= next {
                 continue;
             }
             // A segment that recovery began after damage carries the time of that recovery.
-            let is_lifted = end.position == 0 && (is_damaged || !entry.may_be_torn);
-            let after_us = last_us.unwrap_or(if is_lifted { 0 } else { end.last_timestamp });
+            let has_recovery_timestamp = end.position == 0 && (is_damaged || !entry.may_be_torn);
+            let after_us =
+                last_us.unwrap_or(if has_recovery_timestamp { 0 } else { end.last_timestamp });
             let fits = is_intact && entry.base_offset >= next && entry.base_timestamp > after_us;
             if entry.may_be_torn && !(fits && entry.base_offset == next) {
-                strays.push(entry);
+                unreplayed.push(entry);
                 continue;
             }
             let start = if fits { entry.base_offset } else { entry.end_offset() };
@@ -140,7 +146,7 @@ impl Plan {
                     Some(gap) if gap.end == next => gap.end = start,
                     _ => lost.push(next..start),
                 }
-                let before = std::mem::replace(&mut run, Run { start, entries: Vec::new() });
+                let before = std::mem::replace(&mut run, ReplayRun { start, entries: Vec::new() });
                 runs.extend((!before.entries.is_empty()).then_some(before));
             }
             next = entry.end_offset();
@@ -148,26 +154,39 @@ impl Plan {
                 last_us = Some(entry.base_timestamp);
                 run.entries.push(entry);
             } else if is_intact {
-                strays.push(entry);
+                unreplayed.push(entry);
             }
         }
         runs.push(run);
         let offset = torn_at.map_or(next, |offset| offset.min(next));
-        let salt = salt.filter(|_| strays.iter().any(|stray| stray.may_be_torn));
+        let salt = salt.filter(|_| unreplayed.iter().any(|stray| stray.may_be_torn));
         let tear = salt.map(|salt| JournalTear { offset, salt });
-        Plan { runs, end: next, copies, strays, tear, lost, floor_us }
+        ReplayPlan {
+            runs,
+            end: next,
+            unsynced_copies: copies,
+            unreplayed,
+            tear,
+            lost,
+            timestamp_floor_us,
+        }
     }
 }
 
 /// Restores a tear that later damage has hidden. That damage may have taken batches below `offset`, so an empty
 /// entry keeps their offsets taken.
-fn tear_at(entries: &mut Vec<Entry>, offset: u64) {
+fn apply_recorded_tear(entries: &mut Vec<BacklogEntry>, offset: u64) {
     let Some(first) = entries.iter().position(|it| it.end_offset() > offset && !it.may_be_torn)
     else {
         return;
     };
     let torn = entries.split_off(first);
-    entries.push(Entry { bytes: Bytes::new(), base_offset: offset, message_count: 0, ..torn[0] });
+    entries.push(BacklogEntry {
+        bytes: Bytes::new(),
+        base_offset: offset,
+        message_count: 0,
+        ..torn[0]
+    });
     let intact = torn.into_iter().filter(|entry| !entry.bytes.is_empty());
-    entries.extend(intact.map(|entry| Entry { may_be_torn: true, ..entry }));
+    entries.extend(intact.map(|entry| BacklogEntry { may_be_torn: true, ..entry }));
 }

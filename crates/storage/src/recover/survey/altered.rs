@@ -7,11 +7,11 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{File, IoError};
 
 use super::Survey;
-use super::torn::{SECTOR, STUB, is_torn};
-use super::walk::Walked;
+use super::torn::{SECTOR, STUB_BYTES, is_torn};
+use super::walk::TailWalk;
 use crate::config::{LogConfig, Place};
 use crate::dir::read_range;
-use crate::recover::table::Stop;
+use crate::recover::table::WalkStopReason;
 use crate::segment::audit::READ_BYTES;
 
 /// What no crash explains in a tail.
@@ -23,21 +23,22 @@ pub(crate) enum Alteration {
     Files,
 }
 
-pub(super) async fn find<F: File>(
-    place: &Place,
+pub(super) async fn find_alteration<F: File>(
+    location: &Place,
     config: &LogConfig,
     survey: &Survey,
-    walked: &Walked,
+    walked: &TailWalk,
     file: Option<&F>,
 ) -> Result<Option<Alteration>, IoError> {
     if survey.mark().is_none() {
         return Ok(None);
     }
-    let (position, is_aligned) = (walked.end.position, walked.len.is_multiple_of(SECTOR as u64));
-    let stored = walked.len.saturating_sub(position);
+    let (position, is_aligned) =
+        (walked.end.position, walked.file_len.is_multiple_of(SECTOR as u64));
+    let stored = walked.file_len.saturating_sub(position);
     // An interrupted rewrite may have added zeros to the stub.
-    let is_stub = walked.rest.used <= position + STUB && !config.enforce_fsync;
-    if let Some(file) = file.filter(|_| walked.stop != Stop::End && !is_stub) {
+    let is_stub = walked.rest_of_file.used_end <= position + STUB_BYTES && !config.enforce_fsync;
+    if let Some(file) = file.filter(|_| walked.stop != WalkStopReason::End && !is_stub) {
         let mut bytes = Vec::new();
         read_sectors(file, position, BATCH_HEADER_LEN as u64, &mut bytes).await?;
         if let Ok(header) = BatchHeader::parse(&bytes) {
@@ -45,12 +46,12 @@ pub(super) async fn find<F: File>(
         }
         // A synced topic allocates durably before it writes.
         let may_be_short = is_aligned && !config.enforce_fsync;
-        if !is_torn(bytes, (place.partition_id, walked.end), stored, may_be_short) {
+        if !is_torn(bytes, (location.partition_id, walked.end), stored, may_be_short) {
             return Ok(Some(Alteration::Batch));
         }
     }
     // A segment is durable before the next one is created.
-    let has_successor = walked.behind.iter().any(|later| !later.is_blank());
+    let has_successor = walked.later_files.iter().any(|later| !later.is_blank());
     // Except during a truncation, its name is durable before the mark moves to it, and a synced topic's file gets
     // its exact length only after all of its batches are durable.
     let needs_intent = file.is_none() || (config.enforce_fsync && !is_aligned && stored > 0);

@@ -18,31 +18,31 @@ use corelog_format::{
 };
 use corelog_io::{File, IoError, Platform, found};
 
-use super::step::{COPY_FILE, COPY_INTENT, CUT_INTENT};
+use super::step::{COPY_FILE, COPY_INTENT, TRUNCATE_INTENT};
 use crate::config::Place;
 use crate::consumers::{
-    CONSUMERS_FILE, CONSUMERS_PARTIAL, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR,
+    CONSUMERS_FILE, CONSUMERS_PARTIAL, CONSUMERS_TEMPORARY, OffsetFileListing, REFERENCE_DIR,
 };
-use crate::dir::manifest::{Bounds, Found, MANIFEST_FILE, Marker};
-use crate::dir::{DirReader, RECORD_SUFFIX, copy, swap};
+use crate::dir::manifest::{LoadedManifest, MANIFEST_FILE, ManifestBounds, ManifestState};
+use crate::dir::{DirReader, MARKER_TEMPORARY_SUFFIX, copy, swap};
 use crate::error::OpenError;
 use crate::segment::audit::Audit;
 
 /// What the directory records besides the log, for the running partition.
 #[derive(Default)]
-pub(crate) struct Records {
-    pub(crate) offsets: Listed,
+pub(crate) struct DirRecords {
+    pub(crate) offsets: OffsetFileListing,
     /// Offsets whose loss an operator has accepted.
     pub(crate) gaps: Vec<Range<u64>>,
     pub(crate) forks: Vec<Fork>,
     /// Where earlier replays have ended the log. Read only if there is something to replay.
     pub(crate) tears: Vec<JournalTear>,
     /// The number of batches at the end of the journal that belong to a former history.
-    pub(crate) superseded: usize,
+    pub(crate) superseded_batches: usize,
     /// Offsets in segments that were found damaged.
     pub(crate) damaged: BTreeSet<u64>,
     /// Evicted segments that have a file: an eviction was interrupted, or an operator has put it back.
-    pub(crate) returned: BTreeSet<u64>,
+    pub(crate) evicted_with_file: BTreeSet<u64>,
     /// The local copy of the bucket's manifest, if it is sound.
     pub(crate) remote: Option<Box<RemoteManifest>>,
 }
@@ -50,25 +50,25 @@ pub(crate) struct Records {
 #[derive(Default)]
 pub(super) struct Survey {
     /// `None` if the manifest is absent or damaged.
-    pub(super) bounds: Option<Bounds>,
+    pub(super) bounds: Option<ManifestBounds>,
     pub(super) is_manifest_damaged: bool,
     /// The manifest may not be durable as it was read.
-    pub(super) is_unsettled: bool,
+    pub(super) manifest_may_be_unsynced: bool,
     /// First offsets of the local segments, ascending.
-    pub(super) logs: Vec<u64>,
+    pub(super) segments: Vec<u64>,
     /// Segments with a complete replacement, and whether the original is still in place.
     pub(super) repaired: Vec<(u64, bool)>,
     /// Incomplete files, and those of trimmed offsets.
     pub(super) temporary: Vec<String>,
     pub(super) trimmed: Vec<String>,
     pub(super) ignored: Vec<OsString>,
-    pub(super) records: Records,
+    pub(super) records: DirRecords,
     /// The copy of the bucket's manifest exists, even if it is damaged.
-    pub(super) has_copy: bool,
+    pub(super) has_remote_manifest_copy: bool,
     /// The bucket's manifest, if [`Survey::lacks_end`]. `Some(None)` if the bucket holds nothing.
     pub(super) published: Option<Option<RemoteManifest>>,
     /// The last segment, if it is empty and the mark is behind the published ones.
-    pub(super) empty_last: Option<u64>,
+    pub(super) empty_last_segment: Option<u64>,
     pub(super) has_quarantine: bool,
     /// A truncation or a copy of the last segment was interrupted, and whether it was a copy.
     pub(super) has_intent: bool,
@@ -79,13 +79,13 @@ pub(super) struct Survey {
 
 impl Survey {
     /// Lists the directory and reads the manifests. At most two segments are opened.
-    pub(super) async fn take<P: Platform>(
+    pub(super) async fn read<P: Platform>(
         dir: &DirReader<'_, P>,
-    ) -> Result<(Survey, Option<Marker>), OpenError> {
-        let (place, mut survey) = (dir.place, Survey::default());
-        let Some(names) = found(dir.list(&place.dir).await)? else {
-            if place.dir == place.root {
-                return Err(OpenError::Missing { dir: place.dir.clone() });
+    ) -> Result<(Survey, Option<ManifestState>), OpenError> {
+        let (location, mut survey) = (dir.location, Survey::default());
+        let Some(names) = found(dir.list(&location.dir).await)? else {
+            if location.dir == location.root {
+                return Err(OpenError::Missing { dir: location.dir.clone() });
             }
             return Ok((Survey { is_new: true, ..survey }, None));
         };
@@ -96,32 +96,34 @@ impl Survey {
             }
         }
         for (segment, has_original) in &mut survey.repaired {
-            *has_original = survey.logs.contains(segment);
-            survey.logs.extend((!*has_original).then_some(*segment));
+            *has_original = survey.segments.contains(segment);
+            survey.segments.extend((!*has_original).then_some(*segment));
         }
-        survey.logs.sort_unstable();
+        survey.segments.sort_unstable();
         survey.ignored.sort_unstable();
-        if survey.has_copy {
+        if survey.has_remote_manifest_copy {
             survey.records.remote = dir.remote_manifest().await?.map(Box::new);
         }
         match dir.manifest().await? {
-            Found::Some(marker) => {
-                (survey.bounds, survey.is_unsettled) =
+            LoadedManifest::Valid(marker) => {
+                (survey.bounds, survey.manifest_may_be_unsynced) =
                     (Some(marker.bounds()), !marker.is_settled());
-                let first = survey.first_local(dir, marker.bounds()).await?;
-                survey.set_apart(marker.bounds().start, first, indexes);
-                if let (Some(remote), Some(&last)) = (&survey.records.remote, survey.logs.last())
+                let first = survey.first_local_offset(dir, marker.bounds()).await?;
+                survey.separate_old_files(marker.bounds().start, first, indexes);
+                if let (Some(remote), Some(&last)) =
+                    (&survey.records.remote, survey.segments.last())
                     && marker.bounds().mark.segment < remote.end()
                 {
-                    survey.empty_last = survey.is_empty(dir, last).await?.then_some(last);
+                    survey.empty_last_segment =
+                        survey.is_segment_empty(dir, last).await?.then_some(last);
                 }
                 return Ok((survey, Some(marker)));
             }
-            Found::Damaged => survey.is_manifest_damaged = true,
+            LoadedManifest::Damaged => survey.is_manifest_damaged = true,
             // An empty log with another name shows that there were messages.
-            Found::None => {
-                survey.is_new = survey.logs.is_empty()
-                    || (survey.logs == [0] && survey.is_empty(dir, 0).await?)
+            LoadedManifest::Missing => {
+                survey.is_new = survey.segments.is_empty()
+                    || (survey.segments == [0] && survey.is_segment_empty(dir, 0).await?)
             }
         }
         Ok((survey, None))
@@ -131,7 +133,7 @@ impl Survey {
         &mut self,
         dir: &DirReader<'_, P>,
     ) -> Result<(), IoError> {
-        let names = dir.list(&dir.place.dir.join(QUARANTINE_DIR)).await?;
+        let names = dir.list(&dir.location.dir.join(QUARANTINE_DIR)).await?;
         self.records.tears =
             names.iter().filter_map(|(name, _)| JournalTear::parse(name.to_str()?)).collect();
         Ok(())
@@ -143,25 +145,25 @@ impl Survey {
         match name {
             CONSUMERS_FILE => {
                 // If it is no file, reading the offsets reports that.
-                records.offsets.own = true;
+                records.offsets.has_offsets_file = true;
                 return is_file;
             }
             QUARANTINE_DIR if !is_file => self.has_quarantine = true,
-            REFERENCE_DIR if !is_file => records.offsets.reference = true,
+            REFERENCE_DIR if !is_file => records.offsets.has_reference_dir = true,
             _ if let Some(fork) = Fork::parse(name) => records.forks.push(fork),
             _ if let Some(gap) = parse_gap_file_name(name) => records.gaps.push(gap),
             _ if !is_file => return false,
             _ if parse_generation_file_name(name).is_some() => {}
             MANIFEST_FILE | copy::TEMPORARY_FILE => {}
-            MANIFEST_COPY_FILE => self.has_copy = true,
-            CONSUMERS_PARTIAL => records.offsets.partial = true,
-            CONSUMERS_TEMPORARY => records.offsets.temporary = true,
-            CUT_INTENT => self.has_intent = true,
+            MANIFEST_COPY_FILE => self.has_remote_manifest_copy = true,
+            CONSUMERS_PARTIAL => records.offsets.has_partial_marker = true,
+            CONSUMERS_TEMPORARY => records.offsets.has_temporary_file = true,
+            TRUNCATE_INTENT => self.has_intent = true,
             COPY_INTENT => (self.has_intent, self.has_copy_intent) = (true, true),
             COPY_FILE | swap::TEMPORARY_FILE => self.temporary.push(name.to_owned()),
-            _ if name.ends_with(RECORD_SUFFIX) => self.temporary.push(name.to_owned()),
+            _ if name.ends_with(MARKER_TEMPORARY_SUFFIX) => self.temporary.push(name.to_owned()),
             _ => match parse_file_name(name).ok_or_else(|| SegmentNote::parse(name)) {
-                Ok((segment, FileKind::Log)) => self.logs.push(segment),
+                Ok((segment, FileKind::Log)) => self.segments.push(segment),
                 Ok((segment, FileKind::Index)) => indexes.push(segment),
                 Err(Some((segment, SegmentNote::Repaired))) => self.repaired.push((segment, false)),
                 Err(Some((offset, SegmentNote::Damaged))) => records.damaged.extend([offset]),
@@ -172,13 +174,13 @@ impl Survey {
     }
 
     /// The offset below which no file holds batches of the local log.
-    async fn first_local<P: Platform>(
+    async fn first_local_offset<P: Platform>(
         &self,
         dir: &DirReader<'_, P>,
-        bounds: Bounds,
+        bounds: ManifestBounds,
     ) -> Result<u64, IoError> {
         let start = bounds.local_start;
-        let log = self.logs.iter().copied().rfind(|log| *log <= start).unwrap_or(start);
+        let log = self.segments.iter().copied().rfind(|log| *log <= start).unwrap_or(start);
         if log == start || bounds.mark.segment <= log {
             return Ok(log);
         }
@@ -186,7 +188,7 @@ impl Survey {
         let file = dir.open(&self.file_name(log)).await?;
         let extent = (log..u64::MAX, file.len().await?);
         let audit =
-            Audit::of_file(&file, dir.place.partition_id, extent, Vec::new(), async |_| Ok(()));
+            Audit::of_file(&file, dir.location.partition_id, extent, Vec::new(), async |_| Ok(()));
         let is_retained = Box::pin(audit).await?.runs.iter().any(|run| run.offsets.end > start);
         file.close().await?;
         Ok(if is_retained { log } else { start })
@@ -194,16 +196,16 @@ impl Survey {
 
     /// Sorts out the files below `first`. Those below `start` were trimmed. The others were only evicted, and may
     /// be the last copy.
-    fn set_apart(&mut self, start: u64, first: u64, mut indexes: Vec<u64>) {
+    fn separate_old_files(&mut self, start: u64, first: u64, mut indexes: Vec<u64>) {
         let (returned, trimmed): (BTreeSet<u64>, _) =
-            self.logs.extract_if(.., |log| *log < first).partition(|log| *log >= start);
+            self.segments.extract_if(.., |log| *log < first).partition(|log| *log >= start);
         indexes.retain(|index| *index < first && !returned.contains(index));
         self.trimmed.extend(indexes.into_iter().map(index_file_name));
         self.trimmed.extend(trimmed.into_iter().map(segment_file_name));
         self.trimmed.extend(
             self.records.gaps.extract_if(.., |gap| gap.end <= start).map(|gap| gap_file_name(&gap)),
         );
-        self.records.returned = returned;
+        self.records.evicted_with_file = returned;
     }
 
     /// The file that holds `segment`. After an interrupted repair, that is its replacement.
@@ -214,7 +216,7 @@ impl Survey {
         }
     }
 
-    async fn is_empty<P: Platform>(
+    async fn is_segment_empty<P: Platform>(
         &self,
         dir: &DirReader<'_, P>,
         segment: u64,
@@ -229,12 +231,14 @@ impl Survey {
     }
 
     /// True if files are lost, and only the bucket can show which offsets were issued.
-    pub(super) fn lacks_end(&self, place: &Place) -> bool {
+    pub(super) fn needs_end_from_bucket(&self, location: &Place) -> bool {
         self.records.remote.is_none()
             && match self.mark() {
-                Some(mark) => mark.position == 0 && !self.logs.contains(&mark.segment),
-                None if self.is_new => place.dir == place.root || self.has_copy,
-                None => self.logs.is_empty(),
+                Some(mark) => mark.position == 0 && !self.segments.contains(&mark.segment),
+                None if self.is_new => {
+                    location.dir == location.root || self.has_remote_manifest_copy
+                }
+                None => self.segments.is_empty(),
             }
     }
 }

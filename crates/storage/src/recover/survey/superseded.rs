@@ -9,10 +9,10 @@ use corelog_io::{File, IoError, Platform, found};
 
 use super::Survey;
 use crate::dir::DirReader;
-use crate::dir::manifest::Bounds;
-use crate::journal::backlog::Entry;
-use crate::recover::plan::Context;
-use crate::resources::scheduler::close_last;
+use crate::dir::manifest::ManifestBounds;
+use crate::journal::backlog::BacklogEntry;
+use crate::recover::plan::RecoveryContext;
+use crate::resources::scheduler::close_if_last;
 use crate::segment::scanner::walk_to;
 
 impl Survey {
@@ -20,7 +20,7 @@ impl Survey {
     pub(in crate::recover) async fn first_superseded<P: Platform>(
         &self,
         dir: &DirReader<'_, P>,
-        &Context { journaled, config, .. }: &Context<'_>,
+        &RecoveryContext { journaled, config, .. }: &RecoveryContext<'_>,
     ) -> Result<Option<usize>, IoError> {
         let Some((first, last)) = journaled.first().zip(journaled.last()) else { return Ok(None) };
         let mut forks = Vec::from_iter(self.records.forks.iter().map(|fork| fork.offset));
@@ -44,22 +44,24 @@ impl Survey {
         offset: u64,
         index_step: u64,
     ) -> Result<Option<u64>, IoError> {
-        let Some(&segment) = self.logs.iter().rfind(|log| **log <= offset) else { return Ok(None) };
+        let Some(&segment) = self.segments.iter().rfind(|log| **log <= offset) else {
+            return Ok(None);
+        };
         let hint = dir.index(segment, index_step).await.at_offset(offset);
         let Some(file) = found(dir.open(&self.file_name(segment)).await)? else { return Ok(None) };
         let (len, file) = (file.len().await?, Rc::new(file));
         let reached =
-            walk_to(&file, len, dir.place.partition_id, segment..offset + 1, hint).await?;
-        close_last(Some(file)).await?;
+            walk_to(&file, len, dir.location.partition_id, segment..offset + 1, hint).await?;
+        close_if_last(Some(file)).await?;
         Ok(reached.map(|reached| reached.batch.base_timestamp))
     }
 
     /// The timestamp of the last durable batch, if the batch at `offset` was evicted or trimmed.
     fn timestamp_after_removed(&self, offset: u64) -> Option<u64> {
-        let Bounds { local_start, mark, .. } = self.bounds?;
+        let ManifestBounds { local_start, mark, .. } = self.bounds?;
         // A segment that was started after a loss has only an upper bound in its mark.
         let may_follow_loss = !self.records.damaged.is_empty()
-            || !self.logs.contains(&mark.segment)
+            || !self.segments.contains(&mark.segment)
             || self.records.forks.iter().any(|fork| fork.offset >= mark.next_offset);
         (offset < local_start && (mark.position > 0 || !may_follow_loss))
             .then_some(mark.last_timestamp)
@@ -67,7 +69,7 @@ impl Survey {
 
     /// True if the journal's `last` batch reaches the durable mark, but is older than the batch there. This
     /// needs no fork, which a restored backup lacks. A recorded tear explains such a batch too.
-    fn contradicts_mark(&self, last: &Entry) -> bool {
+    fn contradicts_mark(&self, last: &BacklogEntry) -> bool {
         self.records.tears.is_empty()
             && self.mark().is_some_and(|mark| {
                 mark.position > 0

@@ -13,29 +13,32 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, Mark, firs
 /// The smallest unit that a device writes atomically.
 pub(crate) const SECTOR: usize = 512;
 /// Bytes of a tail that remain between the two steps of its truncation.
-pub(crate) const STUB: u64 = 1;
+pub(crate) const STUB_BYTES: u64 = 1;
 /// Most bytes hashed to find a flipped bit in a frame: enough for any frame of 8 KiB.
-const SEARCH_BYTES: usize = 1 << 29;
+const BIT_FLIP_SEARCH_BYTES: usize = 1 << 29;
 /// The two length fields of a frame header.
-const LENGTHS: Range<usize> = frame_header::USER_HEADERS_LENGTH.at..frame_header::RESERVED.at;
+const LENGTH_FIELDS: Range<usize> = frame_header::USER_HEADERS_LENGTH.at..frame_header::RESERVED.at;
 
 /// Which sectors of a batch are blank.
-struct Blanks {
+struct BlankSectors {
     /// The position of the batch in its first sector.
-    shift: usize,
+    start_in_sector: usize,
     sectors: Vec<bool>,
 }
 
-impl Blanks {
-    fn of(bytes: &[u8], position: u64) -> Blanks {
-        let shift = (position % SECTOR as u64) as usize;
-        let (first, rest) = bytes.split_at(SECTOR - shift);
+impl BlankSectors {
+    fn new(bytes: &[u8], position: u64) -> BlankSectors {
+        let start_in_sector = (position % SECTOR as u64) as usize;
+        let (first, rest) = bytes.split_at(SECTOR - start_in_sector);
         let sectors = [first].into_iter().chain(rest.chunks(SECTOR));
-        Blanks { shift, sectors: sectors.map(|sector| first_nonzero(sector).is_none()).collect() }
+        BlankSectors {
+            start_in_sector,
+            sectors: sectors.map(|sector| first_nonzero(sector).is_none()).collect(),
+        }
     }
 
     fn contain(&self, at: usize) -> bool {
-        self.sectors[(self.shift + at) / SECTOR]
+        self.sectors[(self.start_in_sector + at) / SECTOR]
     }
 
     fn overlap(&self, mut range: Range<usize>) -> bool {
@@ -52,7 +55,7 @@ pub(super) fn is_torn(
     stored: u64,
     may_be_short: bool,
 ) -> bool {
-    let blanks = Blanks::of(&bytes, end.position);
+    let blanks = BlankSectors::new(&bytes, end.position);
     let known = [u64::from(partition_id), end.next_offset].map(u64::to_le_bytes).concat();
     if !may_be_short && stored < BATCH_HEADER_LEN as u64 {
         return false;
@@ -70,9 +73,9 @@ pub(super) fn is_torn(
     bytes.truncate(header.batch_length as usize);
     let mut at = BATCH_HEADER_LEN;
     for _ in 0..header.message_count {
-        match frame(&bytes[at..]) {
+        match first_frame(&bytes[at..]) {
             None => return false,
-            Some(frame) if verifies(frame) => at += frame.len(),
+            Some(frame) if has_valid_checksum(frame) => at += frame.len(),
             Some(frame) => {
                 // Blank sectors only shorten the stated lengths, and then they overlap the header.
                 let range = at..at + frame.len();
@@ -85,27 +88,28 @@ pub(super) fn is_torn(
 }
 
 /// The frame at the start of `bytes`, if its stated length fits.
-fn frame(bytes: &[u8]) -> Option<&[u8]> {
-    let lengths = bytes.get(LENGTHS)?.as_chunks().0.iter();
+fn first_frame(bytes: &[u8]) -> Option<&[u8]> {
+    let lengths = bytes.get(LENGTH_FIELDS)?.as_chunks().0.iter();
     let len: usize = lengths.map(|length| u32::from_le_bytes(*length) as usize).sum();
     bytes.get(..FRAME_HEADER_LEN + len)
 }
 
-fn verifies(frame: &[u8]) -> bool {
+fn has_valid_checksum(frame: &[u8]) -> bool {
     frame.split_first_chunk().is_some_and(|(sum, rest)| u64::from_le_bytes(*sum) == xxh3(rest))
 }
 
 /// True if the frame in `range` verifies with one bit flipped outside its blank sectors, which proves
 /// that their zeros are its content.
-fn has_flipped_bit(batch: &mut [u8], range: Range<usize>, blanks: &Blanks) -> bool {
+fn has_flipped_bit(batch: &mut [u8], range: Range<usize>, blanks: &BlankSectors) -> bool {
     let start = range.start;
     let written = |range: Range<usize>| range.filter(|at| !blanks.contain(*at));
-    let is_cheap = 8 * written(range.clone()).count() * range.len() <= SEARCH_BYTES;
-    let searched = if is_cheap { range } else { start + LENGTHS.start..start + LENGTHS.end };
+    let is_cheap = 8 * written(range.clone()).count() * range.len() <= BIT_FLIP_SEARCH_BYTES;
+    let searched =
+        if is_cheap { range } else { start + LENGTH_FIELDS.start..start + LENGTH_FIELDS.end };
     written(searched).any(|at| {
         (0..8).any(|bit| {
             batch[at] ^= 1 << bit;
-            let is_found = frame(&batch[start..]).is_some_and(verifies);
+            let is_found = first_frame(&batch[start..]).is_some_and(has_valid_checksum);
             batch[at] ^= 1 << bit;
             is_found
         })

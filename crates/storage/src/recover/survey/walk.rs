@@ -9,48 +9,51 @@ use corelog_format::{
 use corelog_io::{BLOCK, File, IoError, Platform, align_down};
 
 use super::altered::Alteration;
-use super::resync::{self, Later, Reached, Search, Searched};
+use super::resync::{self, BatchSearch, BatchSearchResult, EndBound, LaterFile};
 use super::{Survey, altered};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
-use crate::dir::manifest::empty_at;
+use crate::dir::manifest::empty_segment_mark;
 use crate::dir::{DirReader, read_range};
 use crate::recover::bypassed;
-use crate::recover::plan::{Context, Space};
-use crate::recover::table::{Behind, Facts, Position, Proof, Row, Stop, Verdict, decide};
+use crate::recover::plan::{DiskSpace, RecoveryContext};
+use crate::recover::table::{
+    FollowingData, Proof, RecoveryAction, RecoveryRule, StopPosition, TailFacts, WalkStopReason,
+    find_rule,
+};
 use crate::resources::FileOf;
 use crate::segment::index::SparseIndex;
-use crate::segment::scanner::{Damage, ReadFault, Walker, expect_at};
+use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_at};
 
 /// Bytes read at once.
 const READ_BYTES: usize = 1 << 20;
 
 /// The facts about the log's end.
 #[derive(Default)]
-pub(crate) struct Walked {
+pub(crate) struct TailWalk {
     /// The end of the last batch that continues the log.
     pub(crate) end: Mark,
-    pub(crate) stop: Stop,
-    position: Position,
+    pub(crate) stop: WalkStopReason,
+    position: StopPosition,
     proof: Proof,
     /// What is wrong at `end`; `None` at the end of the file and at unreadable bytes.
-    pub(crate) why: Option<FormatError>,
+    pub(crate) format_error: Option<FormatError>,
     /// The index and the file length of the segment that holds `end`.
     pub(crate) index: SparseIndex,
-    pub(crate) len: u64,
+    pub(crate) file_len: u64,
     /// The segments with a file, up to that one.
-    pub(crate) kept: Vec<u64>,
+    pub(crate) kept_segments: Vec<u64>,
     /// The batches that no sync is known to have covered, and how many were walked.
-    pub(crate) above: Vec<Above>,
+    pub(crate) unsynced: Vec<UnsyncedBatches>,
     pub(crate) batches: u64,
     /// What follows `end` in its file.
-    pub(crate) rest: Searched,
+    pub(crate) rest_of_file: BatchSearchResult,
     /// The later files, which do not continue the log.
-    pub(crate) behind: Vec<Later>,
+    pub(crate) later_files: Vec<LaterFile>,
     /// How far the mark and the walk reach.
-    pub(crate) known: Reached,
+    pub(crate) known_end: EndBound,
     /// How far later batches, file names and unreadable bytes may reach.
-    pub(crate) found: Reached,
+    pub(crate) possible_end: EndBound,
     pub(crate) bytes_read: u64,
     /// No crash explains the tail. This and the following are read only if the log continues at `end`.
     pub(crate) is_altered: bool,
@@ -62,66 +65,79 @@ pub(crate) struct Walked {
 
 /// Batches of one segment that no sync is known to have covered.
 #[derive(Debug, Clone)]
-pub(crate) struct Above {
+pub(crate) struct UnsyncedBatches {
     pub(crate) segment: u64,
     /// The offset of the first.
-    pub(crate) next_offset: u64,
+    pub(crate) first_offset: u64,
     /// Their positions.
     pub(crate) range: Range<u64>,
     /// The length of the file.
-    pub(crate) len: u64,
+    pub(crate) file_len: u64,
 }
 
 /// Returns the facts, and the locked file in which the walk stopped.
-pub(in crate::recover) async fn walk<P: Platform>(
+pub(in crate::recover) async fn walk_tail<P: Platform>(
     dir: &DirReader<'_, P>,
-    &Context { config, journaled, is_replica, space, .. }: &Context<'_>,
+    &RecoveryContext { config, journaled, is_replica, space, .. }: &RecoveryContext<'_>,
     survey: &Survey,
-) -> Result<(Walked, Option<Rc<FileOf<P>>>), IoError> {
-    let (mut walked, mut file) = (Walked::at_origin(survey), None);
-    for &segment in &survey.logs[walked.kept.len()..] {
+) -> Result<(TailWalk, Option<Rc<FileOf<P>>>), IoError> {
+    let (mut walked, mut file) = (TailWalk::new(survey), None);
+    for &segment in &survey.segments[walked.kept_segments.len()..] {
         // Unlike an empty file from a roll, one from a truncation does not prove that its predecessor is durable.
         let is_placeholder = async || {
             let is_last = survey.has_intent
                 && survey.bounds.is_some()
-                && survey.logs.last() == Some(&segment);
-            Ok::<_, IoError>(is_last && survey.is_empty(dir, segment).await?)
+                && survey.segments.last() == Some(&segment);
+            Ok::<_, IoError>(is_last && survey.is_segment_empty(dir, segment).await?)
         };
         // Blank files that do not continue the log were created ahead of need.
-        if walked.is_whole()
-            && walked.behind.iter().all(Later::is_blank)
+        if walked.is_intact()
+            && walked.later_files.iter().all(LaterFile::is_blank)
             && (file.is_none() || (segment == walked.end.next_offset && !is_placeholder().await?))
         {
             let locked = file.insert(Rc::new(match space {
-                Space::ReadOnly => dir.lock_read_only(segment).await?,
+                DiskSpace::ReadOnly => dir.lock_read_only(segment).await?,
                 _ => dir.lock(segment, config.enforce_fsync).await?,
             }));
-            walked.segment(dir, config, survey, (segment, locked)).await?;
+            walked.walk_segment(dir, config, survey, (segment, locked)).await?;
         } else {
             let later = dir.open(&survey.file_name(segment)).await?;
-            walked.behind.push(resync::later(later, dir.place.partition_id, segment).await?);
+            walked
+                .later_files
+                .push(resync::search_later_file(later, dir.location.partition_id, segment).await?);
         }
     }
     if let Some(file) = &file {
-        walked.search_rest(dir.place.partition_id, survey, file).await?;
+        walked.search_rest(dir.location.partition_id, survey, file).await?;
     }
-    walked.known = walked.known.and(Reached::at(walked.end));
-    let reached = walked.behind.iter().map(Later::reached).chain(walked.rest.reached);
-    walked.found = reached.fold(walked.found, Reached::and);
-    walked.bytes_read += walked.remains().map(|file| file.searched.bytes_read).sum::<u64>();
-    if walked.stop != Stop::Unreadable && bypassed::proves_sync(journaled, &walked) {
+    walked.known_end = walked.known_end.max_with(EndBound::from_mark(walked.end));
+    let reached =
+        walked.later_files.iter().map(LaterFile::end_bound).chain(walked.rest_of_file.end_bound);
+    walked.possible_end = reached.fold(walked.possible_end, EndBound::max_with);
+    walked.bytes_read +=
+        walked.remaining_files().map(|file| file.search_result.bytes_read).sum::<u64>();
+    if walked.stop != WalkStopReason::Unreadable && bypassed::proves_sync(journaled, &walked) {
         walked.proof = Proof::Synced;
     } else if bypassed::is_replayable(journaled, &walked) {
         walked.proof = Proof::Journaled;
     }
-    if walked.row().verdict != Verdict::NewSegment {
-        let alteration =
-            Box::pin(altered::find(dir.place, config, survey, &walked, file.as_deref())).await?;
+    if walked.rule().action != RecoveryAction::NewSegment {
+        let alteration = Box::pin(altered::find_alteration(
+            dir.location,
+            config,
+            survey,
+            &walked,
+            file.as_deref(),
+        ))
+        .await?;
         // A cluster or the journal refills a truncated log, and an interrupted truncation must be completed.
-        let is_expendable = is_replica
+        let may_truncate = is_replica
             || journaled.iter().any(|it| it.end_offset() > walked.end.next_offset)
             || survey.has_intent;
-        if alteration == Some(Alteration::Batch) && !is_expendable && walked.was_closed(survey) {
+        if alteration == Some(Alteration::Batch)
+            && !may_truncate
+            && walked.was_segment_closed(survey)
+        {
             walked.proof = Proof::Synced;
             return Ok((walked, file));
         }
@@ -142,121 +158,141 @@ pub(in crate::recover) async fn walk<P: Platform>(
     Ok((walked, file))
 }
 
-impl Walked {
+impl TailWalk {
     /// The walk begins at the mark. Without one, it begins with the last segment that may hold batches.
-    fn at_origin(survey: &Survey) -> Walked {
+    fn new(survey: &Survey) -> TailWalk {
         let published = survey.records.remote.as_ref().and_then(|remote| remote.segments.last());
-        let last = survey.logs.last().copied().unwrap_or(0);
-        let end = survey.mark().unwrap_or(match (published, &survey.logs[..]) {
+        let last = survey.segments.last().copied().unwrap_or(0);
+        let end = survey.mark().unwrap_or(match (published, &survey.segments[..]) {
             // Damage in a published segment is repaired, and must not end the active one.
             (Some(sealed), _) if sealed.end == last && !sealed.is_damaged => {
-                empty_at(last, sealed.last_timestamp)
+                empty_segment_mark(last, sealed.last_timestamp)
             }
             // The reference server leaves an empty segment after a full one, which has the last timestamp.
-            (_, [.., previous, _]) => empty_at(*previous, 0),
-            _ => empty_at(last, 0),
+            (_, [.., previous, _]) => empty_segment_mark(*previous, 0),
+            _ => empty_segment_mark(last, 0),
         });
-        let is_missing = survey.logs.binary_search(&end.segment).is_err();
-        Walked {
+        let is_missing = survey.segments.binary_search(&end.segment).is_err();
+        TailWalk {
             end,
-            stop: if is_missing { Stop::Missing } else { Stop::End },
+            stop: if is_missing { WalkStopReason::Missing } else { WalkStopReason::End },
             position: match survey.bounds {
-                Some(_) if is_missing && end.position > 0 => Position::Below,
-                Some(_) => Position::Above,
-                None if survey.is_manifest_damaged => Position::ManifestLost,
-                None => Position::NoManifest,
+                Some(_) if is_missing && end.position > 0 => StopPosition::BelowMark,
+                Some(_) => StopPosition::AboveMark,
+                None if survey.is_manifest_damaged => StopPosition::ManifestLost,
+                None => StopPosition::NoManifest,
             },
-            kept: survey.logs.iter().copied().take_while(|log| *log < end.segment).collect(),
-            known: survey.mark().map(Reached::at).unwrap_or_default(),
-            ..Walked::default()
+            kept_segments: survey
+                .segments
+                .iter()
+                .copied()
+                .take_while(|log| *log < end.segment)
+                .collect(),
+            known_end: survey.mark().map(EndBound::from_mark).unwrap_or_default(),
+            ..TailWalk::default()
         }
     }
 
     /// True if the walk stopped above the mark, in bytes that were synced.
-    pub(crate) fn is_proven(&self) -> bool {
-        self.position == Position::Above && self.proof == Proof::Synced
+    pub(crate) fn is_proven_synced(&self) -> bool {
+        self.position == StopPosition::AboveMark && self.proof == Proof::Synced
     }
 
-    fn is_whole(&self) -> bool {
-        self.stop == Stop::End && self.position != Position::Below
+    fn is_intact(&self) -> bool {
+        self.stop == WalkStopReason::End && self.position != StopPosition::BelowMark
     }
 
     /// The rest of the last file that was walked, and the later files.
-    pub(crate) fn remains(&self) -> impl Iterator<Item = Later> {
-        [Later { segment: self.end.segment, searched: self.rest }]
+    pub(crate) fn remaining_files(&self) -> impl Iterator<Item = LaterFile> {
+        [LaterFile { segment: self.end.segment, search_result: self.rest_of_file }]
             .into_iter()
-            .chain(self.behind.iter().copied())
+            .chain(self.later_files.iter().copied())
     }
 
     /// The sound batches after `end` that run without a break to the end of the last file.
-    pub(crate) fn sound_tail(&self) -> Vec<Above> {
+    pub(crate) fn valid_tail(&self) -> Vec<UnsyncedBatches> {
         let (mut tail, mut end) = (Vec::new(), None);
-        for file in self.remains() {
-            let Searched { last_run, sound_end, used, .. } = file.searched;
-            let run = last_run.filter(|_| used <= sound_end);
+        for file in self.remaining_files() {
+            let BatchSearchResult { last_run, valid_end, used_end, .. } = file.search_result;
+            let run = last_run.filter(|_| used_end <= valid_end);
             let continues =
                 end == Some(file.segment) && (file.is_blank() || run == Some((0, file.segment)));
             if !continues {
                 tail.clear();
             }
-            if let Some((position, next_offset)) = run {
-                let range = position..sound_end;
-                tail.push(Above { segment: file.segment, next_offset, range, len: sound_end });
+            if let Some((position, first_offset)) = run {
+                let range = position..valid_end;
+                tail.push(UnsyncedBatches {
+                    segment: file.segment,
+                    first_offset,
+                    range,
+                    file_len: valid_end,
+                });
             }
-            end = Some(file.reached().next_offset);
+            end = Some(file.end_bound().next_offset);
         }
         tail
     }
 
     /// True if there is a sound tail and the damaged segment was closed or sealed: it has neither padding nor reserved
     /// space, or it has a successor. The mark is then outdated.
-    fn was_closed(&self, survey: &Survey) -> bool {
-        let (tail, stop) = (self.sound_tail(), self.end);
+    fn was_segment_closed(&self, survey: &Survey) -> bool {
+        let (tail, stop) = (self.valid_tail(), self.end);
         let Some(first) = tail.first() else { return false };
         let follows = (first.segment, first.range.start) > (stop.segment, stop.position)
-            && first.next_offset > stop.next_offset;
+            && first.first_offset > stop.next_offset;
         // An interrupted recovery may have padded the file, but only after it recorded the damage.
         let is_closed = first.segment > stop.segment
-            || first.range.end == self.len
+            || first.range.end == self.file_len
             || survey.records.damaged.contains(&stop.segment);
         // Polls may not find sound batches between two breaks, so quarantine must hold those.
-        let hides = |file: Later| file.segment < first.segment && file.searched.reached.is_some();
-        follows && is_closed && !self.remains().any(hides)
+        let hides = |file: LaterFile| {
+            file.segment < first.segment && file.search_result.end_bound.is_some()
+        };
+        follows && is_closed && !self.remaining_files().any(hides)
     }
 
     /// The row of the recovery table that applies.
-    pub(crate) fn row(&self) -> &'static Row {
-        let is_unreadable = self.remains().any(|file| file.searched.unreadable.is_some());
-        let behind = match &self.behind[..] {
-            later if self.rest.reached.is_some() || !later.iter().all(Later::is_blank) => {
-                Behind::Bytes
+    pub(crate) fn rule(&self) -> &'static RecoveryRule {
+        let is_unreadable =
+            self.remaining_files().any(|file| file.search_result.first_unreadable.is_some());
+        let following = match &self.later_files[..] {
+            later
+                if self.rest_of_file.end_bound.is_some()
+                    || !later.iter().all(LaterFile::is_blank) =>
+            {
+                FollowingData::Bytes
             }
-            [] => Behind::Nothing,
-            _ => Behind::Blank,
+            [] => FollowingData::Nothing,
+            _ => FollowingData::BlankFiles,
         };
-        let stop = if is_unreadable { Stop::Unreadable } else { self.stop };
-        decide(Facts { stop, position: self.position, proof: self.proof, behind })
+        let stop = if is_unreadable { WalkStopReason::Unreadable } else { self.stop };
+        find_rule(TailFacts { stop, position: self.position, proof: self.proof, following })
     }
 
     /// Walks one segment to its end, or to what does not continue the log.
-    async fn segment<P: Platform>(
+    async fn walk_segment<P: Platform>(
         &mut self,
         dir: &DirReader<'_, P>,
         config: &LogConfig,
         survey: &Survey,
         (segment, file): (u64, &Rc<FileOf<P>>),
     ) -> Result<(), IoError> {
-        self.len = file.len().await?;
+        self.file_len = file.len().await?;
         self.index = dir.index(segment, config.index_step).await;
         let mark = survey.mark().filter(|mark| mark.segment == segment);
         let durable_to = mark.map_or(0, |mark| mark.position);
         // If the mark is lost, the last segment's sync may have failed. Nothing is known of another server's.
-        let is_in_doubt = survey.bounds.is_some()
-            || (survey.is_manifest_damaged && survey.logs.last() == Some(&segment));
-        let trusted =
-            if is_in_doubt && !canary::is(Canary::TrustedIndex) { durable_to } else { self.len };
-        self.index.cut(trusted.saturating_add(1));
-        let origin = empty_at(segment, if durable_to > 0 { 0 } else { self.end.last_timestamp });
+        let may_be_unsynced = survey.bounds.is_some()
+            || (survey.is_manifest_damaged && survey.segments.last() == Some(&segment));
+        let trusted = if may_be_unsynced && !canary::is(Canary::TrustedIndex) {
+            durable_to
+        } else {
+            self.file_len
+        };
+        self.index.truncate_at(trusted.saturating_add(1));
+        let origin =
+            empty_segment_mark(segment, if durable_to > 0 { 0 } else { self.end.last_timestamp });
         let mut distrusted = 1;
         let is_below = loop {
             let entry = self.index.at_position(trusted).filter(|entry| entry.position > 0);
@@ -270,12 +306,12 @@ impl Walked {
                 after_timestamp: (from.last_timestamp > 0).then_some(from.last_timestamp),
                 // Adopted batches may be below the mark. `batches` checks those above it.
                 time_may_go_back: survey.bounds.is_none() || from.last_timestamp == 0,
-                ..expect_at(dir.place.partition_id, from.next_offset)
+                ..expect_at(dir.location.partition_id, from.next_offset)
             };
-            let mut walker = Walker::new(
+            let mut walker = BatchWalker::new(
                 Rc::clone(file),
                 from.position,
-                self.len,
+                self.file_len,
                 durable_to,
                 expect,
                 READ_BYTES,
@@ -287,50 +323,50 @@ impl Walked {
                 break is_below;
             }
             // The entry is wrong or its batch is damaged. Doubling bounds the cost of an index that is all wrong.
-            self.index.forget_last(distrusted);
+            self.index.remove_last(distrusted);
             distrusted *= 2;
         };
         if is_below && survey.bounds.is_some() {
-            self.position = Position::Below;
+            self.position = StopPosition::BelowMark;
         }
-        if is_in_doubt && self.end.position > durable_to {
-            let next_offset = mark.map_or(segment, |mark| mark.next_offset);
-            self.above.push(Above {
+        if may_be_unsynced && self.end.position > durable_to {
+            let first_offset = mark.map_or(segment, |mark| mark.next_offset);
+            self.unsynced.push(UnsyncedBatches {
                 segment,
-                next_offset,
+                first_offset,
                 range: durable_to..self.end.position,
-                len: self.len,
+                file_len: self.file_len,
             });
         }
-        self.kept.push(segment);
+        self.kept_segments.push(segment);
         Ok(())
     }
 
     /// Moves `end` over the walker's batches, and notes why they stop. True if they stop below the mark.
     async fn batches<F: File>(
         &mut self,
-        walker: &mut Walker<F>,
+        walker: &mut BatchWalker<F>,
         config: &LogConfig,
         mark: Option<Mark>,
     ) -> Result<bool, IoError> {
         let durable_to = mark.map_or(0, |mark| mark.position);
-        (self.stop, self.why) = (Stop::End, None);
+        (self.stop, self.format_error) = (WalkStopReason::End, None);
         let (why, is_below) = loop {
             let found = match walker.next().await {
                 Ok(Some(found)) => found,
                 Ok(None) => return Ok(false),
                 Err(ReadFault::Io(error)) if error.is_unreadable() => {
-                    self.stop = Stop::Unreadable;
+                    self.stop = WalkStopReason::Unreadable;
                     return Ok(self.end.position < durable_to);
                 }
                 Err(ReadFault::Io(error)) => return Err(error),
                 Err(ReadFault::Damage(Damage { why, below_mark, .. })) => break (why, below_mark),
             };
             let (position, BatchHeader { base_offset, base_timestamp, .. }) =
-                (found.at, found.header);
+                (found.position, found.header);
             if mark.is_some() && position >= durable_to && found.findings.time_went_back {
                 break (
-                    mismatch(
+                    mismatch_error(
                         position,
                         "base_timestamp",
                         self.end.last_timestamp.saturating_add(1),
@@ -340,11 +376,13 @@ impl Walked {
                 );
             }
             if position < durable_to && walker.position() > durable_to {
-                break (mismatch(position, "batch_length", durable_to, position), true);
+                break (mismatch_error(position, "batch_length", durable_to, position), true);
             }
             self.batches += u64::from(position >= durable_to);
-            self.index
-                .note(IndexEntry { base_offset, base_timestamp, position }, config.index_step);
+            self.index.record_batch(
+                IndexEntry { base_offset, base_timestamp, position },
+                config.index_step,
+            );
             let next_offset =
                 found.header.end_offset().expect("the scan checked the offset's range");
             self.end = Mark {
@@ -354,21 +392,21 @@ impl Walked {
                 ..self.end
             };
         };
-        self.why = Some(why);
+        self.format_error = Some(why);
         self.stop = match why.kind {
             // The file, or its last byte that is not zero, is below the mark.
             FormatErrorKind::Truncated { have: 0, .. }
                 if is_below && why.field == "batch_header" =>
             {
-                Stop::End
+                WalkStopReason::End
             }
             // A damaged length inside a batch gives the same error, but then the file has more bytes.
             FormatErrorKind::Truncated { have, .. }
-                if have == self.len.saturating_sub(self.end.position) =>
+                if have == self.file_len.saturating_sub(self.end.position) =>
             {
-                Stop::Incomplete
+                WalkStopReason::Incomplete
             }
-            _ => Stop::Damage,
+            _ => WalkStopReason::Damage,
         };
         Ok(is_below)
     }
@@ -382,20 +420,28 @@ impl Walked {
     ) -> Result<(), IoError> {
         let Mark { segment, position, next_offset, .. } = self.end;
         // Otherwise the mark, or the name of a later file, shows what is missing.
-        let is_end_lost = survey.is_manifest_damaged && self.behind.is_empty();
-        if self.is_whole() {
+        let is_end_lost = survey.is_manifest_damaged && self.later_files.is_empty();
+        if self.is_intact() {
             // Preallocation ends at a block boundary, so in a file of another length zeros have replaced batches.
-            if is_end_lost && position < self.len && !self.len.is_multiple_of(BLOCK as u64) {
-                (self.stop, self.why) =
-                    (Stop::Damage, Some(mismatch(position, "segment_length", self.len, position)));
-                self.rest.assume_full(self.end, self.len);
+            if is_end_lost
+                && position < self.file_len
+                && !self.file_len.is_multiple_of(BLOCK as u64)
+            {
+                (self.stop, self.format_error) = (
+                    WalkStopReason::Damage,
+                    Some(mismatch_error(position, "segment_length", self.file_len, position)),
+                );
+                self.rest_of_file.assume_full(self.end, self.file_len);
             }
             return Ok(());
         }
         let mark = survey.mark().filter(|mark| mark.segment == segment && mark.position > position);
-        let search = Search::new(Rc::clone(file), partition_id, self.end, self.len);
-        self.rest = search.run(mark.unwrap_or(self.end)).await?;
-        if is_end_lost && self.stop == Stop::Damage && self.rest.reached.is_none() {
+        let search = BatchSearch::new(Rc::clone(file), partition_id, self.end, self.file_len);
+        self.rest_of_file = search.run(mark.unwrap_or(self.end)).await?;
+        if is_end_lost
+            && self.stop == WalkStopReason::Damage
+            && self.rest_of_file.end_bound.is_none()
+        {
             // The damaged batch may have been acknowledged, so the offsets in its header stay taken.
             let bytes =
                 match read_range(&**file, position..position + BATCH_HEADER_LEN as u64).await {
@@ -403,18 +449,18 @@ impl Walked {
                     read => read?,
                 };
             let fits = |it: &BatchHeader| {
-                it.base_offset == next_offset && it.batch_length <= self.len - position
+                it.base_offset == next_offset && it.batch_length <= self.file_len - position
             };
             let end = BatchHeader::parse_any(&bytes)
                 .ok()
                 .filter(fits)
                 .and_then(|header| header.end_offset());
-            self.found = Reached::offset(end.unwrap_or(0));
+            self.possible_end = EndBound::from_offset(end.unwrap_or(0));
         }
         Ok(())
     }
 }
 
-fn mismatch(at: u64, field: &'static str, expected: u64, found: u64) -> FormatError {
+fn mismatch_error(at: u64, field: &'static str, expected: u64, found: u64) -> FormatError {
     FormatError::new(at, field, FormatErrorKind::Mismatch { expected, found })
 }

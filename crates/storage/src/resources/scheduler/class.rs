@@ -26,10 +26,10 @@ pub enum IoClass {
     Scrub,
 }
 
-pub(super) const CLASSES: usize = 10;
+pub(super) const CLASS_COUNT: usize = 10;
 
 /// In the order of the variants: the class, its name and its weight.
-pub(super) const TABLE: [(IoClass, &str, u64); CLASSES] = [
+pub(super) const CLASS_TABLE: [(IoClass, &str, u64); CLASS_COUNT] = [
     (IoClass::Awaited, "awaited", 8),
     (IoClass::Poll, "poll", 8),
     (IoClass::Journal, "journal", 4),
@@ -47,11 +47,11 @@ pub(super) const TABLE: [(IoClass, &str, u64); CLASSES] = [
 impl IoClass {
     /// Its label in metrics.
     pub fn name(self) -> &'static str {
-        TABLE[self as usize].1
+        CLASS_TABLE[self as usize].1
     }
 
     pub(super) fn weight(self) -> u64 {
-        TABLE[self as usize].2
+        CLASS_TABLE[self as usize].2
     }
 }
 

@@ -8,11 +8,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-use super::estimate::{Estimate, Estimator, Sample};
-use super::flushes::Flushes;
+use super::estimate::{DeviceEstimate, Estimator, Sample};
+use super::flushes::FlushPacer;
 
 /// The period of the check for hung requests is the highest recent latency, within these bounds.
-pub(super) const PERIOD_US: [u64; 2] = [50_000, 1_000_000];
+pub(super) const HANG_CHECK_PERIOD_US: [u64; 2] = [50_000, 1_000_000];
 /// A shard counts as active for this long after it has used the device.
 const ACTIVE_FOR_US: u64 = 200_000;
 
@@ -40,14 +40,14 @@ pub(super) struct Bid {
 
 /// A shard's completions since its last report.
 #[derive(Default)]
-pub(super) struct Completed {
+pub(super) struct Completions {
     pub(super) sample: Sample,
     pub(super) cost: usize,
     pub(super) oldest_generation: Option<u64>,
 }
 
 #[derive(Default)]
-struct Member {
+struct ShardUsage {
     /// The cost in flight at its last report, of this generation and the previous one.
     cost: [usize; 2],
     /// Granted, and not yet collected.
@@ -61,9 +61,9 @@ pub(super) struct Device {
     pub(super) generation: u64,
     /// The latest virtual time of any shard.
     pub(super) virtual_time: u64,
-    pub(super) flushes: Flushes,
+    pub(super) flushes: FlushPacer,
     estimator: Estimator,
-    members: Vec<Member>,
+    shards: Vec<ShardUsage>,
     /// At most one per member, in the order in which they are granted.
     bids: Vec<(Bid, usize)>,
     /// The sums over `members`.
@@ -71,7 +71,7 @@ pub(super) struct Device {
     granted: usize,
     reported_us: u64,
     /// Of the requests that completed in this period.
-    oldest_completed: Option<u64>,
+    oldest_completed_generation: Option<u64>,
     slowest_us: u64,
     /// Nothing completed in the previous period.
     is_probing: bool,
@@ -81,12 +81,12 @@ pub(super) struct Device {
 
 impl Device {
     /// Adds a shard, and returns its member number.
-    pub(super) fn join(&mut self) -> usize {
-        self.members.push(Member::default());
-        self.members.len() - 1
+    pub(super) fn add_shard(&mut self) -> usize {
+        self.shards.push(ShardUsage::default());
+        self.shards.len() - 1
     }
 
-    pub(super) fn estimate(&self) -> Estimate {
+    pub(super) fn estimate(&self) -> DeviceEstimate {
         self.estimator.estimate
     }
 
@@ -96,15 +96,15 @@ impl Device {
 
     /// The cost that a shard may start or complete without reporting it. The device's count is therefore
     /// wrong by at most a quarter of the budget.
-    pub(super) fn lease(&self) -> usize {
-        self.estimator.estimate.budget / (4 * self.members.len())
+    pub(super) fn lease_size(&self) -> usize {
+        self.estimator.estimate.budget / (4 * self.shards.len())
     }
 
     /// Records what `member` has completed, and the `cost` that it has in flight now.
     pub(super) fn report(
         &mut self,
-        member: usize,
-        mut completed: Completed,
+        shard: usize,
+        mut completed: Completions,
         cost: [usize; 2],
         now_us: u64,
     ) {
@@ -113,43 +113,43 @@ impl Device {
         // The shards' busy times overlap, and the device does not know of requests within a lease.
         let busy_us = &mut completed.sample.busy_us;
         *busy_us = if self.in_flight > 0 { elapsed_us } else { elapsed_us.min(*busy_us) };
-        let own = &mut self.members[member];
+        let own = &mut self.shards[shard];
         let others = self.in_flight - own.cost[0] - own.cost[1];
         (own.cost, own.active_until_us) = (cost, now_us + ACTIVE_FOR_US);
         self.in_flight = others + cost[0] + cost[1];
-        self.oldest_completed =
-            self.oldest_completed.into_iter().chain(completed.oldest_generation).min();
-        if self.is_probing && self.is_overtaken() {
+        self.oldest_completed_generation =
+            self.oldest_completed_generation.into_iter().chain(completed.oldest_generation).min();
+        if self.is_probing && self.is_previous_generation_overtaken() {
             self.begin_generation();
         }
         self.slowest_us = self.slowest_us.max(completed.sample.slowest_us);
         if self.estimator.add(&completed.sample, others == 0) {
-            let active = self.members.iter().filter(|member| member.active_until_us > now_us);
+            let active = self.shards.iter().filter(|shard| shard.active_until_us > now_us);
             self.estimator.end_round(active.count(), now_us);
         }
     }
 
     /// Replaces the bid of `member` and grants what fits in the budget. Returns the cost granted to it, which then
     /// counts as in flight. If that is 0, `waker` is among the `woken` of the call that grants it.
-    pub(super) fn bid(
+    pub(super) fn submit_bid(
         &mut self,
-        member: usize,
+        shard: usize,
         bid: Option<Bid>,
         waker: Option<&Waker>,
         woken: &mut Vec<Waker>,
     ) -> usize {
-        let own = &mut self.members[member];
+        let own = &mut self.shards[shard];
         let earlier = std::mem::take(&mut own.granted);
         own.waker = None;
         self.granted -= earlier;
-        self.bids.retain(|(_, bidder)| *bidder != member);
+        self.bids.retain(|(_, bidder)| *bidder != shard);
         match bid {
-            Some(bid) if bid.cost <= earlier => self.grant(bid, member, woken),
+            Some(bid) if bid.cost <= earlier => self.grant(bid, shard, woken),
             Some(bid) => {
                 let at = self.bids.partition_point(|(other, bidder)| {
-                    (other.finish, *bidder) < (bid.finish, member)
+                    (other.finish, *bidder) < (bid.finish, shard)
                 });
-                self.bids.insert(at, (bid, member));
+                self.bids.insert(at, (bid, shard));
             }
             None => {}
         }
@@ -159,7 +159,7 @@ impl Device {
             let (bid, bidder) = self.bids.remove(0);
             self.grant(bid, bidder, woken);
         }
-        let own = &mut self.members[member];
+        let own = &mut self.shards[shard];
         let collected = std::mem::take(&mut own.granted);
         own.cost[0] += collected;
         own.waker = waker.filter(|_| bid.is_some() && collected == 0).cloned();
@@ -169,12 +169,12 @@ impl Device {
     }
 
     /// Grants the bid, and as much of a lease as the budget allows.
-    fn grant(&mut self, bid: Bid, member: usize, woken: &mut Vec<Waker>) {
+    fn grant(&mut self, bid: Bid, shard: usize, woken: &mut Vec<Waker>) {
         let free = self.estimator.estimate.budget.saturating_sub(self.in_flight + self.granted);
-        let cost = free.clamp(bid.cost, bid.cost + self.lease());
-        self.members[member].granted = cost;
+        let cost = free.clamp(bid.cost, bid.cost + self.lease_size());
+        self.shards[shard].granted = cost;
         self.granted += cost;
-        woken.extend(self.members[member].waker.take());
+        woken.extend(self.shards[shard].waker.take());
     }
 
     /// Checks for hung requests if the period has ended. True if the caller is to send a probe.
@@ -182,20 +182,23 @@ impl Device {
         if now_us < self.period_ends_us {
             return false;
         }
-        if self.is_overtaken() || self.members.iter().all(|member| member.cost[1] == 0) {
+        if self.is_previous_generation_overtaken()
+            || self.shards.iter().all(|shard| shard.cost[1] == 0)
+        {
             self.begin_generation();
         }
-        self.is_probing = self.oldest_completed.take().is_none();
+        self.is_probing = self.oldest_completed_generation.take().is_none();
         if !self.is_probing {
             self.period_us = std::mem::take(&mut self.slowest_us);
         }
-        self.period_ends_us = now_us + self.period_us.clamp(PERIOD_US[0], PERIOD_US[1]);
+        self.period_ends_us =
+            now_us + self.period_us.clamp(HANG_CHECK_PERIOD_US[0], HANG_CHECK_PERIOD_US[1]);
         self.is_probing
     }
 
     /// True if requests completed in this period, and all were of the current generation.
-    fn is_overtaken(&self) -> bool {
-        self.oldest_completed == Some(self.generation)
+    fn is_previous_generation_overtaken(&self) -> bool {
+        self.oldest_completed_generation == Some(self.generation)
     }
 
     /// Stops counting the previous generation.
@@ -203,9 +206,9 @@ impl Device {
         self.generation += 1;
         // A blocked shard must not keep its grant. It has been woken, and bids again when it runs.
         self.granted = 0;
-        for member in &mut self.members {
-            self.in_flight -= member.cost[1];
-            (member.cost, member.granted) = ([0, member.cost[0]], 0);
+        for shard in &mut self.shards {
+            self.in_flight -= shard.cost[1];
+            (shard.cost, shard.granted) = ([0, shard.cost[0]], 0);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The budget is the cost that the device completes within the horizon. Latency below the horizon therefore
 //! raises it, and latency above lowers it.
 
-use super::request::{OPERATION_BYTES, Request, Transfer};
+use super::request::{IoRequest, REQUEST_OVERHEAD_BYTES, Transfer};
 
 const BUDGET_MIN: usize = 256 << 10;
 pub(super) const BUDGET_INITIAL: usize = 4 << 20;
@@ -13,71 +13,71 @@ const BUDGET_MAX: usize = 32 << 20;
 const HORIZON_US: [u64; 2] = [5_000, 50_000];
 /// The second and the third active shard each extend it by this much. Capacity that passes between threads
 /// is unused while they wait for a CPU.
-const HANDOVER_US: u64 = 5_000;
+const SHARD_HANDOVER_US: u64 = 5_000;
 /// A round of measurement has at least this much busy time and this many requests.
 const ROUND_US: u64 = 20_000;
 const ROUND_REQUESTS: u64 = 4;
 /// The best of this many rounds counts, because a shard without a CPU looks like a slow device.
 const ROUNDS: usize = 4;
 /// Limits that were not confirmed for this long are measured again.
-const LIMITS_FOR_US: u64 = 600_000_000;
+const LIMITS_EXPIRY_US: u64 = 600_000_000;
 
 /// A shard's share of what the device delivered when it was last the bottleneck.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Capacity {
+pub(crate) struct DeviceCapacity {
     /// With small requests.
     pub(crate) requests_per_second: Option<f64>,
     /// With large requests.
     pub(crate) bytes_per_second: Option<f64>,
     /// The moving average of the latency of the shard's recent writes.
-    pub(crate) write_us: u64,
+    pub(crate) write_latency_us: u64,
 }
 
 /// What is known about a device. Each shard works with a recent copy.
 #[derive(Clone, Copy)]
-pub(super) struct Estimate {
+pub(super) struct DeviceEstimate {
     /// The cost that all shards together may have in flight.
     pub(super) budget: usize,
     /// The same for the base horizon. It measures the device's speed, whatever the number of shards.
     pub(super) base_budget: usize,
     /// Shards that used the device recently; at least one.
-    pub(super) active: usize,
+    pub(super) active_shards: usize,
     requests_per_second: Option<f64>,
     bytes_per_second: Option<f64>,
     /// The lowest latency of a small request: of any, and of a synced write. It is unknown until one had
     /// the device to itself.
-    idle_us: [Option<u64>; 2],
+    idle_latency_us: [Option<u64>; 2],
 }
 
-impl Default for Estimate {
+impl Default for DeviceEstimate {
     fn default() -> Self {
-        Estimate {
+        DeviceEstimate {
             budget: BUDGET_INITIAL,
             base_budget: BUDGET_INITIAL,
-            active: 1,
+            active_shards: 1,
             requests_per_second: None,
             bytes_per_second: None,
-            idle_us: [None; 2],
+            idle_latency_us: [None; 2],
         }
     }
 }
 
-impl Estimate {
-    pub(super) fn capacity(&self, write_us: u64) -> Capacity {
-        let share = |rate: f64| rate / self.active as f64;
-        Capacity {
+impl DeviceEstimate {
+    pub(super) fn capacity(&self, write_latency_us: u64) -> DeviceCapacity {
+        let share = |rate: f64| rate / self.active_shards as f64;
+        DeviceCapacity {
             requests_per_second: self.requests_per_second.map(share),
             bytes_per_second: self.bytes_per_second.map(share),
-            write_us,
+            write_latency_us,
         }
     }
 
     /// The sample of one completed request. `was_alone` if its shard had no other in flight.
-    pub(super) fn sample(&self, request: Request, latency_us: u64, was_alone: bool) -> Sample {
+    pub(super) fn sample(&self, request: IoRequest, latency_us: u64, was_alone: bool) -> Sample {
         let is_synced = request.transfer == Transfer::SyncedWrite;
-        let idle_us = self.idle_us[usize::from(is_synced)].or(self.idle_us[0]);
+        let idle_us = self.idle_latency_us[usize::from(is_synced)].or(self.idle_latency_us[0]);
         let base_us = (2 * idle_us.unwrap_or(0)).clamp(HORIZON_US[0], HORIZON_US[1]);
-        let horizon_us = match self.active {
+        let horizon_us = match self.active_shards {
             // Many shards saturate a device with such writes at a low rate. They lose nothing by a short queue.
             3.. if request.gains_by_waiting() => {
                 (2 * idle_us.unwrap_or(0)).clamp(base_us / 2, base_us)
@@ -85,9 +85,9 @@ impl Estimate {
             _ if request.gains_by_waiting() => base_us,
             // On a slow device, the request that exceeds the budget covers one handover.
             2 if self.base_budget < BUDGET_INITIAL => base_us,
-            active => base_us + (active.min(3) as u64 - 1) * HANDOVER_US,
+            active => base_us + (active.min(3) as u64 - 1) * SHARD_HANDOVER_US,
         };
-        let horizon = |us: u64| Horizon { us, by_cost: us * request.cost() as u64 };
+        let horizon = |us: u64| HorizonSum { us, weighted_by_cost: us * request.cost() as u64 };
         let lone_us = (was_alone && request.is_small()).then_some(latency_us);
         Sample {
             requests: 1,
@@ -95,7 +95,7 @@ impl Estimate {
             latency_us,
             slowest_us: latency_us,
             horizons: [horizon_us, base_us].map(horizon),
-            lone_us: [lone_us, lone_us.filter(|_| is_synced)],
+            uncontended_latency_us: [lone_us, lone_us.filter(|_| is_synced)],
             ..Sample::default()
         }
     }
@@ -103,9 +103,9 @@ impl Estimate {
 
 /// The sum of requests' horizons, plain and weighted by their cost.
 #[derive(Clone, Copy, Default)]
-struct Horizon {
+struct HorizonSum {
     us: u64,
-    by_cost: u64,
+    weighted_by_cost: u64,
 }
 
 /// Sums over completed requests.
@@ -118,12 +118,12 @@ pub(super) struct Sample {
     bytes: u64,
     latency_us: u64,
     /// For the budget and for the base budget.
-    horizons: [Horizon; 2],
+    horizons: [HorizonSum; 2],
     /// Candidates for [`Estimate::idle_us`].
-    lone_us: [Option<u64>; 2],
+    uncontended_latency_us: [Option<u64>; 2],
 }
 
-fn lowest(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+fn min_option(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).min()
 }
 
@@ -137,9 +137,11 @@ impl Sample {
         self.latency_us += other.latency_us;
         for (sum, part) in self.horizons.iter_mut().zip(other.horizons) {
             sum.us += part.us;
-            sum.by_cost = sum.by_cost.saturating_add(part.by_cost);
+            sum.weighted_by_cost = sum.weighted_by_cost.saturating_add(part.weighted_by_cost);
         }
-        self.lone_us = [0, 1].map(|kind| lowest(self.lone_us[kind], other.lone_us[kind]));
+        self.uncontended_latency_us = [0, 1].map(|kind| {
+            min_option(self.uncontended_latency_us[kind], other.uncontended_latency_us[kind])
+        });
     }
 
     fn is_saturated(&self) -> bool {
@@ -150,8 +152,8 @@ impl Sample {
 
 #[derive(Default)]
 pub(super) struct Estimator {
-    pub(super) estimate: Estimate,
-    saturated_us: u64,
+    pub(super) estimate: DeviceEstimate,
+    last_saturated_us: u64,
     round: Sample,
     /// The last rounds, each with the two budgets that it supports.
     rounds: [(Sample, [usize; 2]); ROUNDS],
@@ -160,8 +162,10 @@ pub(super) struct Estimator {
 impl Estimator {
     /// Adds a shard's sample. `is_alone` if no other shard has requests in flight. True if the round is complete.
     pub(super) fn add(&mut self, sample: &Sample, is_alone: bool) -> bool {
-        for (idle_us, lone_us) in self.estimate.idle_us.iter_mut().zip(sample.lone_us) {
-            *idle_us = lowest(*idle_us, lone_us.filter(|_| is_alone || idle_us.is_some()));
+        for (idle_us, lone_us) in
+            self.estimate.idle_latency_us.iter_mut().zip(sample.uncontended_latency_us)
+        {
+            *idle_us = min_option(*idle_us, lone_us.filter(|_| is_alone || idle_us.is_some()));
         }
         self.round.add(sample);
         // A round that ended between completions would understate the rate.
@@ -172,7 +176,7 @@ impl Estimator {
 
     pub(super) fn end_round(&mut self, active: usize, now_us: u64) {
         let (round, estimate) = (std::mem::take(&mut self.round), &mut self.estimate);
-        estimate.active = active.max(1);
+        estimate.active_shards = active.max(1);
         self.rounds.rotate_right(1);
         self.rounds[0].0 = round;
         // A queue that is kept shorter than the base horizon proves nothing about that.
@@ -184,14 +188,14 @@ impl Estimator {
             // A device that keeps up has not shown its limit.
             let keeps_up = round.latency_us < horizon.us && (at == 0 || !is_short);
             let least = if keeps_up { *budget } else { BUDGET_MIN };
-            let supported = (horizon.by_cost / round.busy_us) as usize;
-            self.rounds[0].1[at] = supported.max(least).min(BUDGET_MAX * estimate.active);
+            let supported = (horizon.weighted_by_cost / round.busy_us) as usize;
+            self.rounds[0].1[at] = supported.max(least).min(BUDGET_MAX * estimate.active_shards);
             *budget = self.rounds.iter().map(|round| round.1[at]).fold(0, usize::max);
         }
         if self.rounds.iter().all(|round| round.0.is_saturated()) {
-            self.saturated_us = now_us;
+            self.last_saturated_us = now_us;
             self.learn_capacity();
-        } else if now_us.saturating_sub(self.saturated_us) > LIMITS_FOR_US {
+        } else if now_us.saturating_sub(self.last_saturated_us) > LIMITS_EXPIRY_US {
             (estimate.requests_per_second, estimate.bytes_per_second) = (None, None);
         }
     }
@@ -199,7 +203,7 @@ impl Estimator {
     fn learn_capacity(&mut self) {
         let mut sum = Sample::default();
         self.rounds.iter().for_each(|round| sum.add(&round.0));
-        let (known, amount) = match (sum.bytes / sum.requests) as usize / OPERATION_BYTES {
+        let (known, amount) = match (sum.bytes / sum.requests) as usize / REQUEST_OVERHEAD_BYTES {
             0 => (&mut self.estimate.requests_per_second, sum.requests),
             1..8 => return,
             _ => (&mut self.estimate.bytes_per_second, sum.bytes),

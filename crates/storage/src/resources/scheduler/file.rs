@@ -7,7 +7,7 @@ use corelog_io::{File, IoError, Platform};
 use super::{IoClass, Transfer};
 use crate::resources::{BytesOf, FileOf, Shared};
 
-pub(crate) struct Scheduled<P: Platform> {
+pub(crate) struct ScheduledFile<P: Platform> {
     shared: Shared<P>,
     class: IoClass,
     file: Rc<FileOf<P>>,
@@ -26,12 +26,16 @@ impl<P: Platform> Shared<P> {
     }
 
     /// `file`, which is not O_DSYNC, with its transfers in `class`.
-    pub(crate) fn scheduled(&self, class: IoClass, file: impl Into<Rc<FileOf<P>>>) -> Scheduled<P> {
-        Scheduled { shared: self.clone(), class, file: file.into() }
+    pub(crate) fn scheduled(
+        &self,
+        class: IoClass,
+        file: impl Into<Rc<FileOf<P>>>,
+    ) -> ScheduledFile<P> {
+        ScheduledFile { shared: self.clone(), class, file: file.into() }
     }
 }
 
-impl<P: Platform> File for Scheduled<P> {
+impl<P: Platform> File for ScheduledFile<P> {
     type Bytes = BytesOf<P>;
 
     async fn read_at(&self, at: u64, len: usize) -> Result<Self::Bytes, IoError> {
@@ -67,12 +71,12 @@ impl<P: Platform> File for Scheduled<P> {
     }
 
     async fn close(self) -> Result<(), IoError> {
-        close_last(Some(self.file)).await
+        close_if_last(Some(self.file)).await
     }
 }
 
 /// Closes `file`, if this is its last handle.
-pub(crate) async fn close_last<F: File>(file: Option<Rc<F>>) -> Result<(), IoError> {
+pub(crate) async fn close_if_last<F: File>(file: Option<Rc<F>>) -> Result<(), IoError> {
     let Some(file) = file.and_then(Rc::into_inner) else { return Ok(()) };
     file.close().await
 }

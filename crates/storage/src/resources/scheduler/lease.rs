@@ -7,17 +7,17 @@ use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
 use super::class::IoClass;
-use super::device::{Bid, Completed, Device, lock};
-use super::estimate::{Capacity, Estimate};
-use super::flushes::Flushes;
-use super::request::{Request, Transfer};
+use super::device::{Bid, Completions, Device, lock};
+use super::estimate::{DeviceCapacity, DeviceEstimate};
+use super::flushes::FlushPacer;
+use super::request::{IoRequest, Transfer};
 
 /// A lease and its copy of the estimate expire after this long.
 const LEASE_US: u64 = 5_000;
 
 /// A request in flight.
-pub(super) struct Started {
-    pub(super) request: Request,
+pub(super) struct StartedRequest {
+    pub(super) request: IoRequest,
     at_us: u64,
     generation: u64,
     was_alone: bool,
@@ -25,15 +25,15 @@ pub(super) struct Started {
 
 /// Sums over requests in flight.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Load {
+pub(super) struct InFlightLoad {
     cost: usize,
     pub(super) read_bytes: usize,
     pub(super) write_bytes: usize,
     pub(super) awaited_bytes: usize,
 }
 
-impl Load {
-    fn count(&mut self, request: Request, apply: fn(&mut usize, usize)) {
+impl InFlightLoad {
+    fn count(&mut self, request: IoRequest, apply: fn(&mut usize, usize)) {
         apply(&mut self.cost, request.cost());
         match request.transfer {
             Transfer::Read => apply(&mut self.read_bytes, request.bytes),
@@ -46,48 +46,48 @@ impl Load {
 }
 
 #[derive(Default)]
-pub(super) struct Lease {
-    pub(super) estimate: Estimate,
+pub(super) struct BudgetLease {
+    pub(super) estimate: DeviceEstimate,
     /// The latest start of a request in virtual time, on any shard.
     pub(super) virtual_time: u64,
     device: Arc<Mutex<Device>>,
-    member: usize,
+    shard_index: usize,
     /// The cost that may still be started, and the size of the lease.
     credit: usize,
     size: usize,
     expires_us: u64,
     /// The device counts requests of this shard.
-    is_counted: bool,
+    is_counted_by_device: bool,
     /// The bid that waits at the device, and the task that a grant wakes.
     bid: Option<Bid>,
     waker: Option<Waker>,
     /// Of this generation and the previous one. Older requests are hung, and do not count.
-    loads: [Load; 2],
+    loads: [InFlightLoad; 2],
     generation: u64,
-    completed: Completed,
+    completed: Completions,
     busy_since_us: u64,
-    write_us: u64,
+    write_latency_us: u64,
     /// Empty; kept for its memory.
-    woken: Vec<Waker>,
+    wakers_to_wake: Vec<Waker>,
 }
 
-impl Lease {
+impl BudgetLease {
     pub(super) fn new(device: Arc<Mutex<Device>>) -> Self {
-        let mut lease = Lease::default();
-        lease.member = lock(&device).join();
+        let mut lease = BudgetLease::default();
+        lease.shard_index = lock(&device).add_shard();
         lease.device = device;
         lease
     }
 
-    pub(super) fn capacity(&self) -> Capacity {
-        self.estimate.capacity(self.write_us)
+    pub(super) fn capacity(&self) -> DeviceCapacity {
+        self.estimate.capacity(self.write_latency_us)
     }
 
-    pub(super) fn flushes<T>(&self, with: impl FnOnce(&mut Flushes) -> T) -> T {
+    pub(super) fn with_flush_pacer<T>(&self, with: impl FnOnce(&mut FlushPacer) -> T) -> T {
         with(&mut lock(&self.device).flushes)
     }
 
-    pub(super) fn load(&self, of: fn(&Load) -> usize) -> usize {
+    pub(super) fn load(&self, of: fn(&InFlightLoad) -> usize) -> usize {
         self.loads.iter().map(of).sum()
     }
 
@@ -97,12 +97,12 @@ impl Lease {
     }
 
     /// Sets the task that a grant wakes. The next call asks the device, because one may have arrived.
-    pub(super) fn listen(&mut self, waker: Option<&Waker>) {
+    pub(super) fn set_waker(&mut self, waker: Option<&Waker>) {
         (self.waker, self.expires_us) = (waker.cloned(), 0);
     }
 
     /// Notes a request that has to wait. The first of a lane may make a better bid than the current one.
-    pub(super) fn queued(&mut self, is_first: bool) {
+    pub(super) fn record_queued(&mut self, is_first: bool) {
         self.completed.sample.had_queue = true;
         if let Some(waker) = self.waker.as_ref().filter(|_| is_first && self.bid.is_some()) {
             waker.wake_by_ref();
@@ -113,13 +113,13 @@ impl Lease {
         let has_become_idle = self.completed.cost > 0 && self.load(|load| load.cost) == 0;
         now_us >= self.expires_us
             || self.completed.cost > self.size
-            || (has_become_idle && self.is_counted)
+            || (has_become_idle && self.is_counted_by_device)
     }
 
     /// True if the request may start. Otherwise its bid waits at the device.
     pub(super) fn acquire(&mut self, bid: Bid, now_us: u64) -> bool {
         if self.is_report_due(now_us) || (self.credit < bid.cost && self.bid != Some(bid)) {
-            self.exchange(Some(bid), now_us);
+            self.report_and_renew(Some(bid), now_us);
         }
         self.credit >= bid.cost
     }
@@ -127,24 +127,24 @@ impl Lease {
     /// No request is ready: returns what other shards can use.
     pub(super) fn release(&mut self, now_us: u64) {
         if self.is_report_due(now_us) || self.bid.is_some() || self.credit > self.size {
-            self.exchange(None, now_us);
+            self.report_and_renew(None, now_us);
         }
     }
 
     /// See [`Device::tick`].
     pub(super) fn tick(&mut self, now_us: u64) -> bool {
         let is_probing = lock(&self.device).tick(now_us);
-        self.exchange(self.bid, now_us);
+        self.report_and_renew(self.bid, now_us);
         is_probing
     }
 
     /// Reports to the device, replaces the bid and renews the lease.
-    fn exchange(&mut self, bid: Option<Bid>, now_us: u64) {
+    fn report_and_renew(&mut self, bid: Option<Bid>, now_us: u64) {
         let mut device = lock(&self.device);
         let mut catch_up = |generation: u64| {
             self.loads = match generation - std::mem::replace(&mut self.generation, generation) {
                 0 => self.loads,
-                1 => [Load::default(), self.loads[0]],
+                1 => [InFlightLoad::default(), self.loads[0]],
                 _ => Default::default(),
             };
             self.loads.map(|load| load.cost)
@@ -152,20 +152,21 @@ impl Lease {
         self.virtual_time = self.virtual_time.max(device.virtual_time);
         device.virtual_time = self.virtual_time;
         let cost = catch_up(device.generation);
-        device.report(self.member, std::mem::take(&mut self.completed), cost, now_us);
+        device.report(self.shard_index, std::mem::take(&mut self.completed), cost, now_us);
         // The report may have begun a generation.
         let cost = catch_up(device.generation);
-        let granted = device.bid(self.member, bid, self.waker.as_ref(), &mut self.woken);
-        (self.estimate, self.size) = (device.estimate(), device.lease());
+        let granted =
+            device.submit_bid(self.shard_index, bid, self.waker.as_ref(), &mut self.wakers_to_wake);
+        (self.estimate, self.size) = (device.estimate(), device.lease_size());
         drop(device);
         self.credit = if bid.is_some() { granted } else { self.credit.min(self.size) };
         self.bid = bid.filter(|_| granted == 0);
-        self.is_counted = granted > 0 || cost != [0; 2];
+        self.is_counted_by_device = granted > 0 || cost != [0; 2];
         self.expires_us = now_us + LEASE_US;
-        self.woken.drain(..).for_each(Waker::wake);
+        self.wakers_to_wake.drain(..).for_each(Waker::wake);
     }
 
-    pub(super) fn start(&mut self, request: Request, now_us: u64) -> Started {
+    pub(super) fn start(&mut self, request: IoRequest, now_us: u64) -> StartedRequest {
         let was_alone = self.load(|load| load.cost) == 0;
         if was_alone {
             self.busy_since_us = now_us;
@@ -176,11 +177,11 @@ impl Lease {
             self.expires_us = 0;
         }
         self.credit = self.credit.saturating_sub(request.cost());
-        Started { request, at_us: now_us, generation: self.generation, was_alone }
+        StartedRequest { request, at_us: now_us, generation: self.generation, was_alone }
     }
 
     /// A request has completed at `now_us`, or was abandoned.
-    pub(super) fn end(&mut self, started: &Started, now_us: Option<u64>) {
+    pub(super) fn end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
         let request = started.request;
         if let Some(load) = self.loads.get_mut((self.generation - started.generation) as usize) {
             load.count(request, |sum, part| *sum -= part);
@@ -191,7 +192,7 @@ impl Lease {
         *oldest = started.generation.min(*oldest);
         let latency_us = now_us.saturating_sub(started.at_us);
         if request.transfer != Transfer::Read {
-            self.write_us = (15 * self.write_us + latency_us) / 16;
+            self.write_latency_us = (15 * self.write_latency_us + latency_us) / 16;
         }
         let mut sample = self.estimate.sample(request, latency_us, started.was_alone);
         sample.busy_us = now_us.saturating_sub(std::mem::replace(&mut self.busy_since_us, now_us));
@@ -199,8 +200,8 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
+impl Drop for BudgetLease {
     fn drop(&mut self) {
-        self.exchange(None, self.busy_since_us);
+        self.report_and_renew(None, self.busy_since_us);
     }
 }

@@ -35,19 +35,19 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
-pub(crate) use self::file::{Scheduled, close_last};
+pub(crate) use self::file::{ScheduledFile, close_if_last};
 pub use class::{IoClass, IoQueueStats};
 pub use device::Devices;
-pub(crate) use estimate::Capacity;
-pub(crate) use request::{Request, Transfer};
+pub(crate) use estimate::DeviceCapacity;
+pub(crate) use request::{IoRequest, Transfer};
 pub(crate) use unsynced::{TimedLog, TimedSync, UnsyncedAge};
-pub(crate) use writer::{Writer, WriterState};
+pub(crate) use writer::{ScheduledWriter, WriterState};
 
-use self::lease::{Lease, Started};
+use self::lease::{BudgetLease, StartedRequest};
 use self::pacing::Pacing;
-use self::queue::Queue;
+use self::queue::FairQueue;
 use self::sync_timer::SyncTimer;
-use self::writer::{Buffered, Turn};
+use self::writer::{BufferedTotals, WriterPermission};
 use super::Shared;
 use crate::signal::Promise;
 
@@ -56,27 +56,27 @@ const REQUEST_BYTES_MIN: usize = 512 << 10;
 
 /// One shard's scheduler for one device.
 pub(super) struct Scheduler<P: Platform> {
-    queue: RefCell<Queue<Waiter<P>>>,
-    buffered: Rc<Buffered>,
+    queue: RefCell<FairQueue<Waiter<P>>>,
+    buffered: Rc<BufferedTotals>,
     /// Partitions whose next append waits until less is buffered.
-    held: RefCell<VecDeque<Weak<dyn Writer>>>,
-    is_served: Cell<bool>,
+    throttled: RefCell<VecDeque<Weak<dyn ScheduledWriter>>>,
+    is_task_running: Cell<bool>,
     pacing: Pacing,
     sync_timer: SyncTimer,
     /// The thread's turn in which a segment write, and a read, last started.
-    wrote_in: Cell<Option<u64>>,
-    read_in: Cell<Option<u64>>,
+    last_write_iteration: Cell<Option<u64>>,
+    last_read_iteration: Cell<Option<u64>>,
 }
 
 enum Waiter<P: Platform> {
-    Task(Promise<Ticket<P>>),
+    Task(Promise<IoTicket<P>>),
     /// Weak, because a partition holds the shard's state.
-    Writer(Weak<dyn Writer>),
+    Writer(Weak<dyn ScheduledWriter>),
 }
 
 impl<P: Platform> Waiter<P> {
     /// The current length of a partition's next write.
-    fn grown(&self) -> Option<usize> {
+    fn current_write_len(&self) -> Option<usize> {
         let Waiter::Writer(writer) = self else { return None };
         writer.upgrade().map(|writer| writer.state().next_bytes.get())
     }
@@ -85,28 +85,31 @@ impl<P: Platform> Waiter<P> {
 impl<P: Platform> Scheduler<P> {
     pub(super) fn new(devices: &Devices, device: u64, write_bytes_max: usize) -> Rc<Self> {
         Rc::new(Scheduler {
-            queue: RefCell::new(Queue::new(Lease::new(devices.get(device)), write_bytes_max)),
+            queue: RefCell::new(FairQueue::new(
+                BudgetLease::new(devices.get(device)),
+                write_bytes_max,
+            )),
             buffered: Rc::default(),
-            held: RefCell::default(),
-            is_served: Cell::new(false),
+            throttled: RefCell::default(),
+            is_task_running: Cell::new(false),
             pacing: Pacing::default(),
             sync_timer: SyncTimer::default(),
-            wrote_in: Cell::new(None),
-            read_in: Cell::new(None),
+            last_write_iteration: Cell::new(None),
+            last_read_iteration: Cell::new(None),
         })
     }
 }
 
 /// A request in flight. Dropped without [`Ticket::completed`], as in a panic, it calls nobody: the next
 /// completion or tick does.
-pub(crate) struct Ticket<P: Platform> {
+pub(crate) struct IoTicket<P: Platform> {
     shared: Shared<P>,
-    started: Option<Started>,
+    started: Option<StartedRequest>,
 }
 
-impl<P: Platform> Ticket<P> {
+impl<P: Platform> IoTicket<P> {
     /// Starts the next requests.
-    pub(crate) fn completed(mut self) {
+    pub(crate) fn complete(mut self) {
         let now_us = self.shared.monotonic_us();
         self.end(Some(now_us));
         self.shared.dispatch(now_us);
@@ -119,7 +122,7 @@ impl<P: Platform> Ticket<P> {
     }
 }
 
-impl<P: Platform> Drop for Ticket<P> {
+impl<P: Platform> Drop for IoTicket<P> {
     fn drop(&mut self) {
         self.end(None);
     }
@@ -136,7 +139,7 @@ impl<P: Platform> Shared<P> {
 
     /// The scheduler's counters by class, summed over all devices.
     pub fn io_queues(&self) -> Vec<(IoClass, IoQueueStats)> {
-        let mut sums = class::TABLE.map(|row| (row.0, IoQueueStats::default())).to_vec();
+        let mut sums = class::CLASS_TABLE.map(|row| (row.0, IoQueueStats::default())).to_vec();
         for scheduler in self.inner.schedulers.borrow().values() {
             scheduler.queue.borrow().add_stats(&mut sums, self.monotonic_us());
         }
@@ -153,7 +156,7 @@ impl<P: Platform> Shared<P> {
             .sum()
     }
 
-    pub(crate) fn capacity(&self) -> Capacity {
+    pub(crate) fn capacity(&self) -> DeviceCapacity {
         self.scheduler.queue.borrow().lease.capacity()
     }
 
@@ -163,8 +166,8 @@ impl<P: Platform> Shared<P> {
     }
 
     /// This shard's share of it.
-    fn share(&self) -> usize {
-        self.base_budget() / self.scheduler.queue.borrow().lease.estimate.active
+    fn budget_share(&self) -> usize {
+        self.base_budget() / self.scheduler.queue.borrow().lease.estimate.active_shards
     }
 
     fn monotonic_us(&self) -> u64 {
@@ -172,7 +175,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// The longest sequential request that does not delay others for long: a power of two.
-    pub(crate) fn request_bytes(&self) -> usize {
+    pub(crate) fn max_request_bytes(&self) -> usize {
         match self.base_budget() {
             estimate::BUDGET_INITIAL.. => 1 << 30,
             budget => 1 << (budget / 2).max(REQUEST_BYTES_MIN).ilog2(),
@@ -180,9 +183,9 @@ impl<P: Platform> Shared<P> {
     }
 
     /// The same for a read.
-    pub(crate) fn read_bytes(&self) -> usize {
+    pub(crate) fn max_read_bytes(&self) -> usize {
         let limit = self.scheduler.queue.borrow().read_limit(self.monotonic_us());
-        self.request_bytes().min(1 << limit.ilog2())
+        self.max_request_bytes().min(1 << limit.ilog2())
     }
 
     /// True if enough reads wait to keep the device busy without reading further ahead.
@@ -197,10 +200,10 @@ impl<P: Platform> Shared<P> {
         (class, transfer): (IoClass, Transfer),
         bytes: usize,
         is_urgent: bool,
-    ) -> impl Future<Output = Option<Ticket<P>>> + use<P> {
-        let (request, now_us) = (Request { class, transfer, bytes }, self.monotonic_us());
+    ) -> impl Future<Output = Option<IoTicket<P>>> + use<P> {
+        let (request, now_us) = (IoRequest { class, transfer, bytes }, self.monotonic_us());
         let admitted = if self.scheduler.queue.borrow_mut().admit(request, now_us) {
-            Ok(self.start(request, request.lane(), now_us))
+            Ok(self.start_request(request, request.lane(), now_us))
         } else {
             let (promise, ticket) = Promise::new();
             self.enqueue(request, is_urgent, Waiter::Task(promise));
@@ -223,49 +226,49 @@ impl<P: Platform> Shared<P> {
     ) -> T {
         let ticket = self.admit(kind, bytes, false).await;
         let result = io().await;
-        ticket.into_iter().for_each(Ticket::completed);
+        ticket.into_iter().for_each(IoTicket::complete);
         result
     }
 
     /// Waits until the kernel has the reads that started last. Call it before verifying a window, or the
     /// device is idle meanwhile.
-    pub(crate) async fn reads_sent(&self) {
-        if self.scheduler.read_in.get() == Some(self.platform().spawn().turns()) {
+    pub(crate) async fn wait_for_read_submission(&self) {
+        if self.scheduler.last_read_iteration.get() == Some(self.platform().spawn().turns()) {
             self.platform().spawn().turn_to_io().await;
         }
     }
 
-    fn start(&self, request: Request, lane: usize, now_us: u64) -> Ticket<P> {
+    fn start_request(&self, request: IoRequest, lane: usize, now_us: u64) -> IoTicket<P> {
         let scheduler = &self.scheduler;
         if request.transfer == Transfer::Read {
-            scheduler.read_in.set(Some(self.platform().spawn().turns()));
+            scheduler.last_read_iteration.set(Some(self.platform().spawn().turns()));
         }
-        Ticket {
+        IoTicket {
             shared: self.clone(),
             started: Some(scheduler.queue.borrow_mut().start(request, lane, now_us)),
         }
     }
 
-    fn enqueue(&self, request: Request, is_urgent: bool, waiter: Waiter<P>) {
+    fn enqueue(&self, request: IoRequest, is_urgent: bool, waiter: Waiter<P>) {
         let scheduler = &self.scheduler;
         scheduler.queue.borrow_mut().push(request, is_urgent, waiter, self.monotonic_us());
-        if !scheduler.is_served.replace(true) {
-            self.platform().spawn().spawn(self.clone().serve());
+        if !scheduler.is_task_running.replace(true) {
+            self.platform().spawn().spawn(self.clone().run_scheduler_task());
         }
     }
 
     fn dispatch(&self, now_us: u64) {
         loop {
-            let next = self.scheduler.queue.borrow_mut().pop(now_us, Waiter::grown);
+            let next = self.scheduler.queue.borrow_mut().pop(now_us, Waiter::current_write_len);
             match next {
                 Some((request, Waiter::Task(promise))) => {
-                    promise.give(self.start(request, request.lane(), now_us))
+                    promise.resolve(self.start_request(request, request.lane(), now_us))
                 }
                 Some((request, Waiter::Writer(writer))) => {
-                    writer::resume(&writer, Turn::Write(request.lane()))
+                    writer::resume(&writer, WriterPermission::Write(request.lane()))
                 }
-                None if let Some(writer) = self.next_held() => {
-                    writer::resume(&writer, Turn::Append)
+                None if let Some(writer) = self.next_throttled_writer() => {
+                    writer::resume(&writer, WriterPermission::Append)
                 }
                 None => return,
             }
@@ -274,21 +277,24 @@ impl<P: Platform> Shared<P> {
 
     /// Runs while requests wait: collects the device's grants and checks for hung requests. Appends are held
     /// only while writes wait.
-    async fn serve(self) {
+    async fn run_scheduler_task(self) {
         let scheduler = &self.scheduler;
-        while scheduler.is_served.get() {
-            let mut period =
-                pin!(self.platform().clock().sleep(Duration::from_micros(device::PERIOD_US[0])));
+        while scheduler.is_task_running.get() {
+            let mut period = pin!(
+                self.platform()
+                    .clock()
+                    .sleep(Duration::from_micros(device::HANG_CHECK_PERIOD_US[0]))
+            );
             poll_fn(|cx| {
-                scheduler.queue.borrow_mut().lease.listen(Some(cx.waker()));
+                scheduler.queue.borrow_mut().lease.set_waker(Some(cx.waker()));
                 self.dispatch(self.monotonic_us());
                 period.as_mut().poll(cx)
             })
             .await;
             scheduler.queue.borrow_mut().tick(self.monotonic_us());
             self.dispatch(self.monotonic_us());
-            scheduler.is_served.set(!scheduler.queue.borrow().is_empty());
+            scheduler.is_task_running.set(!scheduler.queue.borrow().is_empty());
         }
-        scheduler.queue.borrow_mut().lease.listen(None);
+        scheduler.queue.borrow_mut().lease.set_waker(None);
     }
 }

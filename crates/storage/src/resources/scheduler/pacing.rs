@@ -13,9 +13,9 @@ use crate::resources::{FileOf, Shared};
 /// A shard reports written bytes in amounts of this size, so that it rarely takes the device's lock.
 const REPORT_BYTES: usize = 256 << 10;
 /// The part of a device's IOPS that timed writes may use, once it has run out of them.
-const TIMED_SHARE: f64 = 0.25;
+const TIMED_WRITE_IOPS_SHARE: f64 = 0.25;
 /// Pacing stretches `flush_after` by at most this factor, and not beyond this time.
-const STRETCH_MAX: u32 = 60;
+const DELAY_FACTOR_MAX: u32 = 60;
 const DELAY_MAX: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
@@ -24,17 +24,17 @@ pub(super) struct Pacing {
     /// The earliest time for the shard's next timed write.
     next_write_us: Cell<u64>,
     /// The time and the shard's appended bytes when the current measurement of `fill_us` began.
-    filling_since: Cell<(u64, u64)>,
+    fill_start: Cell<(u64, u64)>,
     fill_us: Cell<u64>,
 }
 
 impl Pacing {
     /// The time in which the shard, which has `appended` so many bytes in all, appends `bytes`.
     fn time_to_fill(&self, bytes: u64, appended: u64, now_us: u64) -> u64 {
-        let (since_us, before) = self.filling_since.get();
+        let (since_us, before) = self.fill_start.get();
         let elapsed_us = now_us.saturating_sub(since_us);
         if appended - before >= bytes {
-            self.filling_since.set((now_us, appended));
+            self.fill_start.set((now_us, appended));
             self.fill_us.set(elapsed_us);
         }
         self.fill_us.get().max(elapsed_us)
@@ -48,11 +48,12 @@ impl<P: Platform> Shared<P> {
         let Some(rate) = self.capacity().requests_per_second else { return flush_after };
         let (next_us, now_us) = (&self.scheduler.pacing.next_write_us, self.monotonic_us());
         // A heavy load is delayed less, so that pacing holds back only a part of what may be buffered.
-        let held_max = self.buffer_bytes() as u64 / 2;
+        let held_max = self.max_buffered_bytes() as u64 / 2;
         let fill_us = self.scheduler.pacing.time_to_fill(held_max, self.counts().bytes, now_us);
         let wait = Duration::from_micros(next_us.get().saturating_sub(now_us).min(fill_us));
-        let wait = wait.min(flush_after.saturating_mul(STRETCH_MAX)).min(DELAY_MAX);
-        next_us.set(now_us + wait.as_micros() as u64 + (1e6 / (TIMED_SHARE * rate)) as u64);
+        let wait = wait.min(flush_after.saturating_mul(DELAY_FACTOR_MAX)).min(DELAY_MAX);
+        next_us
+            .set(now_us + wait.as_micros() as u64 + (1e6 / (TIMED_WRITE_IOPS_SHARE * rate)) as u64);
         wait.max(flush_after)
     }
 
@@ -62,20 +63,23 @@ impl<P: Platform> Shared<P> {
         unreported.update(|sum| sum + bytes);
         unreported.get() >= REPORT_BYTES && {
             let (bytes, now_us) = (unreported.take() as u64, self.monotonic_us());
-            self.scheduler.queue.borrow().lease.flushes(|flushes| flushes.wrote(bytes, now_us))
+            self.scheduler
+                .queue
+                .borrow()
+                .lease
+                .with_flush_pacer(|flushes| flushes.record_write(bytes, now_us))
         }
     }
 
     /// Syncs a segment, and learns from the time that it takes.
     pub(crate) async fn sync_segment(&self, file: &FileOf<P>) -> Result<(), IoError> {
         let (queue, began_us) = (&self.scheduler.queue, self.monotonic_us());
-        let bytes = queue.borrow().lease.flushes(|flushes| flushes.begin());
+        let bytes = queue.borrow().lease.with_flush_pacer(|flushes| flushes.begin_sync());
         let synced = file.sync().await;
         let now_us = self.monotonic_us();
-        queue
-            .borrow()
-            .lease
-            .flushes(|flushes| flushes.end(bytes, now_us.saturating_sub(began_us), now_us));
+        queue.borrow().lease.with_flush_pacer(|flushes| {
+            flushes.end_sync(bytes, now_us.saturating_sub(began_us), now_us)
+        });
         synced
     }
 }

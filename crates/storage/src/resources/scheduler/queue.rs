@@ -4,27 +4,27 @@
 
 use std::collections::VecDeque;
 
-use super::class::{CLASSES, IoClass, IoQueueStats};
+use super::class::{CLASS_COUNT, IoClass, IoQueueStats};
 use super::device::Bid;
-use super::lease::{Lease, Started};
-use super::request::{LANES, Request, Transfer};
+use super::lease::{BudgetLease, StartedRequest};
+use super::request::{IoRequest, LANES, Transfer};
 
 /// Bytes of reads in flight, each of which holds a buffer.
 const READ_BYTES_MAX: usize = 8 << 20;
 /// After an awaited write, its producer's next one is expected for this long.
-const AWAITED_FOR_US: u64 = 1_000;
+const NEXT_AWAITED_WRITE_US: u64 = 1_000;
 
 struct Lane<W> {
     /// Each with the time of its arrival.
-    waiting: VecDeque<(Request, u64, W)>,
+    waiting: VecDeque<(IoRequest, u64, W)>,
     /// The virtual time at which its next request starts.
-    due: u64,
+    virtual_start: u64,
 }
 
-pub(super) struct Queue<W> {
-    pub(super) lease: Lease,
+pub(super) struct FairQueue<W> {
+    pub(super) lease: BudgetLease,
     lanes: [Lane<W>; LANES],
-    stats: [IoQueueStats; CLASSES],
+    stats: [IoQueueStats; CLASS_COUNT],
     waiting: usize,
     /// Bytes of the reads for polls that wait.
     pub(super) waiting_poll_bytes: usize,
@@ -33,21 +33,21 @@ pub(super) struct Queue<W> {
     /// Bytes of segment writes in flight, including hung ones.
     pub(super) segment_bytes: usize,
     /// The cost that may start beyond all limits, as a probe.
-    probe: usize,
+    probe_allowance: usize,
 }
 
-impl<W> Queue<W> {
-    pub(super) fn new(lease: Lease, write_bytes_max: usize) -> Self {
-        Queue {
+impl<W> FairQueue<W> {
+    pub(super) fn new(lease: BudgetLease, write_bytes_max: usize) -> Self {
+        FairQueue {
             lease,
-            lanes: std::array::from_fn(|_| Lane { waiting: VecDeque::new(), due: 0 }),
+            lanes: std::array::from_fn(|_| Lane { waiting: VecDeque::new(), virtual_start: 0 }),
             stats: Default::default(),
             waiting: 0,
             waiting_poll_bytes: 0,
             awaited_until_us: 0,
             write_bytes_max: write_bytes_max.max(1),
             segment_bytes: 0,
-            probe: 0,
+            probe_allowance: 0,
         }
     }
 
@@ -79,28 +79,29 @@ impl<W> Queue<W> {
         }
         let ready = self.lanes.iter().enumerate().filter_map(|(at, lane)| {
             let (request, ..) = lane.waiting.front()?;
-            (self.probe > 0 || self.is_within_limits(request.transfer, now_us))
-                .then(|| (lane.due + request.duration(), at))
+            (self.probe_allowance > 0 || self.is_within_limits(request.transfer, now_us))
+                .then(|| (lane.virtual_start + request.virtual_duration(), at))
         });
         ready.min()
     }
 
     /// True if `request` may start now. Otherwise it must be queued.
-    pub(super) fn admit(&mut self, request: Request, now_us: u64) -> bool {
+    pub(super) fn admit(&mut self, request: IoRequest, now_us: u64) -> bool {
         let lane = &mut self.lanes[request.lane()];
         // An idle lane saves no credit.
         if lane.waiting.is_empty() {
-            lane.due = lane.due.max(self.lease.virtual_time);
+            lane.virtual_start = lane.virtual_start.max(self.lease.virtual_time);
         }
-        let bid = Bid { finish: lane.due + request.duration(), cost: request.cost() };
+        let bid =
+            Bid { finish: lane.virtual_start + request.virtual_duration(), cost: request.cost() };
         self.is_within_limits(request.transfer, now_us)
             && self.next_lane(now_us).is_none()
             && self.lease.acquire(bid, now_us)
     }
 
-    pub(super) fn push(&mut self, request: Request, is_urgent: bool, waiter: W, now_us: u64) {
+    pub(super) fn push(&mut self, request: IoRequest, is_urgent: bool, waiter: W, now_us: u64) {
         let waiting = &mut self.lanes[request.lane()].waiting;
-        self.lease.queued(waiting.is_empty());
+        self.lease.record_queued(waiting.is_empty());
         waiting.insert(if is_urgent { 0 } else { waiting.len() }, (request, now_us, waiter));
         self.waiting += 1;
         self.waiting_poll_bytes += request.poll_bytes();
@@ -111,18 +112,19 @@ impl<W> Queue<W> {
     pub(super) fn pop(
         &mut self,
         now_us: u64,
-        grown: fn(&W) -> Option<usize>,
-    ) -> Option<(Request, W)> {
+        current_len: fn(&W) -> Option<usize>,
+    ) -> Option<(IoRequest, W)> {
         let Some((finish, lane)) = self.next_lane(now_us) else {
-            self.probe = 0;
+            self.probe_allowance = 0;
             self.lease.release(now_us);
             return None;
         };
         let (request, since_us, waiter) =
             self.lanes[lane].waiting.pop_front_if(|(request, _, waiter)| {
                 let cost =
-                    Request { bytes: grown(waiter).unwrap_or(request.bytes), ..*request }.cost();
-                self.probe > 0 || self.lease.acquire(Bid { finish, cost }, now_us)
+                    IoRequest { bytes: current_len(waiter).unwrap_or(request.bytes), ..*request }
+                        .cost();
+                self.probe_allowance > 0 || self.lease.acquire(Bid { finish, cost }, now_us)
             })?;
         self.stats[request.class as usize].delay_us += now_us.saturating_sub(since_us);
         self.waiting -= 1;
@@ -131,13 +133,13 @@ impl<W> Queue<W> {
     }
 
     /// Starts `request`, and charges it to the `lane` in which it got its turn.
-    pub(super) fn start(&mut self, request: Request, lane: usize, now_us: u64) -> Started {
+    pub(super) fn start(&mut self, request: IoRequest, lane: usize, now_us: u64) -> StartedRequest {
         self.segment_bytes += request.segment_bytes();
-        self.probe = self.probe.saturating_sub(request.cost());
-        let due = &mut self.lanes[lane].due;
+        self.probe_allowance = self.probe_allowance.saturating_sub(request.cost());
+        let due = &mut self.lanes[lane].virtual_start;
         self.lease.virtual_time = self.lease.virtual_time.max(*due);
         // A lane that the shard's limits held back saves no credit either.
-        *due = self.lease.virtual_time.max(*due + request.duration());
+        *due = self.lease.virtual_time.max(*due + request.virtual_duration());
         let stats = &mut self.stats[request.class as usize];
         stats.requests += 1;
         stats.bytes += request.bytes as u64;
@@ -145,18 +147,18 @@ impl<W> Queue<W> {
     }
 
     /// A request has completed at `now_us`, or was abandoned.
-    pub(super) fn end(&mut self, started: &Started, now_us: Option<u64>) {
+    pub(super) fn end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
         self.segment_bytes -= started.request.segment_bytes();
         self.lease.end(started, now_us);
         if let Some(now_us) = now_us.filter(|_| started.request.class == IoClass::Awaited) {
-            self.awaited_until_us = now_us + AWAITED_FOR_US;
+            self.awaited_until_us = now_us + NEXT_AWAITED_WRITE_US;
         }
     }
 
     /// Checks for hung requests, if others wait.
     pub(super) fn tick(&mut self, now_us: u64) {
         if !self.is_empty() && self.lease.tick(now_us) {
-            self.probe = super::REQUEST_BYTES_MIN;
+            self.probe_allowance = super::REQUEST_BYTES_MIN;
         }
     }
 

@@ -1,11 +1,11 @@
 //! A read or write, what it costs the device, and the lane in which it waits.
 
-use super::class::{CLASSES, IoClass};
+use super::class::{CLASS_COUNT, IoClass};
 
 /// A request costs its bytes and this many more. Cloud volumes charge about as much for an operation.
-pub(super) const OPERATION_BYTES: usize = 32 << 10;
+pub(super) const REQUEST_OVERHEAD_BYTES: usize = 32 << 10;
 /// One lane per class, and one in which small awaited writes pass large ones.
-pub(super) const LANES: usize = CLASSES + 1;
+pub(super) const LANES: usize = CLASS_COUNT + 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transfer {
@@ -22,28 +22,28 @@ impl Transfer {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Request {
+pub(crate) struct IoRequest {
     pub(crate) class: IoClass,
     pub(crate) transfer: Transfer,
     pub(crate) bytes: usize,
 }
 
-impl Request {
+impl IoRequest {
     pub(super) fn cost(self) -> usize {
         match self.transfer {
             // Most of its time is a flush, which concurrent writes share.
-            Transfer::SyncedWrite => self.bytes + OPERATION_BYTES / 8,
-            _ => self.bytes + OPERATION_BYTES,
+            Transfer::SyncedWrite => self.bytes + REQUEST_OVERHEAD_BYTES / 8,
+            _ => self.bytes + REQUEST_OVERHEAD_BYTES,
         }
     }
 
     /// How far it advances its lane's virtual time.
-    pub(super) fn duration(self) -> u64 {
+    pub(super) fn virtual_duration(self) -> u64 {
         self.cost() as u64 / self.class.weight()
     }
 
     pub(super) fn is_small(self) -> bool {
-        self.bytes <= OPERATION_BYTES
+        self.bytes <= REQUEST_OVERHEAD_BYTES
     }
 
     /// True if waiting saves the device work, because later batches join the write.
@@ -55,7 +55,7 @@ impl Request {
 
     pub(super) fn lane(self) -> usize {
         if self.class == IoClass::Awaited && self.is_small() {
-            CLASSES
+            CLASS_COUNT
         } else {
             self.class as usize
         }

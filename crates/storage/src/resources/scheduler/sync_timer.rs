@@ -22,15 +22,15 @@ const BUSY_PERIOD_US: u64 = 100_000;
 const WRITES_PER_SYNC: u64 = 4_000;
 const BYTES_PER_SYNC: u64 = 128 << 20;
 /// How often a sync that is due checks whether it may start.
-const CHECK_EVERY: Duration = Duration::from_millis(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The next sync waits this long for the previous one, whose file may hang.
-const OVERTAKE_AFTER: Duration = Duration::from_millis(250);
+const PREVIOUS_SYNC_TIMEOUT: Duration = Duration::from_millis(250);
 /// Each sync in flight may hold a descriptor for its manifest.
 const IN_FLIGHT_MAX: usize = 4;
 
 /// A time, and the shard's counts at that time.
 #[derive(Clone, Copy, Default)]
-struct Progress {
+struct CounterSnapshot {
     time_us: u64,
     writes: u64,
     bytes: u64,
@@ -77,37 +77,39 @@ impl<P: Platform> Shared<P> {
 
     async fn run_sync_timer(self, interval: Duration) {
         let (timer, clock) = (&self.scheduler.sync_timer, self.platform().clock());
-        let (mut last_sync, mut last_check) = (Progress::default(), Progress::default());
-        while let Some(queued_us) = timer.logs.next_us() {
+        let (mut last_sync, mut last_check) =
+            (CounterSnapshot::default(), CounterSnapshot::default());
+        while let Some(queued_us) = timer.logs.next_queued_us() {
             let (time_us, counts) = (self.monotonic_us(), self.counts());
-            let now = Progress { time_us, writes: counts.writes, bytes: counts.bytes };
+            let now = CounterSnapshot { time_us, writes: counts.writes, bytes: counts.bytes };
             let waited = Duration::from_micros(time_us.saturating_sub(queued_us));
             let has_appended = std::mem::replace(&mut last_check, now).bytes != now.bytes;
             if waited < interval {
                 clock.sleep(interval - waited).await;
             } else if timer.logs.in_flight() < IN_FLIGHT_MAX
-                && (self.has_earned_sync(last_sync, now) || self.is_idle(has_appended))
+                && (self.may_sync_under_load(last_sync, now)
+                    || self.has_spare_capacity(has_appended))
             {
                 last_sync = now;
                 let ended = timer.logs.sync_ended.wait();
                 timer.logs.sync_next(time_us);
-                first_of(ended, clock.sleep(OVERTAKE_AFTER)).await;
+                first_of(ended, clock.sleep(PREVIOUS_SYNC_TIMEOUT)).await;
             } else {
-                clock.sleep(CHECK_EVERY).await;
+                clock.sleep(CHECK_INTERVAL).await;
             }
         }
         timer.is_running.set(false);
     }
 
-    fn has_earned_sync(&self, last_sync: Progress, now: Progress) -> bool {
-        let shards = self.scheduler.queue.borrow().lease.estimate.active as u64;
+    fn may_sync_under_load(&self, last_sync: CounterSnapshot, now: CounterSnapshot) -> bool {
+        let shards = self.scheduler.queue.borrow().lease.estimate.active_shards as u64;
         now.time_us.saturating_sub(last_sync.time_us) >= shards * BUSY_PERIOD_US
             || now.writes - last_sync.writes >= WRITES_PER_SYNC
             || now.bytes - last_sync.bytes >= BYTES_PER_SYNC
     }
 
     /// Writes are paced on a device that is short of IOPS, so a pause between them is no spare capacity.
-    fn is_idle(&self, has_appended: bool) -> bool {
+    fn has_spare_capacity(&self, has_appended: bool) -> bool {
         let is_paced = has_appended && self.capacity().requests_per_second.is_some();
         !is_paced && self.scheduler.queue.borrow().lease.is_device_idle()
     }

@@ -14,15 +14,15 @@ pub(crate) trait TimedLog {
 }
 
 /// A monotonic time in microseconds, and the id of a log.
-type Key = (u64, u64);
+type TimeKey = (u64, u64);
 
 /// One shard's unsynced logs on one device.
 #[derive(Default)]
 pub(super) struct UnsyncedLogs {
-    by_age: RefCell<BTreeSet<Key>>,
+    by_age: RefCell<BTreeSet<TimeKey>>,
     /// The same logs, in the order of their next syncs. A log whose sync fails or hangs keeps its age, but goes to
     /// the back of this queue.
-    queue: RefCell<BTreeMap<Key, Weak<dyn TimedLog>>>,
+    queue: RefCell<BTreeMap<TimeKey, Weak<dyn TimedLog>>>,
     /// The ids of the logs whose timed sync is in flight.
     syncing: RefCell<Vec<u64>>,
     pub(super) sync_ended: Rc<Signal>,
@@ -41,7 +41,7 @@ impl UnsyncedLogs {
     }
 
     /// When the next log to be synced began to wait. This never decreases.
-    pub(super) fn next_us(&self) -> Option<u64> {
+    pub(super) fn next_queued_us(&self) -> Option<u64> {
         self.queue.borrow().first_key_value().map(|(key, _)| key.0)
     }
 
@@ -56,8 +56,8 @@ impl UnsyncedLogs {
         let age = log.age();
         let Some(times) = age.times.get() else { return };
         let is_syncing = self.syncing.borrow().contains(&age.id);
-        let sample = if is_syncing { times.sample } else { (age.end.get(), now_us) };
-        age.set(Times { queued_us: now_us, sample, ..times }, Rc::downgrade(&log));
+        let checkpoint = if is_syncing { times.checkpoint } else { (age.end.get(), now_us) };
+        age.set(UnsyncedTimes { queued_us: now_us, checkpoint, ..times }, Rc::downgrade(&log));
         if !is_syncing {
             let id = age.id;
             self.syncing.borrow_mut().push(id);
@@ -80,13 +80,13 @@ impl Drop for TimedSync {
 }
 
 #[derive(Clone, Copy)]
-struct Times {
+struct UnsyncedTimes {
     /// No unsynced batch is older.
     since_us: u64,
     queued_us: u64,
     /// An earlier end of the log, and its time. That becomes `since_us` once the log is durable up to there, so no
     /// time need be kept per batch.
-    sample: (u64, u64),
+    checkpoint: (u64, u64),
 }
 
 /// One log's entry in [`UnsyncedLogs`].
@@ -95,7 +95,7 @@ pub(crate) struct UnsyncedAge {
     id: u64,
     end: Cell<u64>,
     /// `None` while the whole log is durable.
-    times: Cell<Option<Times>>,
+    times: Cell<Option<UnsyncedTimes>>,
 }
 
 impl UnsyncedAge {
@@ -107,19 +107,19 @@ impl UnsyncedAge {
             self.clear();
             return false;
         }
-        self.times.get().is_none_or(|times| durable >= times.sample.0)
+        self.times.get().is_none_or(|times| durable >= times.checkpoint.0)
     }
 
     /// The log has its first unsynced batch, or its oldest ones were synced.
     pub(super) fn advance(&self, now_us: u64, log: Weak<dyn TimedLog>) {
         let (since_us, queued_us) = match self.times.get() {
-            Some(times) => (times.sample.1, times.sample.1.max(times.queued_us)),
+            Some(times) => (times.checkpoint.1, times.checkpoint.1.max(times.queued_us)),
             None => (now_us, now_us),
         };
-        self.set(Times { since_us, queued_us, sample: (self.end.get(), now_us) }, log);
+        self.set(UnsyncedTimes { since_us, queued_us, checkpoint: (self.end.get(), now_us) }, log);
     }
 
-    fn set(&self, times: Times, log: Weak<dyn TimedLog>) {
+    fn set(&self, times: UnsyncedTimes, log: Weak<dyn TimedLog>) {
         self.clear();
         self.times.set(Some(times));
         self.logs.by_age.borrow_mut().insert((times.since_us, self.id));

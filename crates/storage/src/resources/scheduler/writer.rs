@@ -10,8 +10,8 @@ use std::rc::{Rc, Weak};
 use corelog_io::{Platform, Spawn};
 
 use super::estimate::BUDGET_INITIAL;
-use super::request::{LANES, OPERATION_BYTES};
-use super::{IoClass, REQUEST_BYTES_MIN, Request, Ticket, Waiter};
+use super::request::{LANES, REQUEST_OVERHEAD_BYTES};
+use super::{IoClass, IoRequest, IoTicket, REQUEST_BYTES_MIN, Waiter};
 use crate::resources::Shared;
 
 /// Budgets that may be buffered: about 50 ms of the device's time.
@@ -22,24 +22,24 @@ const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
 /// What a partition waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum WriterPermission {
     /// To write, in this lane.
     Write(usize),
     /// To buffer one more batch.
     Append,
 }
 
-impl Turn {
+impl WriterPermission {
     fn bit(self) -> u16 {
         match self {
-            Turn::Write(lane) => 1 << lane,
-            Turn::Append => 1 << LANES,
+            WriterPermission::Write(lane) => 1 << lane,
+            WriterPermission::Append => 1 << LANES,
         }
     }
 }
 
 /// A partition, as the scheduler sees it.
-pub(crate) trait Writer {
+pub(crate) trait ScheduledWriter {
     fn state(&self) -> &WriterState;
     /// Tries again what was refused.
     fn resume(self: Rc<Self>);
@@ -47,7 +47,7 @@ pub(crate) trait Writer {
 
 /// Sums over the partitions that wait with buffered writes.
 #[derive(Default)]
-pub(super) struct Buffered {
+pub(super) struct BufferedTotals {
     bytes: Cell<usize>,
     writers: Cell<usize>,
     /// As `bytes`, for writes of any class.
@@ -60,28 +60,28 @@ pub(super) struct Buffered {
 /// One partition's place in the scheduler.
 pub(crate) struct WriterState {
     /// The turns that it waits for, as bits. Its class may change while it waits.
-    awaited: Cell<u16>,
-    granted: Cell<Option<Turn>>,
+    waiting_for: Cell<u16>,
+    granted: Cell<Option<WriterPermission>>,
     /// The length of the write that waits.
     pub(super) next_bytes: Cell<usize>,
     /// Its parts of `all`.
     bytes: Cell<usize>,
     unwritten: Cell<usize>,
-    all: Rc<Buffered>,
+    totals: Rc<BufferedTotals>,
 }
 
 impl WriterState {
     fn set_waiting(&self, unwritten: usize, is_buffered: bool) {
-        self.all.unwritten.update(|all| all + unwritten - self.unwritten.replace(unwritten));
+        self.totals.unwritten.update(|all| all + unwritten - self.unwritten.replace(unwritten));
         let bytes = if is_buffered { unwritten } else { 0 };
         let before = self.bytes.replace(bytes);
-        self.all.bytes.update(|all| all + bytes - before);
-        self.all.writers.update(|all| all + usize::from(bytes > 0) - usize::from(before > 0));
+        self.totals.bytes.update(|all| all + bytes - before);
+        self.totals.writers.update(|all| all + usize::from(bytes > 0) - usize::from(before > 0));
     }
 
     /// False if it already waits for `turn`.
-    fn begin_waiting(&self, turn: Turn) -> bool {
-        self.awaited.replace(self.awaited.get() | turn.bit()) & turn.bit() == 0
+    fn begin_waiting(&self, permission: WriterPermission) -> bool {
+        self.waiting_for.replace(self.waiting_for.get() | permission.bit()) & permission.bit() == 0
     }
 }
 
@@ -91,12 +91,12 @@ impl Drop for WriterState {
     }
 }
 
-pub(super) fn resume(writer: &Weak<dyn Writer>, turn: Turn) {
+pub(super) fn resume(writer: &Weak<dyn ScheduledWriter>, permission: WriterPermission) {
     let Some(writer) = writer.upgrade() else { return };
     let state = writer.state();
-    state.awaited.update(|turns| turns & !turn.bit());
-    state.granted.set(Some(turn));
-    if turn != Turn::Append {
+    state.waiting_for.update(|bits| bits & !permission.bit());
+    state.granted.set(Some(permission));
+    if permission != WriterPermission::Append {
         state.set_waiting(0, false);
     }
     // A partition that panics poisons itself, and must not fail the request that has just completed.
@@ -107,31 +107,31 @@ pub(super) fn resume(writer: &Weak<dyn Writer>, turn: Turn) {
 impl<P: Platform> Shared<P> {
     pub(crate) fn new_writer(&self) -> WriterState {
         WriterState {
-            awaited: Cell::new(0),
+            waiting_for: Cell::new(0),
             granted: Cell::new(None),
             next_bytes: Cell::new(0),
             bytes: Cell::new(0),
             unwritten: Cell::new(0),
-            all: Rc::clone(&self.scheduler.buffered),
+            totals: Rc::clone(&self.scheduler.buffered),
         }
     }
 
     /// True if `writer` may start `request` now. Otherwise it must call [`Shared::await_write`].
-    pub(crate) fn may_write(&self, writer: &WriterState, request: Request) -> bool {
-        matches!(writer.granted.get(), Some(Turn::Write(_)))
+    pub(crate) fn may_write(&self, writer: &WriterState, request: IoRequest) -> bool {
+        matches!(writer.granted.get(), Some(WriterPermission::Write(_)))
             || self.scheduler.queue.borrow_mut().admit(request, self.monotonic_us())
     }
 
     /// Resumes `writer`, which has `unwritten` bytes, when it may write. False if it was already waiting.
-    pub(crate) fn await_write<W: Writer + 'static>(
+    pub(crate) fn queue_write<W: ScheduledWriter + 'static>(
         &self,
         writer: &Rc<W>,
-        request: Request,
+        request: IoRequest,
         unwritten: usize,
     ) -> bool {
         writer.state().set_waiting(unwritten, request.class == IoClass::Buffered);
         writer.state().next_bytes.set(request.bytes);
-        let is_new = writer.state().begin_waiting(Turn::Write(request.lane()));
+        let is_new = writer.state().begin_waiting(WriterPermission::Write(request.lane()));
         if is_new {
             self.enqueue(request, false, Waiter::Writer(Rc::<W>::downgrade(writer)));
         }
@@ -139,33 +139,35 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Counts the write that [`Shared::may_write`] has allowed.
-    pub(crate) fn start_write(&self, writer: &WriterState, request: Request) -> Ticket<P> {
+    pub(crate) fn start_write(&self, writer: &WriterState, request: IoRequest) -> IoTicket<P> {
         let lane = match writer.granted.get() {
-            Some(Turn::Write(lane)) => lane,
+            Some(WriterPermission::Write(lane)) => lane,
             _ => request.lane(),
         };
-        writer.granted.update(|turn| turn.filter(|turn| *turn == Turn::Append));
+        writer.granted.update(|permission| {
+            permission.filter(|permission| *permission == WriterPermission::Append)
+        });
         writer.set_waiting(0, false);
         if request.class == IoClass::Buffered {
-            writer.all.credit.update(|credit| credit.min(0) + 3 * request.bytes as isize / 4);
+            writer.totals.credit.update(|credit| credit.min(0) + 3 * request.bytes as isize / 4);
         }
-        self.scheduler.wrote_in.set(Some(self.platform().spawn().turns()));
-        self.start(request, lane, self.monotonic_us())
+        self.scheduler.last_write_iteration.set(Some(self.platform().spawn().turns()));
+        self.start_request(request, lane, self.monotonic_us())
     }
 
     /// True if a partition may have `bytes` in write buffers. The shard's devices share the buffers, and a
     /// slow one must not take them all.
-    pub(crate) fn may_hold(&self, bytes: usize) -> bool {
+    pub(crate) fn may_hold_write_buffers(&self, bytes: usize) -> bool {
         let held =
             self.scheduler.buffered.unwritten.get() + self.scheduler.queue.borrow().segment_bytes;
-        bytes <= OPERATION_BYTES
+        bytes <= REQUEST_OVERHEAD_BYTES
             || held < BUFFERED_BYTES_MAX
             || self.inner.schedulers.borrow().len() == 1
     }
 
     /// True if a segment write has started that the kernel may not have seen yet.
-    pub(crate) fn has_just_sent(&self) -> bool {
-        self.scheduler.wrote_in.get() == Some(self.platform().spawn().turns())
+    pub(crate) fn has_unsubmitted_write(&self) -> bool {
+        self.scheduler.last_write_iteration.get() == Some(self.platform().spawn().turns())
     }
 
     /// True while requests wait for a device so slow that a copy costs less than another write.
@@ -174,39 +176,43 @@ impl<P: Platform> Shared<P> {
     }
 
     /// True if `writer` may acknowledge one more batch before writing it. Otherwise it is resumed when it may.
-    pub(crate) fn may_buffer<W: Writer + 'static>(&self, writer: &Rc<W>, bytes: usize) -> bool {
-        let (state, mut held) = (writer.state(), self.scheduler.held.borrow_mut());
-        if state.granted.get() == Some(Turn::Append) {
+    pub(crate) fn may_buffer<W: ScheduledWriter + 'static>(
+        &self,
+        writer: &Rc<W>,
+        bytes: usize,
+    ) -> bool {
+        let (state, mut held) = (writer.state(), self.scheduler.throttled.borrow_mut());
+        if state.granted.get() == Some(WriterPermission::Append) {
             state.granted.set(None);
             if self.is_backed_up() {
-                state.all.credit.update(|credit| credit - bytes as isize);
+                state.totals.credit.update(|credit| credit - bytes as isize);
             }
             return true;
         }
         let is_free = held.is_empty() && !self.is_backed_up();
-        if !is_free && state.begin_waiting(Turn::Append) {
+        if !is_free && state.begin_waiting(WriterPermission::Append) {
             held.push_back(Rc::<W>::downgrade(writer));
         }
         is_free
     }
 
     /// Bytes that one sequential writer may have acknowledged and not written.
-    pub(crate) fn buffer_bytes(&self) -> usize {
-        (BUFFERED_BUDGETS * self.share()).max(REQUEST_BYTES_MIN)
+    pub(crate) fn max_buffered_bytes(&self) -> usize {
+        (BUFFERED_BUDGETS * self.budget_share()).max(REQUEST_BYTES_MIN)
     }
 
     fn is_backed_up(&self) -> bool {
         let buffered = &self.scheduler.buffered;
         let (bytes, writers) = (buffered.bytes.get(), buffered.writers.get());
-        let useful = self.buffer_bytes().max(writers * REQUEST_BYTES_MIN / 2);
+        let useful = self.max_buffered_bytes().max(writers * REQUEST_BYTES_MIN / 2);
         bytes > useful.min(BUFFERED_BYTES_MAX)
-            || bytes + writers * OPERATION_BYTES > BUFFERED_BUDGETS_MAX * self.share()
+            || bytes + writers * REQUEST_OVERHEAD_BYTES > BUFFERED_BUDGETS_MAX * self.budget_share()
             // The least budget overstates a very slow device.
             || self.capacity().requests_per_second.is_some_and(|rate| writers as f64 > rate)
     }
 
-    pub(super) fn next_held(&self) -> Option<Weak<dyn Writer>> {
+    pub(super) fn next_throttled_writer(&self) -> Option<Weak<dyn ScheduledWriter>> {
         let has_credit = self.scheduler.buffered.credit.get() > 0;
-        self.scheduler.held.borrow_mut().pop_front_if(|_| has_credit || !self.is_backed_up())
+        self.scheduler.throttled.borrow_mut().pop_front_if(|_| has_credit || !self.is_backed_up())
     }
 }

@@ -9,7 +9,7 @@ mod load;
 use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
 use corelog_io::{Buf, File, IoError, align_down, align_up};
 
-pub(crate) use load::{OPEN, load};
+pub(crate) use load::{OPEN_OPTIONS, load};
 
 /// No file is as long: a read from there is an error of the caller, which a lying entry must not
 /// make of a poll.
@@ -20,9 +20,9 @@ const POSITION_MAX: u64 = i64::MAX as u64 / 2;
 pub(crate) struct SparseIndex {
     entries: Vec<IndexEntry>,
     /// Entries from here on are not in the file yet.
-    saved: usize,
+    saved_entries: usize,
     /// The file goes on with entries that were forgotten; the next write takes them off.
-    longer: bool,
+    file_has_stale_entries: bool,
 }
 
 impl SparseIndex {
@@ -40,10 +40,10 @@ impl SparseIndex {
 
     /// Adds an entry for the batch at `entry.position` if a step was crossed since the last one. A
     /// last entry that says something else of this very batch gives way to it.
-    pub(crate) fn note(&mut self, entry: IndexEntry, step: u64) {
+    pub(crate) fn record_batch(&mut self, entry: IndexEntry, step: u64) {
         if self.entries.last().is_some_and(|last| last.position == entry.position && *last != entry)
         {
-            self.forget_last(1);
+            self.remove_last(1);
         }
         if self.entries.last().is_none_or(|last| entry.position / step > last.position / step) {
             // Most of many partitions never get a second entry.
@@ -53,19 +53,19 @@ impl SparseIndex {
     }
 
     /// Forgets entries at or above `position`.
-    pub(crate) fn cut(&mut self, position: u64) {
-        self.keep(self.entries.partition_point(|entry| entry.position < position));
+    pub(crate) fn truncate_at(&mut self, position: u64) {
+        self.keep_first(self.entries.partition_point(|entry| entry.position < position));
     }
 
     /// Forgets the last `count` entries.
-    pub(crate) fn forget_last(&mut self, count: usize) {
-        self.keep(self.entries.len().saturating_sub(count));
+    pub(crate) fn remove_last(&mut self, count: usize) {
+        self.keep_first(self.entries.len().saturating_sub(count));
     }
 
-    fn keep(&mut self, entries: usize) {
+    fn keep_first(&mut self, entries: usize) {
         self.entries.truncate(entries);
-        self.longer |= entries < self.saved;
-        self.saved = self.saved.min(entries);
+        self.file_has_stale_entries |= entries < self.saved_entries;
+        self.saved_entries = self.saved_entries.min(entries);
     }
 
     /// The last entry at or below `offset`.
@@ -90,17 +90,18 @@ impl SparseIndex {
 
     /// Entries that are not in the file.
     pub(crate) fn unsaved_entries(&self) -> usize {
-        self.entries.len() - self.saved
+        self.entries.len() - self.saved_entries
     }
 
     /// True where [`SparseIndex::save`] has something to do.
     pub(crate) fn is_unsaved(&self) -> bool {
-        self.saved < self.entries.len() || (self.longer && !self.entries.is_empty())
+        self.saved_entries < self.entries.len()
+            || (self.file_has_stale_entries && !self.entries.is_empty())
     }
 
     /// The write that brings the file up to date; remember its end with [`SparseIndex::mark_saved`].
     /// `None` if nothing is unsaved, or no buffer is free.
-    pub(crate) fn save<B: Buf>(
+    pub(crate) fn prepare_write<B: Buf>(
         &self,
         alloc: impl FnOnce(usize) -> Option<B>,
     ) -> Option<IndexWrite<B::Bytes>> {
@@ -109,7 +110,8 @@ impl SparseIndex {
         }
         // At least the last entry: a file that is too long may lack none.
         let entries = self.entries.len();
-        let start = align_down((self.saved.min(entries - 1) * INDEX_ENTRY_LEN) as u64) as usize;
+        let start =
+            align_down((self.saved_entries.min(entries - 1) * INDEX_ENTRY_LEN) as u64) as usize;
         let len = align_up((entries * INDEX_ENTRY_LEN - start) as u64) as usize;
         let mut buf = alloc(len)?;
         let encoded = encode(&self.entries[start / INDEX_ENTRY_LEN..]);
@@ -121,8 +123,8 @@ impl SparseIndex {
     }
 
     pub(crate) fn mark_saved(&mut self, entries: usize) {
-        self.saved = self.saved.max(entries.min(self.entries.len()));
-        self.longer &= entries != self.entries.len();
+        self.saved_entries = self.saved_entries.max(entries.min(self.entries.len()));
+        self.file_has_stale_entries &= entries != self.entries.len();
     }
 }
 
@@ -156,7 +158,7 @@ mod tests {
     }
 
     fn parse(bytes: &[u8]) -> SparseIndex {
-        let mut loaded = load::Thinned::new(1, usize::MAX);
+        let mut loaded = load::BoundedIndexBuilder::new(1, usize::MAX);
         loaded.add(bytes);
         loaded.into_index()
     }
@@ -177,18 +179,21 @@ mod tests {
     }
 
     #[test]
-    fn one_entry_a_step() {
+    fn the_index_keeps_one_entry_per_step() {
         let mut index = SparseIndex::default();
         for position in (0..400_000).step_by(10_000) {
             let n = position / 10_000;
-            index.note(IndexEntry { base_offset: n, base_timestamp: n + 1, position }, 65_536);
+            index.record_batch(
+                IndexEntry { base_offset: n, base_timestamp: n + 1, position },
+                65_536,
+            );
         }
         let at: Vec<u64> = index.entries().iter().map(|e| e.position).collect();
         assert_eq!(at, [0, 70_000, 140_000, 200_000, 270_000, 330_000]);
     }
 
     #[test]
-    fn lookups_give_the_last_entry_at_or_below() {
+    fn lookups_return_the_last_entry_at_or_below_the_key() {
         let index = parse(&encode(&[entry(0), entry(1), entry(2)]));
         assert_eq!(index.at_offset(9), Some(entry(0)));
         assert_eq!(index.at_offset(10), Some(entry(1)));
@@ -203,26 +208,26 @@ mod tests {
     }
 
     #[test]
-    fn cutting_drops_entries_at_and_above() {
+    fn truncation_drops_entries_at_or_above_the_position() {
         let mut index = parse(&encode(&[entry(0), entry(1), entry(2)]));
-        index.cut(65536 * 3);
+        index.truncate_at(65536 * 3);
         assert!(!index.is_unsaved());
-        index.cut(65536);
+        index.truncate_at(65536);
         assert_eq!(index.entries(), &[entry(0)]);
         assert!(index.is_unsaved(), "the file goes on");
         index.mark_saved(1);
         assert!(!index.is_unsaved());
-        index.note(entry(1), 65536);
+        index.record_batch(entry(1), 65536);
         assert!(index.is_unsaved());
     }
 
     #[test]
-    fn what_a_batch_says_of_itself_stands() {
+    fn a_batch_replaces_a_conflicting_last_entry_at_its_position() {
         let mut index = parse(&encode(&[entry(0), entry(1)]));
-        index.note(entry(1), 65536);
+        index.record_batch(entry(1), 65536);
         assert!(!index.is_unsaved());
         let other = IndexEntry { base_timestamp: 7, ..entry(1) };
-        index.note(other, 65536);
+        index.record_batch(other, 65536);
         assert_eq!(index.entries(), &[entry(0), other]);
         assert!(index.is_unsaved());
     }

@@ -15,16 +15,16 @@ use corelog_storage::{
     SharedLimits,
 };
 
-fn place_of(number: usize) -> Place {
+fn partition_place(number: usize) -> Place {
     let dir = PathBuf::from(format!("/streams/1/topics/2/partitions/{number}"));
-    Place { dir, ..place() }
+    Place { dir, ..default_place() }
 }
 
 /// Files that were told of as missing.
 #[derive(Default)]
-struct Missing(RefCell<Vec<PathBuf>>);
+struct NoFileObserver(RefCell<Vec<PathBuf>>);
 
-impl Observer for Missing {
+impl Observer for NoFileObserver {
     fn notice(&self, notice: &Notice<'_>) {
         if let Notice::NoFile(error) = notice {
             self.0.borrow_mut().push(error.path.clone());
@@ -32,39 +32,40 @@ impl Observer for Missing {
     }
 }
 
-fn log_of(number: usize) -> PathBuf {
-    place_of(number).dir.join(format!("{:020}.log", 0))
+fn first_segment_path(number: usize) -> PathBuf {
+    partition_place(number).dir.join(format!("{:020}.log", 0))
 }
 
 /// A shard's partitions, with at most `active_files` handles for appending.
-async fn open_all(
+async fn open_partitions(
     platform: &SimPlatform,
     count: usize,
     active_files: usize,
     config: &LogConfig,
 ) -> (Vec<Log>, Shared<SimPlatform>) {
-    open_all_watched(platform, count, active_files, config, &Rc::default()).await
+    open_partitions_with_observer(platform, count, active_files, config, &Rc::default()).await
 }
 
-async fn open_all_watched(
+async fn open_partitions_with_observer(
     platform: &SimPlatform,
     count: usize,
     active_files: usize,
     config: &LogConfig,
-    missing: &Rc<Missing>,
+    missing: &Rc<NoFileObserver>,
 ) -> (Vec<Log>, Shared<SimPlatform>) {
     let limits = SharedLimits { active_files, cache_bytes: 64 << 10, ..SharedLimits::default() };
-    let shared = Shared::new(platform.clone(), limits).observed_by(Rc::<Missing>::clone(missing));
+    let shared =
+        Shared::new(platform.clone(), limits).observed_by(Rc::<NoFileObserver>::clone(missing));
     let mut logs = Vec::new();
     for number in 0..count {
-        let opened = Log::open(shared.clone(), place_of(number), config.clone()).await;
+        let opened = Log::open(shared.clone(), partition_place(number), config.clone()).await;
         logs.push(opened.unwrap().0);
     }
     (logs, shared)
 }
 
 /// Lets everything that is under way end.
-async fn settle(platform: &SimPlatform) {
+async fn wait_for_io(platform: &SimPlatform) {
     platform.clock().sleep(Duration::from_millis(50)).await;
 }
 
@@ -75,14 +76,19 @@ async fn close_all(logs: &[Log]) {
 }
 
 /// What one partition was given, and how it was answered.
-type Given = Vec<(Bytes, Ack, Reply)>;
+type SentAppends = Vec<(Bytes, Ack, Reply)>;
 
-fn config_of(seed: u64) -> LogConfig {
+fn config_for_seed(seed: u64) -> LogConfig {
     LogConfig { enforce_fsync: seed.is_multiple_of(3), ..small_segments() }
 }
 
 /// Appends at random to all of them, now and then a flush, a poll, a pause.
-async fn work(platform: &SimPlatform, logs: &[Log], rng: &mut Rng, given: &mut [Given]) {
+async fn run_random_workload(
+    platform: &SimPlatform,
+    logs: &[Log],
+    rng: &mut Rng,
+    sent: &mut [SentAppends],
+) {
     for _ in 0..rng.between(50, 300) {
         let number = rng.index(logs.len());
         let log = &logs[number];
@@ -96,14 +102,14 @@ async fn work(platform: &SimPlatform, logs: &[Log], rng: &mut Rng, given: &mut [
             _ => {
                 let bytes = random_batch(rng, 40_000);
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
-                given[number].push((bytes.clone(), ack, append(log, &bytes, ack)));
+                sent[number].push((bytes.clone(), ack, append(log, &bytes, ack)));
             }
         }
     }
 }
 
 /// Checks that a log holds what was answered well, in order, and nothing that was not given.
-async fn check(log: &Log, given: &Given, must: impl Fn(Ack) -> bool, what: &str) {
+async fn check_log(log: &Log, sent: &SentAppends, must_survive: impl Fn(Ack) -> bool, what: &str) {
     let mut next = 0;
     let mut found = Vec::new();
     while next < log.watermarks().appended() {
@@ -115,41 +121,43 @@ async fn check(log: &Log, given: &Given, must: impl Fn(Ack) -> bool, what: &str)
         }
     }
     let mut last = None;
-    for (bytes, ack, reply) in given {
-        let place = found.iter().position(|(_, frames)| frames[..] == bytes[256..]);
+    for (bytes, ack, reply) in sent {
+        let index = found.iter().position(|(_, frames)| frames[..] == bytes[256..]);
         let Some(Appended { base_offset, .. }) = reply.ok() else { continue };
-        match place {
-            Some(place) => assert_eq!(found[place].0, base_offset, "{what}: moved"),
-            None => assert!(!must(*ack), "{what}: acknowledged batch at {base_offset} is lost"),
+        match index {
+            Some(index) => assert_eq!(found[index].0, base_offset, "{what}: moved"),
+            None => {
+                assert!(!must_survive(*ack), "{what}: acknowledged batch at {base_offset} is lost")
+            }
         }
         assert!(last < Some(base_offset), "{what}: order");
         last = Some(base_offset);
     }
-    let known = |frames: &[u8]| given.iter().any(|(bytes, _, _)| bytes[256..] == frames[..]);
+    let known = |frames: &[u8]| sent.iter().any(|(bytes, _, _)| bytes[256..] == frames[..]);
     assert!(found.iter().all(|(_, frames)| known(frames)), "{what}: never appended");
 }
 
 #[test]
-fn ten_partitions_share_two_handles() {
+fn ten_partitions_share_two_file_handles() {
     for seed in 0..30 {
-        let (sim, config) = (Sim::new(seed), config_of(seed));
+        let (sim, config) = (Sim::new(seed), config_for_seed(seed));
         sim.run(async {
             let platform = sim.platform();
             let mut rng = Rng::new(seed);
-            let (logs, shared) = open_all(platform, 10, 2, &config).await;
-            settle(platform).await;
+            let (logs, shared) = open_partitions(platform, 10, 2, &config).await;
+            wait_for_io(platform).await;
             assert!(shared.active_handles() <= 2, "seed {seed}: after the opening");
-            let mut given = vec![Given::new(); logs.len()];
-            work(platform, &logs, &mut rng, &mut given).await;
+            let mut sent = vec![SentAppends::new(); logs.len()];
+            run_random_workload(platform, &logs, &mut rng, &mut sent).await;
             for log in &logs {
                 log.flush(Ack::Durable).await.unwrap();
                 assert!(shared.active_handles() <= 2, "seed {seed}");
             }
-            for ((log, given), number) in logs.iter().zip(&given).zip(0..) {
-                assert!(given.iter().all(|(_, _, reply)| reply.ok().is_some()), "seed {seed}");
-                check(log, given, |_| true, &format!("seed {seed}, partition {number}")).await;
+            for ((log, sent), number) in logs.iter().zip(&sent).zip(0..) {
+                assert!(sent.iter().all(|(_, _, reply)| reply.ok().is_some()), "seed {seed}");
+                check_log(log, sent, |_| true, &format!("seed {seed}, partition {number}")).await;
             }
-            settle(platform).await;
+            wait_for_io(platform).await;
             // The handles for reading have a limit of their own.
             let open = sim.disk().open_files() - shared.open_handles();
             assert!(open <= 2, "seed {seed}: {open} files");
@@ -160,16 +168,17 @@ fn ten_partitions_share_two_handles() {
 }
 
 #[test]
-fn a_crash_meets_parked_partitions_and_takes_nothing() {
+fn a_crash_loses_no_acknowledged_batch_when_partitions_share_one_handle() {
     for seed in 0..60 {
-        let (sim, config) = (Sim::new(seed), config_of(seed));
+        let (sim, config) = (Sim::new(seed), config_for_seed(seed));
         let mut rng = Rng::new(seed);
-        let mut given = vec![Given::new(); 5];
+        let mut sent = vec![SentAppends::new(); 5];
         let until = Duration::from_micros(rng.between(2_000, 120_000));
         sim.run(async {
             let platform = sim.platform();
-            let (logs, _) = open_all(platform, 5, 1, &config).await;
-            let mut busy = std::pin::pin!(work(platform, &logs, &mut rng, &mut given));
+            let (logs, _) = open_partitions(platform, 5, 1, &config).await;
+            let mut busy =
+                std::pin::pin!(run_random_workload(platform, &logs, &mut rng, &mut sent));
             let mut crash = std::pin::pin!(platform.clock().sleep(until));
             std::future::poll_fn(|cx| match busy.as_mut().poll(cx) {
                 std::task::Poll::Pending => crash.as_mut().poll(cx),
@@ -184,13 +193,14 @@ fn a_crash_meets_parked_partitions_and_takes_nothing() {
             sim.disk().process_kill(seed)
         }
         sim.run(async {
-            let (logs, _) = open_all(sim.platform(), 5, 1, &config).await;
-            for ((log, given), number) in logs.iter().zip(&given).zip(0..) {
-                let must = |ack| match power {
+            let (logs, _) = open_partitions(sim.platform(), 5, 1, &config).await;
+            for ((log, sent), number) in logs.iter().zip(&sent).zip(0..) {
+                let must_survive = |ack| match power {
                     true => ack == Ack::Durable || config.enforce_fsync,
                     false => ack != Ack::Appended || config.enforce_fsync,
                 };
-                check(log, given, must, &format!("seed {seed}, partition {number}")).await;
+                check_log(log, sent, must_survive, &format!("seed {seed}, partition {number}"))
+                    .await;
             }
             close_all(&logs).await;
         });
@@ -198,26 +208,30 @@ fn a_crash_meets_parked_partitions_and_takes_nothing() {
 }
 
 #[test]
-fn a_file_that_cannot_be_opened_again_refuses_and_forgets_nothing() {
+fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
     let (sim, config) = (Sim::new(1), LogConfig::default());
     sim.run(async {
         let platform = sim.platform();
         let missing = Rc::default();
-        let (logs, _) = open_all_watched(platform, 2, 1, &config, &missing).await;
+        let (logs, _) = open_partitions_with_observer(platform, 2, 1, &config, &missing).await;
         let (one, other) = (batch(1, &[1000]), batch(2, &[1000]));
         append_wait(&logs[0], &one, Ack::Written).await;
         append_wait(&logs[1], &other, Ack::Written).await;
-        settle(platform).await;
+        wait_for_io(platform).await;
         let fault = Fault::fail(errno::EACCES).of(IoOp::Open).on("partitions/0/").for_ever();
         let fault = sim.disk().inject(fault);
         // It is parked, and what it has written is not synced.
         let flushed = logs[0].flush(Ack::Durable).await;
         assert!(matches!(flushed, Err(AppendError::NoFile(_))), "{flushed:?}");
         let refused = append(&logs[0], &batch(3, &[1000]), Ack::Appended);
-        settle(platform).await;
+        wait_for_io(platform).await;
         assert!(matches!(refused.get(), Some(Err(AppendError::NoFile(_)))), "{:?}", refused.get());
         assert_eq!(logs[0].watermarks().appended(), 1, "no offset was used");
-        assert_eq!(*missing.0.borrow(), [(); 2].map(|()| log_of(0)), "each attempt is told");
+        assert_eq!(
+            *missing.0.borrow(),
+            [(); 2].map(|()| first_segment_path(0)),
+            "each attempt is told"
+        );
         append_wait(&logs[1], &batch(4, &[10]), Ack::Durable).await;
         sim.disk().lift(fault);
         logs[0].flush(Ack::Durable).await.unwrap();
@@ -230,17 +244,17 @@ fn a_file_that_cannot_be_opened_again_refuses_and_forgets_nothing() {
 /// A close that the file system answers with an error is told, and the partition is closed all the
 /// same: nothing of it stays open or is counted.
 #[test]
-fn a_partition_whose_file_closes_with_an_error_is_closed() {
+fn a_partition_is_closed_even_if_closing_its_file_fails() {
     let (sim, config) = (Sim::new(1), LogConfig::default());
     sim.run(async {
-        let (logs, shared) = open_all(sim.platform(), 2, 2, &config).await;
+        let (logs, shared) = open_partitions(sim.platform(), 2, 2, &config).await;
         for log in &logs {
             append_wait(log, &batch(1, &[1000]), Ack::Written).await;
         }
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Close).on("0.log"));
         let closed = logs[0].close().await;
         let Err(CloseError::Io(error)) = closed else { panic!("{closed:?}") };
-        assert_eq!((error.op, &error.path), (IoOp::Close, &log_of(0)));
+        assert_eq!((error.op, &error.path), (IoOp::Close, &first_segment_path(0)));
         assert_eq!((shared.open_partitions(), shared.active_handles()), (1, 1));
         logs[1].close().await.unwrap();
         assert_eq!((shared.open_partitions(), shared.active_handles()), (0, 0));
@@ -248,11 +262,11 @@ fn a_partition_whose_file_closes_with_an_error_is_closed() {
 }
 
 #[test]
-fn one_whose_write_hangs_keeps_its_handle_and_the_others_share_the_rest() {
+fn a_hung_write_does_not_block_partitions_that_share_the_other_handles() {
     let (sim, config) = (Sim::new(2), LogConfig::default());
     sim.run(async {
         let platform = sim.platform();
-        let (logs, shared) = open_all(platform, 4, 2, &config).await;
+        let (logs, shared) = open_partitions(platform, 4, 2, &config).await;
         let hang = sim.disk().inject(Fault::stall().of(IoOp::Write).on("partitions/3/").for_ever());
         let hung = append(&logs[3], &batch(9, &[100]), Ack::Written);
         for tag in 0..30 {
@@ -268,12 +282,12 @@ fn one_whose_write_hangs_keeps_its_handle_and_the_others_share_the_rest() {
 }
 
 #[test]
-fn where_descriptors_run_out_one_at_rest_is_parked() {
+fn idle_partitions_release_their_handles_when_descriptors_run_out() {
     let (sim, config) = (Sim::new(3), LogConfig::default());
     sim.run(async {
         let platform = sim.platform();
         sim.disk().set_open_files_max(12);
-        let (logs, shared) = open_all(platform, 30, 1000, &config).await;
+        let (logs, shared) = open_partitions(platform, 30, 1000, &config).await;
         for (log, tag) in logs.iter().zip(0..) {
             append_wait(log, &batch(tag, &[100]), Ack::Written).await;
         }
@@ -283,24 +297,24 @@ fn where_descriptors_run_out_one_at_rest_is_parked() {
 }
 
 #[test]
-fn a_parked_log_is_closed_in_order_and_an_untouched_one_without_a_write() {
+fn closing_syncs_a_log_without_a_handle_and_skips_an_unchanged_log() {
     let (sim, config) = (Sim::new(4), LogConfig::default());
     sim.run(async {
         let platform = sim.platform();
-        let (logs, _) = open_all(platform, 3, 1, &config).await;
+        let (logs, _) = open_partitions(platform, 3, 1, &config).await;
         for (log, tag) in logs.iter().zip(0..) {
             append_wait(log, &batch(tag, &[3000]), Ack::Written).await;
         }
         close_all(&logs).await;
         for number in 0..3 {
-            let log = place_of(number).dir.join(format!("{:020}.log", 0));
+            let log = partition_place(number).dir.join(format!("{:020}.log", 0));
             let bytes = sim.disk().durable_contents(log).unwrap();
-            assert_eq!(file_batches(&bytes), [0], "durable, and cut to its length");
+            assert_eq!(batch_offsets_in(&bytes), [0], "durable, and cut to its length");
         }
         let changes = [IoOp::Write, IoOp::Sync, IoOp::SetLen, IoOp::SyncDir];
         let count = || changes.map(|op| sim.disk().count(op));
         let before = count();
-        let (logs, _) = open_all(platform, 3, 1, &config).await;
+        let (logs, _) = open_partitions(platform, 3, 1, &config).await;
         close_all(&logs).await;
         let after = count();
         assert_eq!(before[0], after[0], "no write");
@@ -310,12 +324,12 @@ fn a_parked_log_is_closed_in_order_and_an_untouched_one_without_a_write() {
 }
 
 #[test]
-fn nobody_waits_for_a_handle_until_another_partitions_flush_after_has_passed() {
+fn waiting_for_a_handle_does_not_wait_for_another_partitions_flush_timer() {
     let sim = Sim::new(5);
     let config = LogConfig { flush_after: Duration::from_secs(60), ..LogConfig::default() };
     sim.run(async {
         let platform = sim.platform();
-        let (logs, _) = open_all(platform, 5, 1, &config).await;
+        let (logs, _) = open_partitions(platform, 5, 1, &config).await;
         let send = |log| append(log, &batch(1, &[100]), Ack::Appended);
         let replies: Vec<Reply> = logs.iter().map(send).collect();
         platform.clock().sleep(Duration::from_secs(1)).await;

@@ -8,7 +8,7 @@ use corelog_io::{Clock, IoOp, Platform};
 use corelog_storage::{Ack, From, LogConfig, SharedLimits};
 
 #[test]
-fn what_is_appended_is_polled_byte_for_byte() {
+fn polls_return_appended_batches_byte_for_byte() {
     for seed in 0..30 {
         run(seed, |platform| async move {
             let mut rng = Rng::new(seed);
@@ -46,7 +46,7 @@ fn what_is_appended_is_polled_byte_for_byte() {
 }
 
 #[test]
-fn offsets_are_dense_and_times_increase_whatever_the_clock_does() {
+fn offsets_are_contiguous_and_timestamps_increase_despite_clock_jumps() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -62,12 +62,13 @@ fn offsets_are_dense_and_times_increase_whatever_the_clock_does() {
 }
 
 #[test]
-fn the_five_places_to_start_agree_in_memory_and_on_disk() {
+fn poll_start_positions_resolve_equally_in_memory_and_on_disk() {
     run(3, |platform| async move {
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
         for flushed in [0, 50, 100] {
             let disk = platform.disk().clone();
-            let (log, _) = open_limited(&platform, small_segments(), limits.clone()).await.unwrap();
+            let (log, _) =
+                open_with_limits(&platform, small_segments(), limits.clone()).await.unwrap();
             let mut times = Vec::new();
             for i in 0..100_u64 {
                 if i == flushed {
@@ -109,11 +110,11 @@ fn the_five_places_to_start_agree_in_memory_and_on_disk() {
 }
 
 #[test]
-fn a_poll_in_the_middle_of_a_batch_gives_a_view_that_verifies() {
+fn a_poll_from_the_middle_of_a_batch_returns_a_valid_batch() {
     run(4, |platform| async move {
         for (cache_bytes, flush) in [(1 << 20, false), (1 << 20, true), (0, true)] {
             let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
-            let (log, _) = open_limited(&platform, small_segments(), limits).await.unwrap();
+            let (log, _) = open_with_limits(&platform, small_segments(), limits).await.unwrap();
             let bytes = batch(1, &[300, 0, 5_000, 40, 7]);
             let appended = append_wait(&log, &bytes, Ack::Written).await;
             let tail = append_wait(&log, &batch(2, &[3_000; 2]), Ack::Appended).await;
@@ -139,7 +140,7 @@ fn a_poll_in_the_middle_of_a_batch_gives_a_view_that_verifies() {
 }
 
 #[test]
-fn a_batch_larger_than_a_window_and_a_segment_is_one_batch() {
+fn a_batch_larger_than_a_segment_is_stored_and_polled_whole() {
     run(5, |platform| async move {
         let log = open(&platform, small_segments()).await;
         let mut model = Model::default();
@@ -158,7 +159,7 @@ fn a_batch_larger_than_a_window_and_a_segment_is_one_batch() {
 }
 
 #[test]
-fn buffered_bytes_leave_by_time_by_count_and_by_size() {
+fn buffered_appends_are_written_at_the_time_count_and_size_thresholds() {
     run(6, |platform| async move {
         let config = LogConfig {
             flush_after: Duration::from_millis(50),
@@ -183,7 +184,7 @@ fn buffered_bytes_leave_by_time_by_count_and_by_size() {
 }
 
 #[test]
-fn a_durable_flush_syncs_what_was_written_before() {
+fn a_durable_flush_syncs_previously_written_data() {
     run(7, |platform| async move {
         let log = open(&platform, LogConfig::default()).await;
         append_wait(&log, &batch(1, &[10]), Ack::Written).await;
@@ -229,7 +230,7 @@ fn large_batches_are_not_copied_again_while_the_disk_keeps_up() {
 }
 
 #[test]
-fn enforce_fsync_answers_and_shows_only_what_is_durable() {
+fn enforce_fsync_delays_acknowledgement_and_visibility_until_data_is_durable() {
     run(9, |platform| async move {
         let config = LogConfig { enforce_fsync: true, ..LogConfig::default() };
         let log = open(&platform, config).await;
@@ -246,7 +247,7 @@ fn enforce_fsync_answers_and_shows_only_what_is_durable() {
 }
 
 #[test]
-fn segments_and_indexes_are_exact_after_a_close() {
+fn a_close_leaves_unpadded_segments_and_matching_indexes() {
     run(10, |platform| async move {
         let log = open(&platform, small_segments()).await;
         let mut rng = Rng::new(10);
@@ -257,13 +258,14 @@ fn segments_and_indexes_are_exact_after_a_close() {
         let end = log.watermarks().appended();
         log.close().await.unwrap();
         let disk = platform.disk();
-        let logs: Vec<_> = disk.files().into_iter().filter(|p| name(p).ends_with(".log")).collect();
+        let logs: Vec<_> =
+            disk.files().into_iter().filter(|p| file_name(p).ends_with(".log")).collect();
         assert!(logs.len() > 2);
         let mut offset = 0;
         for path in logs {
             let bytes = disk.contents(&path).unwrap();
-            let offsets = file_batches(&bytes);
-            assert_eq!(name(&path), format!("{offset:020}.log"), "named by its first offset");
+            let offsets = batch_offsets_in(&bytes);
+            assert_eq!(file_name(&path), format!("{offset:020}.log"), "named by its first offset");
             assert_eq!(offsets[0], offset);
             let last = corelog_format::scan(&bytes, 0, Default::default())
                 .filter_map(|step| match step {
@@ -292,7 +294,7 @@ fn segments_and_indexes_are_exact_after_a_close() {
 }
 
 #[test]
-fn opening_and_closing_changes_nothing() {
+fn reopening_and_closing_leaves_segments_and_indexes_unchanged() {
     run(11, |platform| async move {
         let log = open(&platform, small_segments()).await;
         let mut rng = Rng::new(11);
@@ -303,7 +305,7 @@ fn opening_and_closing_changes_nothing() {
         log.close().await.unwrap();
         let snapshot = |platform: &corelog_io::sim::SimPlatform| {
             let disk = platform.disk();
-            let files = disk.files().into_iter().filter(|p| name(p) != "manifest");
+            let files = disk.files().into_iter().filter(|p| file_name(p) != "manifest");
             files.map(|p| (p.clone(), disk.contents(&p).unwrap())).collect::<Vec<_>>()
         };
         let before = snapshot(&platform);
@@ -315,7 +317,7 @@ fn opening_and_closing_changes_nothing() {
 }
 
 #[test]
-fn a_full_pool_slows_down_and_loses_nothing() {
+fn a_full_buffer_pool_loses_no_appends() {
     run(12, |platform| async move {
         platform.disk().buffers().set_limit(96 << 10);
         let log = open(&platform, small_segments()).await;
@@ -335,7 +337,7 @@ fn a_full_pool_slows_down_and_loses_nothing() {
 }
 
 #[test]
-fn a_batch_longer_than_the_pool_goes_through_it_in_parts() {
+fn a_batch_larger_than_the_buffer_pool_is_written_in_parts() {
     run(15, |platform| async move {
         platform.disk().buffers().set_limit(64 << 10);
         let log = open(&platform, LogConfig::default()).await;
@@ -360,7 +362,7 @@ fn a_batch_longer_than_the_pool_goes_through_it_in_parts() {
 }
 
 #[test]
-fn no_time_is_stamped_above_the_ceiling() {
+fn an_append_waits_while_the_clock_exceeds_the_timestamp_upper_bound() {
     let sim = Sim::new(13);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -382,7 +384,7 @@ fn no_time_is_stamped_above_the_ceiling() {
 }
 
 #[test]
-fn closed_means_closed() {
+fn a_closed_partition_refuses_appends_and_polls_and_holds_no_files() {
     run(14, |platform| async move {
         let log = open(&platform, LogConfig::default()).await;
         let before = append(&log, &batch(1, &[10]), Ack::Appended);
@@ -398,7 +400,7 @@ fn closed_means_closed() {
 }
 
 #[test]
-fn a_poll_is_a_small_future() {
+fn the_poll_future_is_at_most_768_bytes() {
     // It is moved a few times on its way into a task, also where memory serves it at once.
     let sim = Sim::new(77);
     sim.run(async {

@@ -8,7 +8,7 @@ use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, Partition, Place, Shared, SharedLimits};
 
 /// Sealed segments of one batch each.
-fn many_segments(count: u64) -> Sim {
+fn sim_with_segments(count: u64) -> Sim {
     let sim = Sim::new(count);
     for offset in 0..count {
         let stored = as_stored(&batch(offset, &[100]), PARTITION, offset, 5_000 + offset);
@@ -19,10 +19,10 @@ fn many_segments(count: u64) -> Sim {
 
 #[test]
 fn handles_do_not_grow_with_the_number_of_segments() {
-    let sim = many_segments(5_000);
+    let sim = sim_with_segments(5_000);
     sim.run(async {
         let limits = SharedLimits { open_files: 40, cache_bytes: 0, ..SharedLimits::default() };
-        let opened = open_limited(sim.platform(), LogConfig::default(), limits).await;
+        let opened = open_with_limits(sim.platform(), LogConfig::default(), limits).await;
         let (log, _) = opened.unwrap();
         assert!(sim.disk().open_files() <= 2, "an open partition: {}", sim.disk().open_files());
         let mut next = 0;
@@ -49,8 +49,8 @@ fn handles_do_not_grow_with_the_number_of_segments() {
 /// With few descriptors for everything: polls of many segments, rolls and openings are refused with
 /// the reason or work, and all of it works when there are enough again.
 #[test]
-fn few_descriptors_refuse_and_break_nothing() {
-    let sim = many_segments(100);
+fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
+    let sim = sim_with_segments(100);
     for max in 0..8 {
         sim.disk().set_open_files_max(max);
         let opened = sim.run(try_open(sim.platform(), small_segments()));
@@ -89,11 +89,11 @@ fn few_descriptors_refuse_and_break_nothing() {
 /// Handles that are only kept for later polls give way where no descriptor is left: polls of other
 /// segments, a roll, another partition and a stored mark all get theirs.
 #[test]
-fn kept_handles_give_way_where_descriptors_run_out() {
-    let sim = many_segments(100);
+fn cached_read_handles_are_closed_when_descriptors_run_out() {
+    let sim = sim_with_segments(100);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let opened = Log::open(shared.clone(), place(), small_segments()).await;
+        let opened = Log::open(shared.clone(), default_place(), small_segments()).await;
         let (log, _) = opened.unwrap();
         let fill = async |offsets: std::ops::Range<u64>| {
             for offset in offsets {
@@ -115,7 +115,7 @@ fn kept_handles_give_way_where_descriptors_run_out() {
         }
         assert!(log.stats().segments > 101, "it rolled: {:?}", log.stats());
         fill(0..30).await;
-        let other = Place { dir: place().dir.join("other"), ..place() };
+        let other = Place { dir: default_place().dir.join("other"), ..default_place() };
         let (other, report) = Log::open(shared.clone(), other, small_segments()).await.unwrap();
         assert!(report.created && report.damage.is_empty(), "{report:?}");
         fill(0..30).await;
@@ -126,7 +126,7 @@ fn kept_handles_give_way_where_descriptors_run_out() {
 
 /// Readers at the tail, beside a writer: what was just written is served from memory.
 #[test]
-fn readers_at_the_tail_read_nothing_from_the_disk() {
+fn readers_at_the_tail_are_served_mostly_from_memory() {
     let sim = Sim::new(3);
     sim.run(async {
         let config = LogConfig { segment_bytes: 8 << 20, ..LogConfig::default() };
@@ -168,8 +168,8 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
             let shared = Shared::new(sim.platform().clone(), limits.clone());
             let mut logs = Vec::new();
             for partition in 0..count {
-                let dir = place().dir.with_file_name(partition.to_string());
-                let place = Place { dir, partition_id: partition as u32, ..place() };
+                let dir = default_place().dir.with_file_name(partition.to_string());
+                let place = Place { dir, partition_id: partition as u32, ..default_place() };
                 let config = LogConfig { flush_after: Duration::from_secs(60), ..small_segments() };
                 let opened = Partition::open(shared.clone(), place, config).await;
                 let (log, _): (Log, _) = opened.unwrap();
@@ -205,11 +205,11 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
 
 /// The largest batch there is passes through recovery: afterwards nothing of it is held.
 #[test]
-fn recovery_of_the_largest_batch_holds_nothing_afterwards() {
+fn recovery_of_the_largest_batch_releases_its_buffers() {
     let sim = Sim::new(5);
     let largest = corelog_format::BATCH_BYTES_MAX as usize - 256 - 48;
     let config = LogConfig { segment_bytes: 256 << 20, ..LogConfig::default() };
-    let model = filled_and_killed(&sim, config.clone(), &[100, largest, 100]);
+    let model = fill_and_kill(&sim, config.clone(), &[100, largest, 100]);
     sim.run(async {
         let before = sim.disk().bytes(IoOp::Read);
         let (log, report) = try_open(sim.platform(), config).await.unwrap();

@@ -3,12 +3,12 @@
 mod active_files;
 mod append_poll;
 mod bounds;
-mod end_stays;
-mod far_offsets;
+mod concurrent_tasks;
+mod large_offsets;
 mod options;
 mod order;
-mod room;
+mod stable_end_offset;
 mod tail_lengths;
-mod tasks_meet;
-mod write_shapes;
+mod write_budget;
+mod write_sizes;
 mod zero_checksums;

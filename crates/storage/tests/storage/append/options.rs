@@ -7,15 +7,15 @@ use crate::common::*;
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
-const HEADERS: usize = 256 + 48;
-const SEGMENT: usize = SEGMENT_BYTES_MIN as usize;
+const HEADER_BYTES: usize = 256 + 48;
+const SEGMENT_LEN: usize = SEGMENT_BYTES_MIN as usize;
 
 fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
     list[rng.index(list.len())]
 }
 
 /// Values at both ends, just outside, and between.
-fn draw(rng: &mut Rng) -> LogConfig {
+fn random_config(rng: &mut Rng) -> LogConfig {
     LogConfig {
         segment_bytes: one_of(
             rng,
@@ -32,14 +32,15 @@ fn draw(rng: &mut Rng) -> LogConfig {
 }
 
 /// A life and the one after its crash under `config`, which is allowed.
-fn works(config: &LogConfig, seed: u64) {
+fn check_config_works(config: &LogConfig, seed: u64) {
     let sim = Sim::new(seed);
     let mut rng = Rng::new(seed);
     let mut model = Model::default();
     sim.run(async {
         let log = open(sim.platform(), config.clone()).await;
         for tag in 0..12 {
-            let payload = one_of(&mut rng, &[1, 4_096 - HEADERS, 300_000, SEGMENT - HEADERS]);
+            let payload =
+                one_of(&mut rng, &[1, 4_096 - HEADER_BYTES, 300_000, SEGMENT_LEN - HEADER_BYTES]);
             let bytes = batch(tag, &[payload]);
             let appended = append_wait(&log, &bytes, Ack::Durable).await;
             model.push(bytes, appended);
@@ -60,12 +61,12 @@ fn works(config: &LogConfig, seed: u64) {
 }
 
 #[test]
-fn every_configuration_that_is_allowed_works() {
+fn valid_configurations_work_and_invalid_ones_are_refused() {
     let (mut allowed, mut refused) = (0, 0);
     for seed in 0..150 {
-        let config = draw(&mut Rng::new(seed));
+        let config = random_config(&mut Rng::new(seed));
         if config.validate().is_ok() {
-            works(&config, seed);
+            check_config_works(&config, seed);
             allowed += 1;
             continue;
         }
@@ -81,16 +82,16 @@ fn every_configuration_that_is_allowed_works() {
 
 /// A segment takes a batch whole, however long: it is sealed when it has reached its size.
 #[test]
-fn batches_of_a_segments_length_and_longer() {
+fn batches_as_long_as_a_segment_or_longer_are_not_split() {
     for preallocate_segments in [false, true] {
-        for len in [SEGMENT - 1, SEGMENT, SEGMENT + 1, 3 * SEGMENT + 5] {
+        for len in [SEGMENT_LEN - 1, SEGMENT_LEN, SEGMENT_LEN + 1, 3 * SEGMENT_LEN + 5] {
             let sim = Sim::new(len as u64);
             let config = LogConfig { preallocate_segments, ..small_segments() };
             let mut model = Model::default();
             sim.run(async {
                 let log = open(sim.platform(), config.clone()).await;
                 for tag in 0..6 {
-                    let bytes = batch(tag, &[len - HEADERS]);
+                    let bytes = batch(tag, &[len - HEADER_BYTES]);
                     assert_eq!(bytes.len(), len);
                     let appended = append_wait(&log, &bytes, Ack::Durable).await;
                     model.push(bytes, appended);
@@ -98,10 +99,10 @@ fn batches_of_a_segments_length_and_longer() {
                 model.check_all(&log, &mut Rng::new(1)).await;
             });
             // One that leaves a byte free takes one more batch.
-            let step = if len < SEGMENT { 2 } else { 1 };
+            let step = if len < SEGMENT_LEN { 2 } else { 1 };
             let expected: Vec<u64> = (0..6).step_by(step).collect();
             let what = format!("{len} bytes, preallocated: {preallocate_segments}");
-            assert_eq!(logs(&sim)[..expected.len()], expected, "{what}");
+            assert_eq!(segment_offsets(&sim)[..expected.len()], expected, "{what}");
             let sealed = sim.disk().contents(log_file(0)).unwrap().len();
             assert_eq!(sealed, len * step, "{what}");
             sim.disk().power_cut(len as u64);

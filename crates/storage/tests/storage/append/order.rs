@@ -7,19 +7,19 @@ use corelog_io::sim::{Event, Fault, Rng, Sim};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, LogConfig, MANIFEST_FILE};
 
-fn is_log(event: &Event) -> bool {
-    name(&event.path).ends_with(".log")
+fn is_segment_event(event: &Event) -> bool {
+    file_name(&event.path).ends_with(".log")
 }
 
 /// After a crash: what the walk accepts is written again and synced, file by file, before the mark
 /// moves over it and before the first poll can be made.
 #[test]
-fn what_opening_accepts_is_durable_before_it_is_shown_or_marked() {
+fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
     for enforce_fsync in [false, true] {
         let config = LogConfig { enforce_fsync, ..small_segments() };
         let sim = Sim::new(1);
-        let model = filled_and_killed(&sim, config.clone(), &[600_000, 700_000, 800_000, 30, 40]);
-        assert!(logs(&sim).len() > 1);
+        let model = fill_and_kill(&sim, config.clone(), &[600_000, 700_000, 800_000, 30, 40]);
+        assert!(segment_offsets(&sim).len() > 1);
         sim.disk().clear_trace();
         sim.run(async {
             let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
@@ -28,7 +28,7 @@ fn what_opening_accepts_is_durable_before_it_is_shown_or_marked() {
             let marked = |e: &&Event| e.op == IoOp::Write && e.path.ends_with(MANIFEST_FILE);
             let marked = trace.iter().rfind(marked).expect("the mark is moved");
             let written: Vec<_> =
-                trace.iter().filter(|e| e.op == IoOp::Write && is_log(e)).collect();
+                trace.iter().filter(|e| e.op == IoOp::Write && is_segment_event(e)).collect();
             assert!(!written.is_empty());
             for write in written {
                 let safe = write.dsync
@@ -55,7 +55,7 @@ fn what_opening_accepts_is_durable_before_it_is_shown_or_marked() {
 /// Writes that are slow, each by another time, as where the rest of a short transfer follows late:
 /// no sync begins that would be credited with one that is still on its way, and nobody is answered.
 #[test]
-fn a_durable_answer_waits_for_every_byte_below_it() {
+fn a_durable_acknowledgement_waits_until_all_earlier_bytes_are_synced() {
     for seed in 0..30 {
         let sim = Sim::new(seed);
         let mut rng = Rng::new(seed);
@@ -74,8 +74,8 @@ fn a_durable_answer_waits_for_every_byte_below_it() {
                 sim.clock().sleep(Duration::from_micros(rng.below(20_000))).await;
                 let (mut at, mut segment_at) = (0, 0);
                 let trace = sim.disk().trace();
-                let answered = waiting.iter().take_while(|(_, reply)| reply.ok().is_some());
-                for (len, reply) in answered {
+                let acknowledged = waiting.iter().take_while(|(_, reply)| reply.ok().is_some());
+                for (len, reply) in acknowledged {
                     // Where it stands: a batch that begins a file begins it at 0.
                     if sim.disk().exists(log_file(reply.ok().unwrap().base_offset)) {
                         (at, segment_at) = (0, reply.ok().unwrap().base_offset);
@@ -83,7 +83,7 @@ fn a_durable_answer_waits_for_every_byte_below_it() {
                     let range = at..at + *len as u64;
                     at = range.end;
                     assert!(
-                        is_covered(&trace, &log_file(segment_at), range.clone()),
+                        is_written_and_synced(&trace, &log_file(segment_at), range.clone()),
                         "seed {seed}, append {tag}: {range:?} of {segment_at}"
                     );
                 }
@@ -96,7 +96,11 @@ fn a_durable_answer_waits_for_every_byte_below_it() {
 
 /// Every byte of `range` was written by a write that ended, and a sync of the file began after that
 /// and has ended.
-fn is_covered(trace: &[Event], path: &std::path::Path, range: std::ops::Range<u64>) -> bool {
+fn is_written_and_synced(
+    trace: &[Event],
+    path: &std::path::Path,
+    range: std::ops::Range<u64>,
+) -> bool {
     let of = |op| trace.iter().filter(move |e| e.op == op && e.path == path && e.errno.is_none());
     let last_sync = of(IoOp::Sync).filter(|e| e.ended.is_some()).map(|e| e.begun).max();
     let Some(synced) = last_sync else { return false };

@@ -9,7 +9,7 @@ use corelog_storage::{Ack, LogConfig};
 use corelog_testkit::campaign_cases;
 
 /// Where the batches of a file end, for another reader; only zeros may follow.
-fn end_of(bytes: &[u8]) -> u64 {
+fn end_of_batches(bytes: &[u8]) -> u64 {
     for step in scan(bytes, 0, Expect::default()) {
         match step {
             Step::Batch { .. } => {}
@@ -21,7 +21,7 @@ fn end_of(bytes: &[u8]) -> u64 {
 }
 
 #[test]
-fn every_length_ends_where_it_should_for_every_reader() {
+fn readers_find_the_end_of_the_segment_for_every_batch_length() {
     let config = LogConfig::default;
     // Two batches, the first of each length: then the second begins at every place in a block, and
     // shares one with the first or does not.
@@ -33,17 +33,17 @@ fn every_length_ends_where_it_should_for_every_reader() {
             for (tag, len) in [(1, size), (2, 30)] {
                 let bytes = batch(tag, &[len]);
                 model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
-                let end = *starts(&model).last().unwrap();
+                let end = *batch_positions(&model).last().unwrap();
                 // A reader beside us, and whoever opens it after a power cut at this moment.
                 let file = sim.disk().contents(log_file(0)).unwrap();
-                assert_eq!(end_of(&file), end, "size {size}");
+                assert_eq!(end_of_batches(&file), end, "size {size}");
                 assert!(file.len() as u64 >= align_up(end), "whole blocks are written");
                 let durable = sim.disk().durable_contents(log_file(0)).unwrap();
                 assert!(durable[..end as usize] == file[..end as usize], "size {size}");
             }
             log.close().await.unwrap();
         });
-        let end = *starts(&model).last().unwrap();
+        let end = *batch_positions(&model).last().unwrap();
         let file = sim.disk().contents(log_file(0)).unwrap();
         assert_eq!(file.len() as u64, end, "size {size}: a close cuts the padding off");
         sim.run(async {
@@ -57,7 +57,7 @@ fn every_length_ends_where_it_should_for_every_reader() {
 
 /// The power fails while the tail block, durable as it is, is being written again with more in it.
 #[test]
-fn what_was_durable_in_a_block_outlives_a_torn_rewrite_of_it() {
+fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
     for enforce_fsync in [false, true] {
         let mut kept = [0; 2];
         for seed in 0..400 {
@@ -73,7 +73,7 @@ fn what_was_durable_in_a_block_outlives_a_torn_rewrite_of_it() {
                 }
                 log
             });
-            let end = *starts(&model).last().unwrap();
+            let end = *batch_positions(&model).last().unwrap();
             if end.is_multiple_of(BLOCK as u64) {
                 continue;
             }
@@ -92,7 +92,7 @@ fn what_was_durable_in_a_block_outlives_a_torn_rewrite_of_it() {
                 assert!(all >= model.end() && all <= model.end() + 1, "seed {seed}: {all}");
                 assert!(reply.ok().is_none() || all > model.end(), "seed {seed}: answered");
                 kept[usize::from(all > model.end())] += 1;
-                model.take_in(&log).await;
+                model.add_unacknowledged(&log).await;
                 model.check_all(&log, &mut Rng::new(seed)).await;
                 // The block is written again by this life, too.
                 let bytes = batch(7, &[30]);

@@ -1,7 +1,7 @@
 //! A partition on the simulated disk, and a model of what it must hold.
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its part")]
 
-pub mod situations;
+pub mod recovery_cases;
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ impl Reply {
 
 pub const PARTITION: u32 = 7;
 
-pub fn place() -> Place {
+pub fn default_place() -> Place {
     Place {
         root: PathBuf::from("/"),
         dir: PathBuf::from("/streams/1/topics/2/partitions/7"),
@@ -52,11 +52,11 @@ pub fn place() -> Place {
 }
 
 pub fn log_file(first_offset: u64) -> PathBuf {
-    place().dir.join(format!("{first_offset:020}.log"))
+    default_place().dir.join(format!("{first_offset:020}.log"))
 }
 
 pub fn index_file(first_offset: u64) -> PathBuf {
-    place().dir.join(format!("{first_offset:020}.index"))
+    default_place().dir.join(format!("{first_offset:020}.index"))
 }
 
 pub fn small_segments() -> LogConfig {
@@ -67,15 +67,15 @@ pub async fn try_open(
     platform: &SimPlatform,
     config: LogConfig,
 ) -> Result<(Log, OpenReport), OpenError> {
-    open_limited(platform, config, SharedLimits::default()).await
+    open_with_limits(platform, config, SharedLimits::default()).await
 }
 
-pub async fn open_limited(
+pub async fn open_with_limits(
     platform: &SimPlatform,
     config: LogConfig,
     limits: SharedLimits,
 ) -> Result<(Log, OpenReport), OpenError> {
-    Log::open(Shared::new(platform.clone(), limits), place(), config).await
+    Log::open(Shared::new(platform.clone(), limits), default_place(), config).await
 }
 
 pub async fn open(platform: &SimPlatform, config: LogConfig) -> Log {
@@ -122,29 +122,34 @@ pub fn query(from: From, max_messages: u32, max_bytes: usize) -> PollQuery {
 }
 
 /// A poll's bytes in one piece, with messages and next offset.
-pub async fn poll(log: &Log, from: From, messages: u32, bytes: usize) -> Result<Got, PollError> {
+pub async fn poll(
+    log: &Log,
+    from: From,
+    messages: u32,
+    bytes: usize,
+) -> Result<PollResult, PollError> {
     let polled = log.poll(query(from, messages, bytes)).await?;
     let mut joined = Vec::new();
     polled.pieces.iter().for_each(|piece| joined.extend_from_slice(piece.as_ref()));
-    Ok(Got { bytes: joined, messages: polled.messages, next: polled.next_offset })
+    Ok(PollResult { bytes: joined, messages: polled.messages, next: polled.next_offset })
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Got {
+pub struct PollResult {
     pub bytes: Vec<u8>,
     pub messages: u32,
     pub next: u64,
 }
 
-impl Got {
+impl PollResult {
     /// The batches in it, each fully verified.
     pub fn batches(&self) -> Vec<Batch<'_>> {
         let mut rest = &self.bytes[..];
         let mut batches = Vec::new();
         while !rest.is_empty() {
-            let (batch, behind) = UnverifiedBatch::split_first(rest).unwrap();
+            let (batch, remainder) = UnverifiedBatch::split_first(rest).unwrap();
             batches.push(batch.verify().unwrap());
-            rest = behind;
+            rest = remainder;
         }
         batches
     }
@@ -167,7 +172,7 @@ impl Model {
     }
 
     /// Takes in what is stored behind what was answered: batches whose append was never answered.
-    pub async fn take_in(&mut self, log: &Log) {
+    pub async fn add_unacknowledged(&mut self, log: &Log) {
         while self.end() < log.watermarks().appended() {
             let got = poll(log, From::Offset(self.end()), 1, 1).await.unwrap();
             let header = *got.batches()[0].header();
@@ -187,7 +192,7 @@ impl Model {
             assert!(got.messages > 0, "a poll below the end serves something");
             for served in got.batches() {
                 let (bytes, appended) = batches.next().expect("nothing that was not appended");
-                assert_same(&served, bytes, *appended);
+                assert_same_batch(&served, bytes, *appended);
             }
             next = got.next;
         }
@@ -203,7 +208,7 @@ pub fn as_stored(bytes: &[u8], partition_id: u32, base_offset: u64, base_timesta
 }
 
 /// A stored batch is the producer's, but for the three stamped fields and the checksum over them.
-pub fn assert_same(served: &Batch<'_>, bytes: &Bytes, appended: Appended) {
+pub fn assert_same_batch(served: &Batch<'_>, bytes: &Bytes, appended: Appended) {
     let header = served.header();
     assert_eq!(header.partition_id, u64::from(PARTITION));
     assert_eq!(header.base_offset, appended.base_offset);
@@ -214,7 +219,7 @@ pub fn assert_same(served: &Batch<'_>, bytes: &Bytes, appended: Appended) {
 }
 
 /// Every batch of a segment file as the scan of the dump tool sees it; the file must end clean.
-pub fn file_batches(bytes: &[u8]) -> Vec<u64> {
+pub fn batch_offsets_in(bytes: &[u8]) -> Vec<u64> {
     let mut offsets = Vec::new();
     for step in scan(bytes, 0, Expect::default()) {
         match step {
@@ -226,12 +231,12 @@ pub fn file_batches(bytes: &[u8]) -> Vec<u64> {
     offsets
 }
 
-pub fn name(path: &Path) -> String {
+pub fn file_name(path: &Path) -> String {
     path.file_name().unwrap().to_str().unwrap().to_owned()
 }
 
 /// Appends batches of these payload sizes durably and closes.
-pub async fn filled(platform: &SimPlatform, config: LogConfig, batches: &[usize]) -> Model {
+pub async fn fill_and_close(platform: &SimPlatform, config: LogConfig, batches: &[usize]) -> Model {
     let log = open(platform, config).await;
     let mut model = Model::default();
     for (tag, len) in batches.iter().enumerate() {
@@ -244,7 +249,7 @@ pub async fn filled(platform: &SimPlatform, config: LogConfig, batches: &[usize]
 }
 
 /// The same, but the process is killed instead of closing, so that the mark stays behind.
-pub fn filled_and_killed(sim: &Sim, config: LogConfig, batches: &[usize]) -> Model {
+pub fn fill_and_kill(sim: &Sim, config: LogConfig, batches: &[usize]) -> Model {
     let model = sim.run(async {
         let log = open(sim.platform(), config).await;
         let mut model = Model::default();
@@ -265,7 +270,7 @@ pub fn consumer(id: u32) -> ConsumerKey {
 }
 
 /// A log of `messages` messages, each a batch.
-pub async fn log_of(sim: &Sim, messages: u64) -> Log {
+pub async fn log_with_messages(sim: &Sim, messages: u64) -> Log {
     let log = open(sim.platform(), small_segments()).await;
     for tag in 0..messages {
         append_wait(&log, &batch(tag, &[100]), Ack::Written).await;
@@ -274,14 +279,14 @@ pub async fn log_of(sim: &Sim, messages: u64) -> Log {
 }
 
 /// First offsets of the segments in the partition's directory.
-pub fn logs(sim: &Sim) -> Vec<u64> {
+pub fn segment_offsets(sim: &Sim) -> Vec<u64> {
     let names = sim.disk().files();
-    let names = names.iter().filter(|p| p.parent() == Some(&place().dir));
-    names.filter_map(|p| name(p).strip_suffix(".log")?.parse().ok()).collect()
+    let names = names.iter().filter(|p| p.parent() == Some(&default_place().dir));
+    names.filter_map(|p| file_name(p).strip_suffix(".log")?.parse().ok()).collect()
 }
 
 /// Where each batch of a model begins in its (only) segment, and where the last one ends.
-pub fn starts(model: &Model) -> Vec<u64> {
+pub fn batch_positions(model: &Model) -> Vec<u64> {
     let mut at = 0;
     let mut starts = vec![0];
     for (bytes, _) in &model.batches {
@@ -292,7 +297,7 @@ pub fn starts(model: &Model) -> Vec<u64> {
 }
 
 /// Opens, checks that exactly `expect` batches are left, appends one more, closes, opens again.
-pub fn survives_with(sim: &Sim, model: &Model, expect: usize, what: &str) {
+pub fn assert_recovers_prefix(sim: &Sim, model: &Model, expect: usize, what: &str) {
     sim.run(async {
         let platform = sim.platform();
         let (log, report) = try_open(platform, LogConfig::default()).await.unwrap();
@@ -300,7 +305,11 @@ pub fn survives_with(sim: &Sim, model: &Model, expect: usize, what: &str) {
         let mut left = Model { batches: model.batches[..expect].to_vec() };
         assert_eq!(log.watermarks().appended(), left.end(), "{what}");
         let len = sim.disk().durable_contents(log_file(0)).unwrap().len() as u64;
-        assert_eq!(len, *starts(&left).last().unwrap(), "{what}: what is no log is cut, durably");
+        assert_eq!(
+            len,
+            *batch_positions(&left).last().unwrap(),
+            "{what}: what is no log is cut, durably"
+        );
         left.check_all(&log, &mut Rng::new(1)).await;
         let bytes = batch(999, &[100]);
         let appended = append_wait(&log, &bytes, Ack::Durable).await;
@@ -311,27 +320,31 @@ pub fn survives_with(sim: &Sim, model: &Model, expect: usize, what: &str) {
         left.check_all(&log, &mut Rng::new(2)).await;
         log.close().await.unwrap();
         let file = sim.disk().contents(log_file(0)).unwrap();
-        assert_eq!(file_batches(&file).len(), expect + 1, "{what}: nothing of the tail came back");
+        assert_eq!(
+            batch_offsets_in(&file).len(),
+            expect + 1,
+            "{what}: nothing of the tail came back"
+        );
     });
 }
 
 /// Answers into a slot, or panics.
-pub enum Slot {
-    Plain(Reply),
-    Armed,
+pub enum ReplySlot {
+    Recording(Reply),
+    Panicking,
 }
 
-impl Answer for Slot {
+impl Answer for ReplySlot {
     fn answer(self, result: Result<Appended, AppendError>) {
         match self {
-            Slot::Plain(reply) => reply.answer(result),
-            Slot::Armed => panic!("an answer that panics"),
+            ReplySlot::Recording(reply) => reply.answer(result),
+            ReplySlot::Panicking => panic!("an answer that panics"),
         }
     }
 }
 
 /// A partition whose answers may panic.
-pub type Part = Partition<SimPlatform, Slot>;
+pub type PanicTestLog = Partition<SimPlatform, ReplySlot>;
 
 /// Scrubs the whole log, and returns the numbers of damaged and of repaired copies.
 pub async fn scrub(log: &Log, bytes_per_second: u64) -> (u64, u64) {
@@ -346,6 +359,6 @@ pub async fn scrub(log: &Log, bytes_per_second: u64) -> (u64, u64) {
 
 /// Fails if any recovery on this disk has taken a tail for altered.
 pub fn assert_unaltered(sim: &Sim, what: &str) {
-    let copy = sim.disk().files().into_iter().find(|path| name(path).contains(".altered"));
+    let copy = sim.disk().files().into_iter().find(|path| file_name(path).contains(".altered"));
     assert_eq!(copy, None, "{what}");
 }

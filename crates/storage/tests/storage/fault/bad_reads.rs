@@ -8,7 +8,7 @@ use crate::common::*;
 const PAYLOADS: [usize; 3] = [3_500; 3];
 
 /// Opens the log that `prepare` leaves with a flipped bit in each read in turn, appends, and checks everything.
-fn survives_each_bad_read(prepare: impl Fn(&Sim) -> Model) {
+fn assert_survives_each_bad_read(prepare: impl Fn(&Sim) -> Model) {
     let is_hit = |nth: u64, seed| {
         let sim = Sim::new(seed);
         let mut model = prepare(&sim);
@@ -33,29 +33,31 @@ fn survives_each_bad_read(prepare: impl Fn(&Sim) -> Model) {
 }
 
 #[test]
-fn after_a_close() {
-    survives_each_bad_read(|sim| sim.run(filled(sim.platform(), small_segments(), &PAYLOADS)));
+fn one_corrupted_read_is_harmless_when_opening_after_a_close() {
+    assert_survives_each_bad_read(|sim| {
+        sim.run(fill_and_close(sim.platform(), small_segments(), &PAYLOADS))
+    });
 }
 
 #[test]
-fn after_a_kill() {
-    survives_each_bad_read(|sim| filled_and_killed(sim, small_segments(), &PAYLOADS));
+fn one_corrupted_read_is_harmless_when_opening_after_a_kill() {
+    assert_survives_each_bad_read(|sim| fill_and_kill(sim, small_segments(), &PAYLOADS));
 }
 
 #[test]
-fn of_a_segment_that_a_backup_shares() {
-    survives_each_bad_read(|sim| {
-        let model = sim.run(filled(sim.platform(), small_segments(), &PAYLOADS));
+fn one_corrupted_read_is_harmless_when_a_backup_hard_links_the_segment() {
+    assert_survives_each_bad_read(|sim| {
+        let model = sim.run(fill_and_close(sim.platform(), small_segments(), &PAYLOADS));
         sim.disk().hard_link(log_file(0)).unwrap();
         model
     });
 }
 
 #[test]
-fn of_consumer_offsets() {
+fn one_corrupted_read_loses_no_consumer_offset() {
     let sim = Sim::new(1);
     sim.run(async {
-        let mut log = log_of(&sim, 3).await;
+        let mut log = log_with_messages(&sim, 3).await;
         for id in 0..200 {
             log.store_offset(consumer(id), 1, Ack::Durable).await.unwrap();
         }
@@ -69,11 +71,11 @@ fn of_consumer_offsets() {
 }
 
 #[test]
-fn of_a_poll_that_skips_damage() {
+fn one_corrupted_read_does_not_make_a_poll_skip_an_intact_batch() {
     let counted = (0..16).map(|seed| {
         let sim = Sim::new(seed);
         sim.run(async {
-            filled(sim.platform(), small_segments(), &PAYLOADS).await;
+            fill_and_close(sim.platform(), small_segments(), &PAYLOADS).await;
             let (log, mut policy) =
                 (open(sim.platform(), small_segments()).await, Policy::default());
             policy.on_gap = OnGap::Skip;

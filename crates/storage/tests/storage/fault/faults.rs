@@ -7,12 +7,12 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, AdmittedBatch, AppendError, From, LogConfig, Shared, SharedLimits};
 
-fn refused(reply: &Reply) -> AppendError {
+fn expect_error(reply: &Reply) -> AppendError {
     reply.get().expect("answered").expect_err("refused")
 }
 
 #[test]
-fn a_failed_write_poisons_and_what_was_written_is_served() {
+fn a_failed_write_poisons_the_partition_but_earlier_batches_are_served() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -28,10 +28,10 @@ fn a_failed_write_poisons_and_what_was_written_is_served() {
             (5..9).map(|tag| append(&log, &batch(tag, &[1_000]), Ack::Written)).collect();
         assert!(log.flush(Ack::Written).await.is_err());
         for reply in &replies {
-            assert!(matches!(refused(reply), AppendError::Poisoned(_)), "{:?}", reply.get());
+            assert!(matches!(expect_error(reply), AppendError::Poisoned(_)), "{:?}", reply.get());
         }
         let later = append(&log, &batch(9, &[10]), Ack::Appended);
-        let AppendError::Poisoned(kept) = refused(&later) else { panic!("{:?}", later.get()) };
+        let AppendError::Poisoned(kept) = expect_error(&later) else { panic!("{:?}", later.get()) };
         assert_eq!(kept.error.source.raw_os_error(), Some(errno::EIO));
         assert_eq!(log.readable_end(), 5);
         model.check_all(&log, &mut Rng::new(1)).await;
@@ -52,7 +52,7 @@ fn a_failed_write_poisons_and_what_was_written_is_served() {
 }
 
 #[test]
-fn a_failed_sync_is_never_tried_again_and_answers_nobody() {
+fn a_failed_sync_is_not_retried_and_acknowledges_no_append() {
     for (seed, enforce_fsync) in [(2, false), (3, true)] {
         let sim = Sim::new(seed);
         let acked = sim.run(async {
@@ -65,7 +65,7 @@ fn a_failed_sync_is_never_tried_again_and_answers_nobody() {
             disk.inject(Fault::fail(errno::EIO).of(op).on(".log"));
             let reply = append(&log, &batch(2, &[500]), Ack::Durable);
             assert!(log.flush(Ack::Durable).await.is_err());
-            assert!(matches!(refused(&reply), AppendError::Poisoned(_)));
+            assert!(matches!(expect_error(&reply), AppendError::Poisoned(_)));
             let before = disk.count(IoOp::Sync) + disk.count(IoOp::Write);
             assert!(log.flush(Ack::Durable).await.is_err());
             sim.clock().sleep(Duration::from_secs(2)).await;
@@ -84,7 +84,7 @@ fn a_failed_sync_is_never_tried_again_and_answers_nobody() {
 }
 
 #[test]
-fn a_full_disk_refuses_before_an_offset_is_used_and_recovers() {
+fn a_full_disk_refuses_appends_without_using_offsets_until_space_returns() {
     for (seed, preallocate_segments) in [(4, false), (5, true)] {
         let sim = Sim::new(seed);
         sim.run(async {
@@ -130,7 +130,7 @@ fn a_full_disk_refuses_before_an_offset_is_used_and_recovers() {
 }
 
 #[test]
-fn a_segment_that_cannot_be_created_now_is_created_later() {
+fn a_failed_segment_creation_is_retried_by_later_appends() {
     for code in [errno::EMFILE, errno::EACCES, errno::ENOSPC] {
         let sim = Sim::new(code as u64);
         sim.run(async {
@@ -168,7 +168,7 @@ fn a_segment_that_cannot_be_created_now_is_created_later() {
 }
 
 #[test]
-fn index_and_mark_faults_disturb_no_append() {
+fn index_and_manifest_errors_do_not_affect_appends() {
     for part in [".index", "manifest"] {
         let sim = Sim::new(6);
         let model = sim.run(async {
@@ -199,7 +199,7 @@ fn index_and_mark_faults_disturb_no_append() {
 }
 
 #[test]
-fn a_failed_directory_sync_at_a_roll_poisons() {
+fn a_failed_directory_sync_during_a_roll_poisons_the_partition() {
     let sim = Sim::new(7);
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
@@ -209,7 +209,7 @@ fn a_failed_directory_sync_at_a_roll_poisons() {
             last = Some(append(&log, &batch(tag, &[60_000]), Ack::Written));
             let _ = log.flush(Ack::Written).await;
         }
-        assert!(matches!(refused(&last.unwrap()), AppendError::Poisoned(_)));
+        assert!(matches!(expect_error(&last.unwrap()), AppendError::Poisoned(_)));
         assert!(log.fault().is_some());
     });
 }
@@ -219,7 +219,8 @@ fn a_read_error_is_an_error_and_not_an_empty_poll() {
     let sim = Sim::new(8);
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-        let (log, _) = open_limited(sim.platform(), LogConfig::default(), limits).await.unwrap();
+        let (log, _) =
+            open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
         let mut model = Model::default();
         for tag in 0..3 {
             let bytes = batch(tag, &[1_000]);
@@ -247,7 +248,7 @@ fn a_read_error_is_an_error_and_not_an_empty_poll() {
 }
 
 #[test]
-fn slow_syncs_hold_up_neither_polls_nor_appends() {
+fn slow_syncs_block_neither_polls_nor_appends() {
     let sim = Sim::new(9);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -272,7 +273,7 @@ fn slow_syncs_hold_up_neither_polls_nor_appends() {
 /// behind it, is there after a power cut at the moment of the answer; also where there is nothing to
 /// write any more.
 #[test]
-fn a_durable_flush_covers_both_files_of_a_roll() {
+fn a_durable_flush_covers_the_sealed_and_the_new_segment() {
     for (seed, ack) in (0..40).zip([Ack::Appended, Ack::Written].into_iter().cycle()) {
         let sim = Sim::new(seed);
         sim.run(async {
@@ -287,12 +288,12 @@ fn a_durable_flush_covers_both_files_of_a_roll() {
             }
             for _ in 0..2 {
                 log.flush(Ack::Durable).await.unwrap();
-                for cut in 0..5 {
-                    let other = Sim::from_image(seed, &sim.disk().image_of_power_cut(cut));
+                for cut_seed in 0..5 {
+                    let other = Sim::from_image(seed, &sim.disk().image_of_power_cut(cut_seed));
                     other.run(async {
                         let log = open(other.platform(), small_segments()).await;
                         assert_eq!(log.watermarks().appended(), model.end(), "seed {seed}");
-                        model.check_all(&log, &mut Rng::new(cut)).await;
+                        model.check_all(&log, &mut Rng::new(cut_seed)).await;
                     });
                 }
             }
@@ -301,29 +302,29 @@ fn a_durable_flush_covers_both_files_of_a_roll() {
 }
 
 #[test]
-fn a_panic_in_a_task_of_the_partition_poisons_it_and_leaves_nobody_waiting() {
+fn a_task_panic_poisons_the_partition_and_fails_pending_appends() {
     let sim = Sim::new(10);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let opened = Part::open(shared, place(), LogConfig::default()).await;
+        let opened = PanicTestLog::open(shared, default_place(), LogConfig::default()).await;
         let (log, _) = opened.unwrap();
         let admit = |tag| AdmittedBatch::admit(batch(tag, &[10])).unwrap();
         // With space reserved the next two leave in writes of their own.
-        log.append(admit(0), Ack::Written, Slot::Plain(Reply::default()));
+        log.append(admit(0), Ack::Written, ReplySlot::Recording(Reply::default()));
         log.flush(Ack::Written).await.unwrap();
-        log.append(admit(1), Ack::Written, Slot::Armed);
+        log.append(admit(1), Ack::Written, ReplySlot::Panicking);
         let waiting = Reply::default();
         sim.disk().inject(Fault::delay(Duration::from_millis(5)).of(IoOp::Write).from_nth(1));
         sim.clock().sleep(Duration::from_micros(1)).await;
-        log.append(admit(2), Ack::Written, Slot::Plain(waiting.clone()));
+        log.append(admit(2), Ack::Written, ReplySlot::Recording(waiting.clone()));
         sim.clock().sleep(Duration::from_secs(1)).await;
         let panics = sim.take_panics();
         assert_eq!(panics.len(), 1, "{panics:?}");
         assert!(log.fault().is_some());
-        assert!(matches!(refused(&waiting), AppendError::Poisoned(_)), "{:?}", waiting.get());
+        assert!(matches!(expect_error(&waiting), AppendError::Poisoned(_)), "{:?}", waiting.get());
         let later = Reply::default();
-        log.append(admit(3), Ack::Appended, Slot::Plain(later.clone()));
-        assert!(matches!(refused(&later), AppendError::Poisoned(_)));
+        log.append(admit(3), Ack::Appended, ReplySlot::Recording(later.clone()));
+        assert!(matches!(expect_error(&later), AppendError::Poisoned(_)));
         assert!(log.close().await.is_err());
     });
 }

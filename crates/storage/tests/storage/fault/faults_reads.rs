@@ -6,7 +6,7 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, Appended, From, LogConfig, PollError, SharedLimits};
 
 /// Messages of a log of several segments, one a batch.
-async fn filled_log(sim: &Sim) -> (Log, Model) {
+async fn uncached_multi_segment_log(sim: &Sim) -> (Log, Model) {
     // Nothing is kept in memory: every poll reads.
     let limits = SharedLimits {
         cache_bytes: 0,
@@ -15,7 +15,7 @@ async fn filled_log(sim: &Sim) -> (Log, Model) {
         ..SharedLimits::default()
     };
     let config = LogConfig { index_step: 4096, ..small_segments() };
-    let (log, _) = open_limited(sim.platform(), config, limits).await.unwrap();
+    let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
     let mut model = Model::default();
     for tag in 0..45 {
         let bytes = batch(tag, &[70_000]);
@@ -27,10 +27,10 @@ async fn filled_log(sim: &Sim) -> (Log, Model) {
 
 /// Every kind of poll, with every n-th operation of it failing: the right bytes, or the error.
 #[test]
-fn each_operation_of_each_poll_may_fail_and_the_poll_says_so() {
+fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (log, model) = filled_log(&sim).await;
+        let (log, model) = uncached_multi_segment_log(&sim).await;
         let at = |i: usize| model.batches[i].1;
         let (near, far) = (at(3), at(20));
         let queries = [
@@ -48,27 +48,27 @@ fn each_operation_of_each_poll_may_fail_and_the_poll_says_so() {
         for (code, op) in
             [(errno::EIO, IoOp::Read), (errno::EIO, IoOp::Open), (errno::EMFILE, IoOp::Open)]
         {
-            for (place, expected) in queries {
+            for (from, expected) in queries {
                 for nth in 1.. {
                     let fault =
                         sim.disk().inject(Fault::fail(code).of(op).from_nth(nth).for_ever());
-                    let result = poll(&log, place, 1, 1).await;
-                    let met = sim.disk().hits(fault) > 0;
+                    let result = poll(&log, from, 1, 1).await;
+                    let was_hit = sim.disk().hits(fault) > 0;
                     sim.disk().lift(fault);
                     match result {
                         Ok(got) => {
-                            assert_eq!(got.messages, 1, "{place:?}: an empty answer, {op:?} {nth}");
+                            assert_eq!(got.messages, 1, "{from:?}: an empty answer, {op:?} {nth}");
                             let (bytes, appended) = &model.batches[expected];
-                            assert_same(&got.batches()[0], bytes, *appended);
+                            assert_same_batch(&got.batches()[0], bytes, *appended);
                         }
                         Err(PollError::Io(error) | PollError::Unreadable { error, .. }) => {
-                            assert!(met && error.op == op, "{place:?}: {error}");
+                            assert!(was_hit && error.op == op, "{from:?}: {error}");
                             assert!(error.source.raw_os_error() == Some(code));
                             failed += 1;
                         }
-                        Err(error) => panic!("{place:?}: {op:?} {nth}: {error}"),
+                        Err(error) => panic!("{from:?}: {op:?} {nth}: {error}"),
                     }
-                    if !met {
+                    if !was_hit {
                         break;
                     }
                 }
@@ -82,7 +82,7 @@ fn each_operation_of_each_poll_may_fail_and_the_poll_says_so() {
 /// A disk whose reads all fail still says where the log stands and takes appends; what is in memory
 /// is served.
 #[test]
-fn a_disk_that_cannot_be_read_takes_appends_and_serves_from_memory() {
+fn an_unreadable_disk_still_accepts_appends_and_serves_from_memory() {
     let sim = Sim::new(2);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -100,10 +100,10 @@ fn a_disk_that_cannot_be_read_takes_appends_and_serves_from_memory() {
 
 /// Damage, a hole and a disk error have three names, in whatever state the index is.
 #[test]
-fn damage_is_not_an_io_error_and_an_io_error_is_not_damage() {
+fn corruption_and_io_errors_are_reported_as_different_errors() {
     let sim = Sim::new(3);
     sim.run(async {
-        let (log, model) = filled_log(&sim).await;
+        let (log, model) = uncached_multi_segment_log(&sim).await;
         let Appended { base_offset, .. } = model.batches[5].1;
         let at: u64 = model.batches[..5].iter().map(|(bytes, _)| bytes.len() as u64).sum();
         sim.disk().flip_bit(log_file(0), at + 1000, 3).unwrap();

@@ -7,15 +7,15 @@ use corelog_io::sim::{Fault, Rng, Sim, SimPlatform, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, AppendError, From, LogConfig, Place, Shared, SharedLimits};
 
-async fn another(shared: &Shared<SimPlatform>, name: &str, config: LogConfig) -> Log {
-    let place = Place { dir: place().dir.with_file_name(name), ..place() };
+async fn open_named_partition(shared: &Shared<SimPlatform>, name: &str, config: LogConfig) -> Log {
+    let place = Place { dir: default_place().dir.with_file_name(name), ..default_place() };
     Log::open(shared.clone(), place, config).await.unwrap().0
 }
 
 /// Each kind of operation of one partition hangs for ever: the others append, poll, roll, trim and
 /// close, also where the one takes in all it can get.
 #[test]
-fn what_never_comes_back_holds_up_its_own_partition_only() {
+fn hung_io_blocks_only_its_own_partition() {
     for op in [IoOp::Write, IoOp::Sync, IoOp::Allocate, IoOp::SetLen, IoOp::Open, IoOp::Read] {
         let sim = Sim::new(1);
         sim.run(async {
@@ -24,8 +24,8 @@ fn what_never_comes_back_holds_up_its_own_partition_only() {
             // It rolls only where that is what hangs.
             let rolls = matches!(op, IoOp::SetLen | IoOp::Open);
             let config = if rolls { small_segments() } else { LogConfig::default() };
-            let stuck = another(&shared, "stuck", config).await;
-            let well = another(&shared, "well", small_segments()).await;
+            let stuck = open_named_partition(&shared, "stuck", config).await;
+            let healthy = open_named_partition(&shared, "well", small_segments()).await;
             append_wait(&stuck, &batch(0, &[10]), Ack::Durable).await;
             sim.disk().inject(Fault::stall().of(op).on("/stuck/").for_ever());
             let _waiting: Vec<_> = (0..60)
@@ -37,13 +37,13 @@ fn what_never_comes_back_holds_up_its_own_partition_only() {
             for tag in 0..40 {
                 let bytes = batch(tag, &[60_000]);
                 let before = sim.clock().elapsed();
-                let appended = append_wait(&well, &bytes, Ack::Durable).await;
+                let appended = append_wait(&healthy, &bytes, Ack::Durable).await;
                 assert!(sim.clock().elapsed() - before < Duration::from_secs(2), "{op:?}");
                 model.push(bytes, appended);
             }
-            model.check_all(&well, &mut Rng::new(1)).await;
-            assert!(well.trim(u64::MAX).await.unwrap().segments > 0);
-            well.close().await.unwrap();
+            model.check_all(&healthy, &mut Rng::new(1)).await;
+            assert!(healthy.trim(u64::MAX).await.unwrap().segments > 0);
+            healthy.close().await.unwrap();
             assert!(stuck.watermarks().durable() >= 1, "and it can still be asked");
             if op != IoOp::Read {
                 let got = poll(&stuck, From::First, 1, 1).await.unwrap();
@@ -59,7 +59,7 @@ fn what_never_comes_back_holds_up_its_own_partition_only() {
 /// The manifest cannot be stored for a while: the mark lags, attempts are few, and as soon as they
 /// succeed the next opening has nothing to scan.
 #[test]
-fn a_mark_that_cannot_be_stored_lags_is_tried_again_and_catches_up() {
+fn a_failed_manifest_write_is_retried_until_the_durable_mark_catches_up() {
     for (op, code) in
         [(IoOp::Open, errno::ENOSPC), (IoOp::Write, errno::ENOSPC), (IoOp::Write, errno::EIO)]
     {
@@ -76,7 +76,7 @@ fn a_mark_that_cannot_be_stored_lags_is_tried_again_and_catches_up() {
                 sim.clock().sleep(Duration::from_millis(50)).await;
             }
             let seconds = (sim.clock().elapsed() - started).as_secs();
-            let rolls = logs(&sim).len() as u64 - 1;
+            let rolls = segment_offsets(&sim).len() as u64 - 1;
             let tried = sim.disk().hits(fault);
             assert!(
                 tried <= seconds + 2 * rolls + 2,
@@ -103,7 +103,7 @@ fn a_mark_that_cannot_be_stored_lags_is_tried_again_and_catches_up() {
 
 /// The first fault is kept: what fails later does not cover it up.
 #[test]
-fn the_first_fault_is_the_one_that_is_told() {
+fn a_poisoned_partition_reports_its_first_fault() {
     let sim = Sim::new(3);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -122,17 +122,17 @@ fn the_first_fault_is_the_one_that_is_told() {
             append(&log, &batch(2, &[10]), Ack::Appended),
             append(&log, &batch(3, &[10]), Ack::Durable),
         ] {
-            let Err(AppendError::Poisoned(told)) = reply.get().unwrap() else {
+            let Err(AppendError::Poisoned(reported)) = reply.get().unwrap() else {
                 panic!("{reply:?}", reply = reply.get())
             };
             assert_eq!(
-                (told.since_us, told.error.source.raw_os_error()),
+                (reported.since_us, reported.error.source.raw_os_error()),
                 (first.since_us, Some(errno::EIO))
             );
         }
-        let corelog_storage::CloseError::Poisoned(told) = log.close().await.unwrap_err() else {
+        let corelog_storage::CloseError::Poisoned(reported) = log.close().await.unwrap_err() else {
             panic!()
         };
-        assert_eq!(told.since_us, first.since_us);
+        assert_eq!(reported.since_us, first.since_us);
     });
 }

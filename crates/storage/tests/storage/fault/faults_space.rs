@@ -9,17 +9,17 @@ use corelog_storage::{
     Shared, SharedLimits,
 };
 
-fn refused(reply: &Reply) -> Option<AppendError> {
+fn append_error(reply: &Reply) -> Option<AppendError> {
     reply.get().expect("answered").err()
 }
 
 /// Partitions that share a shard, and what each must hold.
-async fn several(sim: &Sim, count: u32, config: &LogConfig) -> Vec<(Log, Model)> {
+async fn open_partitions(sim: &Sim, count: u32, config: &LogConfig) -> Vec<(Log, Model)> {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     let mut logs = Vec::new();
     for number in 0..count {
-        let dir = place().dir.join(number.to_string());
-        let place = Place { dir, ..place() };
+        let dir = default_place().dir.join(number.to_string());
+        let place = Place { dir, ..default_place() };
         let (log, _) = Log::open(shared.clone(), place, config.clone()).await.unwrap();
         logs.push((log, Model::default()));
     }
@@ -27,7 +27,7 @@ async fn several(sim: &Sim, count: u32, config: &LogConfig) -> Vec<(Log, Model)>
 }
 
 /// Appends `each` batches to all logs at once; says how many were refused for want of space.
-async fn burst(logs: &mut [(Log, Model)], each: u64, tag: u64) -> u64 {
+async fn append_burst(logs: &mut [(Log, Model)], each: u64, tag: u64) -> u64 {
     let mut calls = Vec::new();
     for i in 0..each {
         for (number, (log, _)) in logs.iter().enumerate() {
@@ -58,19 +58,19 @@ async fn burst(logs: &mut [(Log, Model)], each: u64, tag: u64) -> u64 {
 }
 
 #[test]
-fn queued_appends_of_several_partitions_are_refused_and_go_on_when_space_returns() {
+fn appends_to_several_partitions_are_refused_until_space_returns() {
     for (seed, enforce_fsync, preallocate_segments) in
         [(1, false, false), (2, true, false), (3, false, true), (4, true, true)]
     {
         let sim = Sim::new(seed);
         sim.run(async {
             let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segments() };
-            let mut logs = several(&sim, 3, &config).await;
-            assert_eq!(burst(&mut logs, 3, 0).await, 0);
+            let mut logs = open_partitions(&sim, 3, &config).await;
+            assert_eq!(append_burst(&mut logs, 3, 0).await, 0);
             for round in 1..4 {
                 // A little is left each time: ends come in growing a file and in beginning one.
                 sim.disk().set_capacity(sim.disk().used() + round * 300_000);
-                let full = burst(&mut logs, 30, round * 1_000).await;
+                let full = append_burst(&mut logs, 30, round * 1_000).await;
                 assert!(full > 10, "round {round}: {full}");
                 for (log, model) in &logs {
                     assert!(log.fault().is_none());
@@ -78,7 +78,7 @@ fn queued_appends_of_several_partitions_are_refused_and_go_on_when_space_returns
                     model.check_all(log, &mut Rng::new(seed)).await;
                 }
                 sim.disk().set_capacity(u64::MAX);
-                assert_eq!(burst(&mut logs, 12, round * 5_000).await, 0, "round {round}");
+                assert_eq!(append_burst(&mut logs, 12, round * 5_000).await, 0, "round {round}");
             }
             for (log, model) in &logs {
                 model.check_all(log, &mut Rng::new(seed)).await;
@@ -87,9 +87,9 @@ fn queued_appends_of_several_partitions_are_refused_and_go_on_when_space_returns
             let sizes: u64 = logs.iter().flat_map(|l| &l.1.batches).map(|b| b.0.len() as u64).sum();
             assert!(sim.disk().used() < sizes + (1 << 20), "nothing reserved is left behind");
             for (number, (_, model)) in logs.iter().enumerate() {
-                let dir = place().dir.join(number.to_string());
+                let dir = default_place().dir.join(number.to_string());
                 let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-                let place = Place { dir, ..place() };
+                let place = Place { dir, ..default_place() };
                 let (log, report) = Log::open(shared, place, config.clone()).await.unwrap();
                 assert_eq!(report.damage, []);
                 model.check_all(&log, &mut Rng::new(seed)).await;
@@ -100,7 +100,7 @@ fn queued_appends_of_several_partitions_are_refused_and_go_on_when_space_returns
 
 /// Which error of an allocation is a refusal, and which a fault.
 #[test]
-fn no_space_is_a_refusal_and_any_other_answer_to_an_allocation_a_fault() {
+fn an_allocation_error_poisons_the_partition_unless_the_disk_is_full() {
     for (code, is_full) in [
         (errno::ENOSPC, true),
         (errno::EDQUOT, true),
@@ -116,7 +116,7 @@ fn no_space_is_a_refusal_and_any_other_answer_to_an_allocation_a_fault() {
                 let fault = sim.disk().inject(Fault::fail(code).of(IoOp::Allocate).for_ever());
                 let reply = append(&log, &batch(1, &[10]), Ack::Written);
                 let _ = log.flush(Ack::Written).await;
-                let error = refused(&reply).expect("there is no space");
+                let error = append_error(&reply).expect("there is no space");
                 assert!(error.to_string().contains(".log"), "{error}");
                 assert_eq!(log.watermarks().appended(), 0, "no offset was used");
                 assert_eq!(log.fault().is_some(), !is_full, "{error}");
@@ -136,7 +136,7 @@ fn no_space_is_a_refusal_and_any_other_answer_to_an_allocation_a_fault() {
 
 /// Space was reserved and is not there all the same (a thin device, a snapshot): that is no refusal.
 #[test]
-fn no_space_in_reserved_space_poisons() {
+fn enospc_when_writing_to_reserved_space_poisons_the_partition() {
     for enforce_fsync in [false, true] {
         let sim = Sim::new(5);
         sim.run(async {
@@ -146,7 +146,7 @@ fn no_space_in_reserved_space_poisons() {
             sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log"));
             let reply = append(&log, &batch(2, &[10]), Ack::Written);
             assert!(log.flush(Ack::Written).await.is_err());
-            assert!(matches!(refused(&reply), Some(AppendError::Poisoned(_))));
+            assert!(matches!(append_error(&reply), Some(AppendError::Poisoned(_))));
             assert_eq!(log.readable_end(), 1);
         });
     }
@@ -154,7 +154,7 @@ fn no_space_in_reserved_space_poisons() {
 
 /// No error path takes anything away that was durable.
 #[test]
-fn no_error_removes_or_cuts_what_was_durable() {
+fn no_error_removes_or_truncates_durable_data() {
     let ops = [IoOp::Write, IoOp::Sync, IoOp::Allocate, IoOp::SetLen, IoOp::Open, IoOp::SyncDir];
     for code in [errno::ENOSPC, errno::EIO] {
         for op in ops {
@@ -165,7 +165,7 @@ fn no_error_removes_or_cuts_what_was_durable() {
                     for tag in 0..25 {
                         append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
                     }
-                    let before: Vec<_> = logs(&sim)
+                    let before: Vec<_> = segment_offsets(&sim)
                         .iter()
                         .map(|first| {
                             (log_file(*first), sim.disk().contents(log_file(*first)).unwrap())
@@ -191,7 +191,7 @@ fn no_error_removes_or_cuts_what_was_durable() {
 
 /// Appends to a log for which there may be no descriptors, and closes it; false where what consumers
 /// have stored could not be read: not before it can be.
-async fn appends_where_offsets_are_known(log: Log) -> bool {
+async fn try_append_and_close(log: Log) -> bool {
     let reply = append(&log, &batch(1, &[10]), Ack::Durable);
     log.flush(Ack::Durable).await.unwrap();
     let refused = reply.get().and_then(Result::err);
@@ -212,12 +212,12 @@ async fn appends_where_offsets_are_known(log: Log) -> bool {
 /// Descriptors run out at every place where one is opened: typed errors with the path, nothing lost,
 /// and all of it works again when there are some.
 #[test]
-fn without_descriptors_errors_are_typed_and_everything_works_again() {
+fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
     let sim = Sim::new(6);
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 0, open_files: 2, ..SharedLimits::default() };
         let shared = Shared::new(sim.platform().clone(), limits);
-        let (log, _) = Log::open(shared.clone(), place(), small_segments()).await.unwrap();
+        let (log, _) = Log::open(shared.clone(), default_place(), small_segments()).await.unwrap();
         let mut model = Model::default();
         let mut rng = Rng::new(6);
         let (mut appends, mut polls, mut opens, mut unread) = (0, 0, 0, 0);
@@ -248,11 +248,12 @@ fn without_descriptors_errors_are_typed_and_everything_works_again() {
                 }
                 Err(error) => panic!("{error}"),
             }
-            let other = Place { dir: place().dir.join(format!("o{}", round % 3)), ..place() };
+            let other = Place {
+                dir: default_place().dir.join(format!("o{}", round % 3)),
+                ..default_place()
+            };
             match Log::open(shared.clone(), other, small_segments()).await {
-                Ok((other, _)) => {
-                    unread += u32::from(!appends_where_offsets_are_known(other).await)
-                }
+                Ok((other, _)) => unread += u32::from(!try_append_and_close(other).await),
                 Err(OpenError::Io(error)) => {
                     assert_eq!((error.op, error.source.raw_os_error()), (IoOp::Open, Some(24)));
                     opens += 1;
@@ -264,8 +265,14 @@ fn without_descriptors_errors_are_typed_and_everything_works_again() {
                 model.check_all(&log, &mut rng).await;
             }
         }
-        let met = [appends, polls, opens, unread];
-        assert!(met[0] > 2 && met[1] > 5 && met[2] > 5 && met[3] > 0, "{met:?}");
+        let error_counts = [appends, polls, opens, unread];
+        assert!(
+            error_counts[0] > 2
+                && error_counts[1] > 5
+                && error_counts[2] > 5
+                && error_counts[3] > 0,
+            "{error_counts:?}"
+        );
         assert!(log.fault().is_none());
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segments()).await;
@@ -274,13 +281,13 @@ fn without_descriptors_errors_are_typed_and_everything_works_again() {
 }
 
 #[test]
-fn a_failed_preallocation_gives_its_blocks_back() {
+fn a_failed_preallocation_frees_its_blocks() {
     let sim = Sim::new(1);
     sim.run(async {
         let config = LogConfig { preallocate_segments: true, ..LogConfig::default() };
-        let mut logs = several(&sim, 2, &config).await;
+        let mut logs = open_partitions(&sim, 2, &config).await;
         sim.disk().set_capacity(4 << 20);
-        assert_eq!(burst(&mut logs[..1], 1, 0).await, 0);
-        assert_eq!(burst(&mut logs[1..], 1, 100).await, 0);
+        assert_eq!(append_burst(&mut logs[..1], 1, 0).await, 0);
+        assert_eq!(append_burst(&mut logs[1..], 1, 100).await, 0);
     });
 }

@@ -2,9 +2,9 @@
 
 mod bad_reads;
 mod faults;
-mod faults_opening;
+mod faults_creation;
 mod faults_reads;
 mod faults_slow;
 mod faults_space;
 mod panics;
-mod time_after_fault;
+mod timestamps_after_fault;

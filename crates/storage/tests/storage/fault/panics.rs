@@ -10,38 +10,42 @@ use corelog_io::sim::{Fault, Sim};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, AdmittedBatch, AppendError, CloseError, Shared, SharedLimits};
 
-async fn open_part(sim: &Sim) -> Part {
+async fn open_partition(sim: &Sim) -> PanicTestLog {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-    Part::open(shared, place(), small_segments()).await.expect("the partition opens").0
+    PanicTestLog::open(shared, default_place(), small_segments())
+        .await
+        .expect("the partition opens")
+        .0
 }
 
-fn send(log: &Part, tag: u64, ack: Ack, slot: Slot) {
+fn append_with_slot(log: &PanicTestLog, tag: u64, ack: Ack, slot: ReplySlot) {
     log.append(AdmittedBatch::admit(batch(tag, &[100])).unwrap(), ack, slot);
 }
 
-fn send_plain(log: &Part, tag: u64, ack: Ack) -> Reply {
+fn append_with_reply(log: &PanicTestLog, tag: u64, ack: Ack) -> Reply {
     let reply = Reply::default();
-    send(log, tag, ack, Slot::Plain(reply.clone()));
+    append_with_slot(log, tag, ack, ReplySlot::Recording(reply.clone()));
     reply
 }
 
 /// One write answers four; the second answer panics in the write's task. What was due behind it is
 /// given all the same, in order, and who waited for more is told of the fault.
 #[test]
-fn answers_behind_one_that_panics_are_given() {
+fn later_replies_are_delivered_after_one_reply_panics() {
     let sim = Sim::new(61);
     sim.run(async {
-        let log = open_part(&sim).await;
+        let log = open_partition(&sim).await;
         // The first write is on its way, and what comes meanwhile shares the second.
-        send_plain(&log, 0, Ack::Written);
-        let before = send_plain(&log, 1, Ack::Written);
-        send(&log, 2, Ack::Written, Slot::Armed);
-        let behind = [send_plain(&log, 3, Ack::Written), send_plain(&log, 4, Ack::Written)];
-        let durable = send_plain(&log, 5, Ack::Durable);
+        append_with_reply(&log, 0, Ack::Written);
+        let before = append_with_reply(&log, 1, Ack::Written);
+        append_with_slot(&log, 2, Ack::Written, ReplySlot::Panicking);
+        let after =
+            [append_with_reply(&log, 3, Ack::Written), append_with_reply(&log, 4, Ack::Written)];
+        let durable = append_with_reply(&log, 5, Ack::Durable);
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.take_panics().len(), 1);
         assert!(before.ok().is_some());
-        for reply in &behind {
+        for reply in &after {
             assert!(reply.ok().is_some(), "it was written: {:?}", reply.get());
         }
         assert!(matches!(durable.get(), Some(Err(AppendError::Poisoned(_)))));
@@ -51,13 +55,13 @@ fn answers_behind_one_that_panics_are_given() {
 
 /// Where the panic comes out of `append` it is the caller's, and the partition goes on.
 #[test]
-fn a_panic_in_the_call_itself_is_the_callers() {
+fn a_panic_inside_the_append_call_reaches_the_caller_without_poisoning() {
     let sim = Sim::new(62);
     sim.run(async {
-        let log = open_part(&sim).await;
-        send_plain(&log, 0, Ack::Appended);
+        let log = open_partition(&sim).await;
+        append_with_reply(&log, 0, Ack::Appended);
         log.flush(Ack::Written).await.unwrap();
-        let called = || send(&log, 1, Ack::Appended, Slot::Armed);
+        let called = || append_with_slot(&log, 1, Ack::Appended, ReplySlot::Panicking);
         assert!(catch_unwind(AssertUnwindSafe(called)).is_err(), "answered within the call");
         log.flush(Ack::Durable).await.unwrap();
         assert!(log.fault().is_none() && log.watermarks().durable() == 2);
@@ -68,17 +72,17 @@ fn a_panic_in_the_call_itself_is_the_callers() {
 /// The append that waited for the next segment panics where it is answered: no step of the roll
 /// stays under way, for which a close would wait without end.
 #[test]
-fn a_panic_behind_a_roll_holds_up_no_close() {
+fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
     let sim = Sim::new(64);
     sim.run(async {
-        let log = open_part(&sim).await;
+        let log = open_partition(&sim).await;
         let full = AdmittedBatch::admit(batch(0, &[1 << 20])).unwrap();
-        log.append(full, Ack::Written, Slot::Plain(Reply::default()));
+        log.append(full, Ack::Written, ReplySlot::Recording(Reply::default()));
         log.flush(Ack::Written).await.unwrap();
-        send(&log, 1, Ack::Appended, Slot::Armed);
+        append_with_slot(&log, 1, Ack::Appended, ReplySlot::Panicking);
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.take_panics().len(), 1);
-        assert_eq!(logs(&sim).len(), 2, "it was behind the roll");
+        assert_eq!(segment_offsets(&sim).len(), 2, "it was behind the roll");
         assert!(log.fault().is_some());
         let (partition, closed) = (log.clone(), Rc::new(Cell::new(false)));
         let done = Rc::clone(&closed);
@@ -90,18 +94,18 @@ fn a_panic_behind_a_roll_holds_up_no_close() {
 
 /// An assertion of ours fails in the step behind `op`. Whoever waits is told, a close comes to its
 /// end, and the next life has what was durable.
-fn a_step_panics(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&Part)) {
+fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&PanicTestLog)) {
     let sim = Sim::new(65);
     sim.run(async {
-        let log = open_part(&sim).await;
-        send_plain(&log, 0, Ack::Durable);
+        let log = open_partition(&sim).await;
+        append_with_reply(&log, 0, Ack::Durable);
         log.flush(Ack::Durable).await.unwrap();
         let fault = sim.disk().inject(Fault::panic().of(op).on(".log").from_nth(nth));
         work(&log);
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!((sim.disk().hits(fault), sim.take_panics().len()), (1, 1), "{what}");
         assert!(log.fault().is_some(), "{what}");
-        let late = send_plain(&log, 9, Ack::Appended).get().expect("answered at once");
+        let late = append_with_reply(&log, 9, Ack::Appended).get().expect("answered at once");
         assert!(matches!(late, Err(AppendError::Poisoned(_))), "{what}: {late:?}");
         let (partition, closed) = (log.clone(), Rc::new(Cell::new(false)));
         let done = Rc::clone(&closed);
@@ -111,37 +115,39 @@ fn a_step_panics(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&Part)) {
         sim.clock().sleep(Duration::from_secs(60)).await;
         assert!(closed.get(), "{what}: the close never ends");
         assert_eq!(sim.disk().open_files(), 0, "{what}");
-        let again = open_part(&sim).await;
+        let again = open_partition(&sim).await;
         assert!(again.watermarks().durable() >= 1, "{what}");
         again.close().await.unwrap();
     });
 }
 
 #[test]
-fn a_panic_inside_of_a_step_holds_up_no_close() {
-    let full = |log: &Part| {
+fn a_panic_in_any_io_step_does_not_block_the_close() {
+    let full = |log: &PanicTestLog| {
         let full = AdmittedBatch::admit(batch(1, &[1 << 20])).unwrap();
-        log.append(full, Ack::Written, Slot::Plain(Reply::default()));
+        log.append(full, Ack::Written, ReplySlot::Recording(Reply::default()));
     };
-    a_step_panics("a sync", IoOp::Sync, 1, |log| drop(send_plain(log, 1, Ack::Durable)));
-    a_step_panics("an allocation", IoOp::Allocate, 1, full);
-    let roll = |log: &Part| {
+    assert_panic_is_contained("a sync", IoOp::Sync, 1, |log| {
+        drop(append_with_reply(log, 1, Ack::Durable))
+    });
+    assert_panic_is_contained("an allocation", IoOp::Allocate, 1, full);
+    let roll = |log: &PanicTestLog| {
         full(log);
-        send_plain(log, 2, Ack::Written);
+        append_with_reply(log, 2, Ack::Written);
     };
-    a_step_panics("the cut of a roll", IoOp::SetLen, 1, roll);
-    a_step_panics("the sync of a roll", IoOp::Sync, 1, roll);
-    a_step_panics("the next segment's file", IoOp::Open, 1, roll);
+    assert_panic_is_contained("the cut of a roll", IoOp::SetLen, 1, roll);
+    assert_panic_is_contained("the sync of a roll", IoOp::Sync, 1, roll);
+    assert_panic_is_contained("the next segment's file", IoOp::Open, 1, roll);
 }
 
 /// It fails inside of the close: that one is answered, and the files are let go.
 #[test]
-fn a_panic_inside_of_a_close_is_answered() {
+fn a_panic_during_a_close_returns_an_error_and_releases_the_files() {
     for op in [IoOp::SetLen, IoOp::Sync, IoOp::Close] {
         let sim = Sim::new(66);
         sim.run(async {
-            let log = open_part(&sim).await;
-            let kept = send_plain(&log, 0, Ack::Durable);
+            let log = open_partition(&sim).await;
+            let kept = append_with_reply(&log, 0, Ack::Durable);
             log.flush(Ack::Durable).await.unwrap();
             assert!(kept.ok().is_some());
             sim.disk().inject(Fault::panic().of(op).on(".log"));
@@ -160,14 +166,14 @@ fn a_panic_inside_of_a_close_is_answered() {
 /// A thread that unwinds for a reason of its own drops its tasks with their writes on their way: no
 /// answer is called from inside of that, where a second panic would end the process.
 #[test]
-fn nobody_is_called_from_inside_of_a_panic() {
+fn no_reply_callback_runs_while_the_thread_unwinds() {
     let sim = Sim::new(63);
     sim.run(async {
-        let log = open_part(&sim).await;
-        send_plain(&log, 0, Ack::Written);
+        let log = open_partition(&sim).await;
+        append_with_reply(&log, 0, Ack::Written);
         log.flush(Ack::Written).await.unwrap();
         sim.disk().inject(Fault::stall().of(IoOp::Write).times(1));
-        send(&log, 1, Ack::Written, Slot::Armed);
+        append_with_slot(&log, 1, Ack::Written, ReplySlot::Panicking);
         sim.clock().sleep(Duration::from_millis(1)).await;
     });
     let ended = catch_unwind(AssertUnwindSafe(move || {

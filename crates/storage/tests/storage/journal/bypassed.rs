@@ -4,25 +4,25 @@ use corelog_format::JOURNAL_RING_AT;
 use corelog_io::sim::{Fault, Sim, errno};
 
 use super::damage::assert_gap;
-use super::shard::{FILE, Setup, Shard};
+use super::shard::{JOURNAL_FILE, ShardSetup, TestShard};
 use crate::common::Model;
 
-const SMALL: usize = 3_000;
-const LARGE: usize = 70_000;
+const SMALL_PAYLOAD: usize = 3_000;
+const LARGE_PAYLOAD: usize = 70_000;
 
 /// Appends durable batches, and restarts with the mark below them and a flipped bit in each of `damaged`.
-fn restarted<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> Shard<'a> {
-    Shard::try_open(sim, Setup::of(1), killed(sim, sizes, damaged)).unwrap()
+fn restart_with_damage<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> TestShard<'a> {
+    TestShard::try_open(sim, ShardSetup::new(1), kill_and_damage(sim, sizes, damaged)).unwrap()
 }
 
-pub(crate) fn killed(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model> {
-    let mut shard = Setup::of(1).start(sim);
+pub(crate) fn kill_and_damage(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model> {
+    let mut shard = ShardSetup::new(1).start(sim);
     let unmarked = sim.disk().contents("/p0/manifest").unwrap();
     let mut head = None;
     for &size in sizes {
-        shard.rounds(1, 0..1, size);
+        shard.append_rounds(1, 0..1, size);
         head.get_or_insert_with(|| {
-            sim.disk().contents(FILE).unwrap()[..JOURNAL_RING_AT as usize].to_vec()
+            sim.disk().contents(JOURNAL_FILE).unwrap()[..JOURNAL_RING_AT as usize].to_vec()
         });
         // Ends the bypass.
         shard.sleep(1_500);
@@ -32,7 +32,7 @@ pub(crate) fn killed(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model
     let ends: Vec<u64> = damaged.iter().map(end).collect();
     sim.disk().process_kill(1);
     sim.disk().put("/p0/manifest", &unmarked).unwrap();
-    sim.disk().overwrite(FILE, 0, &head.unwrap()).unwrap();
+    sim.disk().overwrite(JOURNAL_FILE, 0, &head.unwrap()).unwrap();
     for end in ends {
         sim.disk().flip_bit(format!("/p0/{:020}.log", 0), end - 10, 3).unwrap();
     }
@@ -40,24 +40,39 @@ pub(crate) fn killed(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model
 }
 
 #[test]
-fn damage_in_a_large_batch_costs_only_that_batch() {
+fn damage_in_a_large_batch_loses_only_that_batch() {
     // The longest run continues in a later segment.
     for (large, lost) in [(3, 0), (3, 1), (3, 2), (20, 1)] {
         let sim = Sim::new(lost as u64);
-        let mut shard = restarted(&sim, &[vec![LARGE; large], vec![SMALL; 2]].concat(), &[lost]);
-        assert_eq!(shard.replayed(), [2]);
+        let mut shard = restart_with_damage(
+            &sim,
+            &[vec![LARGE_PAYLOAD; large], vec![SMALL_PAYLOAD; 2]].concat(),
+            &[lost],
+        );
+        assert_eq!(shard.replayed_batches(), [2]);
         assert_ne!(shard.reports[0].damage, []);
         assert_gap(&sim, &shard, 0, lost);
-        shard.rounds(1, 0..1, SMALL);
+        shard.append_rounds(1, 0..1, SMALL_PAYLOAD);
         assert_gap(&sim, &shard.cut_power(), 0, lost);
     }
 }
 
 #[test]
-fn damage_in_a_journaled_batch_is_reported_and_costs_nothing() {
+fn damage_in_a_journaled_batch_is_reported_and_loses_nothing() {
     for damaged in [&[0][..], &[1], &[0, 1, 3]] {
         let sim = Sim::new(1);
-        let shard = restarted(&sim, &[SMALL, SMALL, LARGE, SMALL, LARGE, SMALL], damaged);
+        let shard = restart_with_damage(
+            &sim,
+            &[
+                SMALL_PAYLOAD,
+                SMALL_PAYLOAD,
+                LARGE_PAYLOAD,
+                SMALL_PAYLOAD,
+                LARGE_PAYLOAD,
+                SMALL_PAYLOAD,
+            ],
+            damaged,
+        );
         assert!(sim.disk().exists(shard.reports[0].altered.as_ref().unwrap()));
         shard.assert_survives();
     }
@@ -66,21 +81,29 @@ fn damage_in_a_journaled_batch_is_reported_and_costs_nothing() {
 #[test]
 fn the_batches_after_the_damage_are_rewritten_before_they_count_as_durable() {
     let sim = Sim::new(1);
-    let shard = restarted(&sim, &[LARGE, LARGE, SMALL, LARGE], &[0]);
+    let shard = restart_with_damage(
+        &sim,
+        &[LARGE_PAYLOAD, LARGE_PAYLOAD, SMALL_PAYLOAD, LARGE_PAYLOAD],
+        &[0],
+    );
     let report = &shard.reports[0];
     assert!(
-        report.rewritten_bytes > 2 * LARGE as u64 && report.quarantined.is_empty(),
+        report.rewritten_bytes > 2 * LARGE_PAYLOAD as u64 && report.quarantined.is_empty(),
         "{report:?}"
     );
     assert_gap(&sim, &shard.cut_power(), 0, 0);
 }
 
 #[test]
-fn after_a_second_break_the_log_is_truncated_and_the_journal_replayed() {
+fn two_damaged_batches_cause_truncation_and_a_journal_replay() {
     for second in [2, 4] {
         let sim = Sim::new(1);
-        let shard = restarted(&sim, &[LARGE, LARGE, SMALL, SMALL, LARGE], &[0, second]);
-        assert_eq!((shard.replayed(), shard.reports[0].altered.is_some()), (vec![2], true));
+        let shard = restart_with_damage(
+            &sim,
+            &[LARGE_PAYLOAD, LARGE_PAYLOAD, SMALL_PAYLOAD, SMALL_PAYLOAD, LARGE_PAYLOAD],
+            &[0, second],
+        );
+        assert_eq!((shard.replayed_batches(), shard.reports[0].altered.is_some()), (vec![2], true));
     }
 }
 
@@ -88,18 +111,22 @@ fn after_a_second_break_the_log_is_truncated_and_the_journal_replayed() {
 fn assert_restore_survives(fault: impl Fn() -> Fault, end: impl Fn(&Sim, u64)) {
     for nth in 1.. {
         let sim = Sim::new(nth);
-        let models = killed(&sim, &[SMALL, SMALL, LARGE, SMALL], &[1]);
+        let models = kill_and_damage(
+            &sim,
+            &[SMALL_PAYLOAD, SMALL_PAYLOAD, LARGE_PAYLOAD, SMALL_PAYLOAD],
+            &[1],
+        );
         let batch = models[0].batches[0].0.len();
         let damaged = sim.disk().contents(format!("/p0/{:020}.log", 0)).unwrap();
         let fault = sim.disk().inject(fault().on("/p0").from_nth(nth));
-        let first = Shard::try_open(&sim, Setup::of(1), models.clone());
+        let first = TestShard::try_open(&sim, ShardSetup::new(1), models.clone());
         if sim.disk().hits(fault) == 0 {
             return assert!(nth > 20);
         }
         end(&sim, nth);
         drop(first);
         sim.disk().lift_all();
-        Shard::try_open(&sim, Setup::of(1), models).unwrap().assert_survives();
+        TestShard::try_open(&sim, ShardSetup::new(1), models).unwrap().assert_survives();
         let evidence = sim.disk().contents(format!("/p0/quarantine/{:020}.altered", 1)).unwrap();
         assert!(evidence == damaged[batch..2 * batch], "operation {nth}");
     }

@@ -6,27 +6,27 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{IoOp, align_down};
 use corelog_storage::{Ack, AppendError, From, OpenDamage, PollError};
 
-use super::shard::{FILE, RING, Setup, Shard};
+use super::shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
 use crate::common::*;
 
 /// Restarts after a kill, which keeps unsynced groups, and a flipped bit in the journal.
-fn flipped<'a>(sim: &Sim, shard: Shard<'a>, byte: u64) -> Shard<'a> {
+fn restart_with_bit_flip<'a>(sim: &Sim, shard: TestShard<'a>, byte: u64) -> TestShard<'a> {
     shard.restart(|| {
         sim.disk().process_kill(1);
-        sim.disk().flip_bit(FILE, byte, 3).unwrap();
+        sim.disk().flip_bit(JOURNAL_FILE, byte, 3).unwrap();
     })
 }
 
 /// Two partitions with offsets 0 and 1 synced, and 2, 3 and 4 only written, a group for each offset.
-fn partly_synced(sim: &Sim) -> Shard<'_> {
-    let mut shard = Setup::of(2).start(sim);
-    shard.rounds(2, 0..2, 100);
-    (0..3).for_each(|_| shard.round(0..2, &[100], Ack::Written));
+fn partly_synced_shard(sim: &Sim) -> TestShard<'_> {
+    let mut shard = ShardSetup::new(2).start(sim);
+    shard.append_rounds(2, 0..2, 100);
+    (0..3).for_each(|_| shard.append_round(0..2, &[100], Ack::Written));
     shard
 }
 
 /// The partition ends at offset 3, and its batch at offset 4 is in quarantine.
-fn assert_torn(sim: &Sim, shard: &mut Shard<'_>, partition: usize) {
+fn assert_torn(sim: &Sim, shard: &mut TestShard<'_>, partition: usize) {
     let report = &shard.reports[partition];
     assert_eq!((report.replayed_batches, report.read_only), (3, false));
     assert_eq!(report.damage, []);
@@ -38,30 +38,30 @@ fn assert_torn(sim: &Sim, shard: &mut Shard<'_>, partition: usize) {
 }
 
 #[test]
-fn a_bad_read_does_not_pass_for_a_torn_record() {
+fn a_corrupted_read_is_not_mistaken_for_a_torn_record() {
     for seed in 0..48 {
         let sim = Sim::new(seed);
-        let mut shard = Setup::of(2).start(&sim);
-        (0..10).for_each(|_| shard.round(0..2, &[3_000], Ack::Written));
+        let mut shard = ShardSetup::new(2).start(&sim);
+        (0..10).for_each(|_| shard.append_round(0..2, &[3_000], Ack::Written));
         let shard = shard.restart(|| {
             sim.disk().process_kill(1);
-            sim.disk().inject(Fault::flip_read().on(FILE).from_nth(1 + seed % 4));
+            sim.disk().inject(Fault::flip_read().on(JOURNAL_FILE).from_nth(1 + seed % 4));
         });
         shard.assert_survives();
     }
 }
 
 #[test]
-fn a_torn_record_ends_its_partition_and_later_batches_are_quarantined() {
+fn a_torn_record_truncates_its_partition_and_later_batches_are_quarantined() {
     let sim = Sim::new(1);
-    let shard = partly_synced(&sim);
-    let byte = shard.payload_byte(0, 3);
-    let mut shard = flipped(&sim, shard, byte);
+    let shard = partly_synced_shard(&sim);
+    let byte = shard.payload_position(0, 3);
+    let mut shard = restart_with_bit_flip(&sim, shard, byte);
     assert!(shard.recovered.loss.is_none() && shard.recovered.damaged_batches == 0);
     assert_torn(&sim, &mut shard, 0);
-    assert_eq!(shard.replayed(), [3, 5]);
+    assert_eq!(shard.replayed_batches(), [3, 5]);
     // The old journal is read again: its offset 4 must not follow the new offset 3.
-    shard.rounds(1, 0..2, 100);
+    shard.append_rounds(1, 0..2, 100);
     shard.assert_survives();
 }
 
@@ -69,42 +69,42 @@ fn a_torn_record_ends_its_partition_and_later_batches_are_quarantined() {
 fn later_damage_to_the_journal_does_not_bring_quarantined_batches_back() {
     for appends in 0..2 {
         let sim = Sim::new(1);
-        let shard = partly_synced(&sim);
-        let (torn, synced) = (shard.payload_byte(0, 3), shard.header_byte(0, 0));
-        let mut shard = flipped(&sim, shard, torn);
+        let shard = partly_synced_shard(&sim);
+        let (torn, synced) = (shard.payload_position(0, 3), shard.header_position(0, 0));
+        let mut shard = restart_with_bit_flip(&sim, shard, torn);
         assert_torn(&sim, &mut shard, 0);
-        shard.rounds(appends, 0..1, 100);
+        shard.append_rounds(appends, 0..1, 100);
         let kept = shard.reports[0].quarantined.clone();
-        let mut shard = flipped(&sim, shard, synced);
+        let mut shard = restart_with_bit_flip(&sim, shard, synced);
         assert!(shard.recovered.loss.is_some());
         assert_eq!(shard.reports[0].damage, []);
         assert_eq!(shard.reports[0].quarantined, kept);
-        shard.check();
+        shard.check_all();
         // The decision does not apply to the next journal.
-        shard.renew();
-        shard.rounds(4, 0..2, 100);
-        let byte = shard.payload_byte(0, 4);
-        assert_gap(&sim, &flipped(&sim, shard, byte), 0, 4);
+        shard.replace_journal();
+        shard.append_rounds(4, 0..2, 100);
+        let byte = shard.payload_position(0, 4);
+        assert_gap(&sim, &restart_with_bit_flip(&sim, shard, byte), 0, 4);
     }
 }
 
 #[test]
-fn a_loss_before_a_recorded_tear_keeps_its_offsets_taken() {
+fn offsets_lost_before_a_recorded_torn_write_are_not_reused() {
     let sim = Sim::new(1);
-    let mut shard = Setup::of(2).start(&sim);
-    shard.rounds(3, 0..2, 100);
-    (0..2).for_each(|_| shard.round(0..2, &[100], Ack::Written));
-    let (torn, synced) = (shard.payload_byte(0, 3), shard.header_byte(0, 2));
+    let mut shard = ShardSetup::new(2).start(&sim);
+    shard.append_rounds(3, 0..2, 100);
+    (0..2).for_each(|_| shard.append_round(0..2, &[100], Ack::Written));
+    let (torn, synced) = (shard.payload_position(0, 3), shard.header_position(0, 2));
     // The first start records the tear, and cannot write the segment.
     let segment = format!("/p0/{:020}.log", 0);
     let fault =
         sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(&segment).for_ever());
-    let mut shard = flipped(&sim, shard, torn).restart(|| {
+    let mut shard = restart_with_bit_flip(&sim, shard, torn).restart(|| {
         sim.disk().process_kill(1);
         sim.disk().lift(fault);
         // A failed write may have stored any of its sectors.
         sim.disk().truncate(&segment, 0).unwrap();
-        sim.disk().overwrite(FILE, synced, &[7; 8]).unwrap();
+        sim.disk().overwrite(JOURNAL_FILE, synced, &[7; 8]).unwrap();
     });
     assert_eq!(shard.reports[0].damage, [OpenDamage::JournaledBatches { start: 2, end: 3 }]);
     shard.models[0].batches.truncate(3);
@@ -112,26 +112,26 @@ fn a_loss_before_a_recorded_tear_keeps_its_offsets_taken() {
 }
 
 #[test]
-fn a_torn_group_ends_all_its_partitions() {
+fn a_torn_group_truncates_all_its_partitions() {
     let sim = Sim::new(2);
-    let shard = partly_synced(&sim);
-    let group = align_down(shard.header_byte(0, 3));
-    let mut shard = flipped(&sim, shard, group);
+    let shard = partly_synced_shard(&sim);
+    let group = align_down(shard.header_position(0, 3));
+    let mut shard = restart_with_bit_flip(&sim, shard, group);
     assert!(shard.recovered.loss.is_none());
     (0..2).for_each(|partition| assert_torn(&sim, &mut shard, partition));
-    shard.renew();
-    shard.rounds(2, 0..2, 100);
+    shard.replace_journal();
+    shard.append_rounds(2, 0..2, 100);
     shard.assert_survives();
 }
 
 #[test]
-fn a_power_cut_tears_only_what_was_not_synced() {
+fn a_power_cut_loses_only_unsynced_batches() {
     let mut torn = 0;
     for seed in 0..20 {
         let sim = Sim::new(seed);
-        let mut shard = partly_synced(&sim).cut_power();
+        let mut shard = partly_synced_shard(&sim).cut_power();
         assert!(shard.recovered.loss.is_none() && shard.recovered.damaged_batches == 0);
-        for (partition, kept) in shard.replayed().into_iter().enumerate() {
+        for (partition, kept) in shard.replayed_batches().into_iter().enumerate() {
             assert!(kept >= 2 && shard.reports[partition].damage.is_empty(), "seed {seed}");
             torn += 5 - kept;
             shard.models[partition].batches.truncate(kept as usize);
@@ -142,26 +142,26 @@ fn a_power_cut_tears_only_what_was_not_synced() {
 }
 
 #[test]
-fn rot_is_harmless_if_the_segment_has_a_copy() {
+fn journal_corruption_is_harmless_if_the_segment_has_a_copy() {
     let sim = Sim::new(3);
-    let mut shard = Setup::of(2).start(&sim);
-    shard.rounds(3, 0..2, 100);
+    let mut shard = ShardSetup::new(2).start(&sim);
+    shard.append_rounds(3, 0..2, 100);
     // A large batch takes the backlog to the segment.
-    shard.rounds(1, 0..1, 70_000);
-    let byte = shard.payload_byte(0, 1);
-    let shard = flipped(&sim, shard, byte);
-    assert_eq!((shard.recovered.damaged_batches, shard.replayed()), (1, vec![0, 3]));
+    shard.append_rounds(1, 0..1, 70_000);
+    let byte = shard.payload_position(0, 1);
+    let shard = restart_with_bit_flip(&sim, shard, byte);
+    assert_eq!((shard.recovered.damaged_batches, shard.replayed_batches()), (1, vec![0, 3]));
     assert!(shard.reports.iter().all(|report| report.damage.is_empty() && !report.read_only));
-    shard.check();
+    shard.check_all();
 }
 
 /// The partition serves every acknowledged batch but the one at `lost`, which is `Corrupt`.
-pub(super) fn assert_gap(sim: &Sim, shard: &Shard<'_>, partition: usize, lost: usize) {
+pub(super) fn assert_gap(sim: &Sim, shard: &TestShard<'_>, partition: usize, lost: usize) {
     let (log, batches) = (&shard.logs[partition], &shard.models[partition].batches);
     assert_eq!(log.watermarks().appended(), batches.len() as u64, "its offset stays taken");
     for (offset, (bytes, appended)) in batches.iter().enumerate() {
         match sim.run(poll(log, From::Offset(offset as u64), 1, 1)) {
-            Ok(got) if offset != lost => assert_same(&got.batches()[0], bytes, *appended),
+            Ok(got) if offset != lost => assert_same_batch(&got.batches()[0], bytes, *appended),
             Err(PollError::Corrupt { resume_offset, .. }) if offset == lost => {
                 assert_eq!(resume_offset, Some(lost as u64 + 1));
             }
@@ -171,40 +171,40 @@ pub(super) fn assert_gap(sim: &Sim, shard: &Shard<'_>, partition: usize, lost: u
 }
 
 #[test]
-fn rot_without_a_copy_is_corrupt_and_its_offsets_stay_taken() {
+fn journal_corruption_without_a_copy_is_reported_and_offsets_are_not_reused() {
     for lost in 0..3 {
         let sim = Sim::new(lost);
-        let mut shard = Setup::of(2).start(&sim);
-        shard.rounds(3, 0..2, 100);
+        let mut shard = ShardSetup::new(2).start(&sim);
+        shard.append_rounds(3, 0..2, 100);
         // This group records that the others were synced.
-        shard.rounds(1, 1..2, 100);
-        let byte = shard.payload_byte(0, lost);
-        let mut shard = flipped(&sim, shard, byte);
+        shard.append_rounds(1, 1..2, 100);
+        let byte = shard.payload_position(0, lost);
+        let mut shard = restart_with_bit_flip(&sim, shard, byte);
         assert!(shard.recovered.loss.is_none() && shard.recovered.damaged_batches == 1);
         let gap = OpenDamage::JournaledBatches { start: lost, end: lost + 1 };
         assert!(shard.reports[0].damage.contains(&gap), "{:?}", shard.reports[0]);
-        assert_eq!((shard.replayed(), shard.reports[0].read_only), (vec![2, 4], false));
+        assert_eq!((shard.replayed_batches(), shard.reports[0].read_only), (vec![2, 4], false));
         assert!(sim.disk().exists(format!("/p0/{:020}.log", lost + 1)), "a new segment");
         // The same with the old journal, then without it.
         for is_renewed in [false, true] {
             if is_renewed {
-                shard.renew();
+                shard.replace_journal();
             }
-            shard.rounds(1, 0..2, 100);
+            shard.append_rounds(1, 0..2, 100);
             assert_gap(&sim, &shard, 0, lost as usize);
             shard = shard.cut_power();
             assert_gap(&sim, &shard, 0, lost as usize);
-            shard.check_one(1);
+            shard.check_partition(1);
         }
     }
 }
 
 /// Each of `victims` serves its first `kept` batches, and refuses appends until the loss is accepted.
 fn assert_read_only_until_accepted<'a>(
-    mut shard: Shard<'a>,
+    mut shard: TestShard<'a>,
     victims: &[usize],
     kept: usize,
-) -> Shard<'a> {
+) -> TestShard<'a> {
     victims.iter().for_each(|victim| shard.models[*victim].batches.truncate(kept));
     for _ in 0..2 {
         assert!(shard.recovered.loss.is_some());
@@ -213,31 +213,31 @@ fn assert_read_only_until_accepted<'a>(
             assert_eq!(found, (victims.contains(&partition), victims.contains(&partition)));
         }
         for &victim in victims {
-            let errors = shard.try_round(victim..victim + 1, 100);
+            let errors = shard.try_append_round(victim..victim + 1, 100);
             let [error @ AppendError::Poisoned(_)] = &errors[..] else { panic!("{errors:?}") };
-            assert!(error.to_string().contains(FILE), "{error}");
+            assert!(error.to_string().contains(JOURNAL_FILE), "{error}");
             // Reopening does not accept the loss.
             let (log, report) = shard.run(shard.logs[victim].reopen()).unwrap();
             assert!(report.read_only && log.fault().is_some());
             shard.logs[victim] = log;
-            shard.check_one(victim);
+            shard.check_partition(victim);
         }
         shard = shard.cut_power();
     }
     shard.setup.accepts_loss = true;
     let mut shard = shard.cut_power();
     for &victim in victims {
-        shard.rounds(1, victim..victim + 1, 100);
-        shard.check_one(victim);
+        shard.append_rounds(1, victim..victim + 1, 100);
+        shard.check_partition(victim);
     }
     shard
 }
 
 /// Three partitions with offsets 0 and 1, of which only the second has later records.
-fn with_one_later(sim: &Sim) -> Shard<'_> {
-    let mut shard = Setup::of(3).start(sim);
-    shard.rounds(2, 0..3, 100);
-    shard.rounds(2, 1..2, 100);
+fn shard_with_one_partition_ahead(sim: &Sim) -> TestShard<'_> {
+    let mut shard = ShardSetup::new(3).start(sim);
+    shard.append_rounds(2, 0..3, 100);
+    shard.append_rounds(2, 1..2, 100);
     shard
 }
 
@@ -245,17 +245,18 @@ fn with_one_later(sim: &Sim) -> Shard<'_> {
 fn a_lost_header_makes_partitions_without_a_later_record_read_only() {
     for is_group_header in [false, true] {
         let sim = Sim::new(4);
-        let shard = with_one_later(&sim);
-        let record = shard.header_byte(0, 1);
+        let shard = shard_with_one_partition_ahead(&sim);
+        let record = shard.header_position(0, 1);
         let first = if is_group_header { align_down(record) } else { record };
         let shard = shard.restart(|| {
             sim.disk().process_kill(1);
-            (first..record + 2).for_each(|byte| sim.disk().flip_bit(FILE, byte, 3).unwrap());
+            (first..record + 2)
+                .for_each(|byte| sim.disk().flip_bit(JOURNAL_FILE, byte, 3).unwrap());
         });
         let gap = OpenDamage::JournaledBatches { start: 1, end: 2 };
         assert!(shard.reports[1].damage.contains(&gap), "{:?}", shard.reports[1]);
         let mut shard = assert_read_only_until_accepted(shard, &[0, 2], 1);
-        shard.rounds(1, 1..2, 100);
+        shard.append_rounds(1, 1..2, 100);
         assert_gap(&sim, &shard, 1, 1);
     }
 }
@@ -263,34 +264,38 @@ fn a_lost_header_makes_partitions_without_a_later_record_read_only() {
 #[test]
 fn an_unreadable_sector_makes_partitions_without_a_later_record_read_only() {
     let sim = Sim::new(5);
-    let shard = with_one_later(&sim);
-    let at = shard.header_byte(0, 1);
-    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(FILE).over(at..at + 1).for_ever());
+    let shard = shard_with_one_partition_ahead(&sim);
+    let at = shard.header_position(0, 1);
+    sim.disk().inject(
+        Fault::fail(errno::EIO).of(IoOp::Read).on(JOURNAL_FILE).over(at..at + 1).for_ever(),
+    );
     let shard = assert_read_only_until_accepted(shard.cut_power(), &[0, 2], 1);
     assert_gap(&sim, &shard, 1, 1);
 }
 
 #[test]
-fn an_unreadable_last_group_is_not_taken_for_a_torn_write() {
+fn an_unreadable_last_group_is_not_mistaken_for_a_torn_write() {
     let sim = Sim::new(6);
-    let mut shard = Setup::of(2).start(&sim);
-    shard.rounds(2, 0..2, 100);
-    let at = shard.header_byte(0, 1);
-    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(FILE).over(at..at + 1).for_ever());
+    let mut shard = ShardSetup::new(2).start(&sim);
+    shard.append_rounds(2, 0..2, 100);
+    let at = shard.header_position(0, 1);
+    sim.disk().inject(
+        Fault::fail(errno::EIO).of(IoOp::Read).on(JOURNAL_FILE).over(at..at + 1).for_ever(),
+    );
     assert_read_only_until_accepted(shard.cut_power(), &[0, 1], 1);
 }
 
 #[test]
-fn a_lost_head_or_a_truncated_file_makes_every_partition_read_only() {
+fn a_destroyed_head_or_truncated_journal_makes_every_partition_read_only() {
     for is_truncated in [false, true] {
         let sim = Sim::new(7);
-        let shard = with_one_later(&sim).restart(|| {
+        let shard = shard_with_one_partition_ahead(&sim).restart(|| {
             sim.disk().power_cut(1);
             let mut garbage = [0; JOURNAL_RING_AT as usize];
             Rng::new(7).fill(&mut garbage);
             match is_truncated {
-                true => sim.disk().truncate(FILE, JOURNAL_RING_AT).unwrap(),
-                false => sim.disk().overwrite(FILE, 0, &garbage).unwrap(),
+                true => sim.disk().truncate(JOURNAL_FILE, JOURNAL_RING_AT).unwrap(),
+                false => sim.disk().overwrite(JOURNAL_FILE, 0, &garbage).unwrap(),
             }
         });
         assert_read_only_until_accepted(shard, &[0, 1, 2], 0);
@@ -298,14 +303,14 @@ fn a_lost_head_or_a_truncated_file_makes_every_partition_read_only() {
 }
 
 #[test]
-fn one_damaged_slot_of_the_head_loses_nothing() {
+fn one_damaged_slot_of_the_journal_head_loses_nothing() {
     for slot in 0..2 {
         let sim = Sim::new(8);
-        let mut shard = Setup::of(4).start(&sim);
-        shard.rounds(40, 0..4, 3_000);
+        let mut shard = ShardSetup::new(4).start(&sim);
+        shard.append_rounds(40, 0..4, 3_000);
         shard.sleep(50);
-        assert!(shard.stats().bytes_written > 2 * RING);
-        flipped(&sim, shard, slot * SLOT_LEN as u64 + 50).assert_survives();
+        assert!(shard.stats().bytes_written > 2 * RING_BYTES);
+        restart_with_bit_flip(&sim, shard, slot * SLOT_LEN as u64 + 50).assert_survives();
     }
 }
 
@@ -313,48 +318,48 @@ fn one_damaged_slot_of_the_head_loses_nothing() {
 fn consumer_offsets_are_clamped_only_after_replay() {
     for is_torn in [false, true] {
         let sim = Sim::new(9);
-        let shard = partly_synced(&sim);
+        let shard = partly_synced_shard(&sim);
         sim.run(async { shard.logs[0].store_offset(consumer(1), 4, Ack::Durable).await }).unwrap();
-        let byte = shard.payload_byte(0, 4);
+        let byte = shard.payload_position(0, 4);
         let shard = match is_torn {
-            true => flipped(&sim, shard, byte),
+            true => restart_with_bit_flip(&sim, shard, byte),
             false => shard.restart(|| sim.disk().process_kill(1)),
         };
         let last = if is_torn { 3 } else { 4 };
-        assert_eq!(shard.replayed()[0], last + 1);
+        assert_eq!(shard.replayed_batches()[0], last + 1);
         assert_eq!(shard.logs[0].consumer_offset(consumer(1)).unwrap(), Some(last));
     }
 }
 
 #[test]
-fn consumer_offsets_return_with_a_journal_that_is_restored() {
+fn consumer_offsets_are_intact_after_a_truncated_journal_is_restored() {
     let sim = Sim::new(10);
-    let mut shard = Setup::of(1).start(&sim);
-    shard.rounds(3, 0..1, 100);
+    let mut shard = ShardSetup::new(1).start(&sim);
+    shard.append_rounds(3, 0..1, 100);
     sim.run(async { shard.logs[0].store_offset(consumer(1), 2, Ack::Durable).await }).unwrap();
-    let whole = sim.disk().contents(FILE).unwrap();
+    let whole = sim.disk().contents(JOURNAL_FILE).unwrap();
     let shard = shard.restart(|| {
         sim.disk().power_cut(1);
-        sim.disk().truncate(FILE, JOURNAL_RING_AT).unwrap();
+        sim.disk().truncate(JOURNAL_FILE, JOURNAL_RING_AT).unwrap();
     });
     assert!(shard.reports[0].read_only);
     shard.sleep(2_000);
     shard.close();
-    let shard = shard.restart(|| sim.disk().put(FILE, &whole).unwrap());
-    assert_eq!(shard.replayed(), [3]);
+    let shard = shard.restart(|| sim.disk().put(JOURNAL_FILE, &whole).unwrap());
+    assert_eq!(shard.replayed_batches(), [3]);
     assert_eq!(shard.logs[0].consumer_offset(consumer(1)).unwrap(), Some(2));
 }
 
 #[test]
-fn a_changed_byte_in_a_group_or_record_header_costs_no_batch() {
+fn a_changed_byte_in_a_group_or_record_header_loses_no_batch() {
     for byte in 0..(journal_group::LEN + journal_record::LEN) as u64 {
         let sim = Sim::new(byte);
-        let mut shard = Setup::of(2).start(&sim);
-        shard.rounds(3, 0..2, 100);
-        let group = align_down(shard.header_byte(0, 1));
-        let shard = flipped(&sim, shard, group + byte);
+        let mut shard = ShardSetup::new(2).start(&sim);
+        shard.append_rounds(3, 0..2, 100);
+        let group = align_down(shard.header_position(0, 1));
+        let shard = restart_with_bit_flip(&sim, shard, group + byte);
         assert!(shard.recovered.loss.is_some(), "byte {byte} is not reported");
-        assert_eq!(shard.replayed(), [3, 3], "byte {byte}");
-        shard.check();
+        assert_eq!(shard.replayed_batches(), [3, 3], "byte {byte}");
+        shard.check_all();
     }
 }

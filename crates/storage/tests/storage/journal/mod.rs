@@ -2,8 +2,8 @@
 
 pub(crate) mod bypassed;
 mod damage;
+mod exactly_once;
 mod faults;
-mod once;
 mod paths;
 mod polls;
 mod shard;

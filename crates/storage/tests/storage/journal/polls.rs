@@ -6,14 +6,14 @@ use corelog_io::sim::{Fault, Sim};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, PollQuery};
 
-use super::shard::{Setup, Shard};
+use super::shard::{ShardSetup, TestShard};
 use crate::common::*;
 
 /// Messages of a small batch.
-const SMALL: [usize; 3] = [50, 0, 700];
+const SMALL_PAYLOADS: [usize; 3] = [50, 0, 700];
 
 /// Exactly `messages` from `offset` on.
-fn slice(shard: &Shard<'_>, offset: u64, messages: u64) -> Vec<u8> {
+fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
     let (mut bytes, mut next) = (Vec::new(), offset);
     while next < offset + messages {
         let left = (offset + messages - next) as u32;
@@ -28,11 +28,11 @@ fn slice(shard: &Shard<'_>, offset: u64, messages: u64) -> Vec<u8> {
 }
 
 /// Checks every way to begin a poll, and returns slices from every offset.
-fn poll_everywhere(shard: &Shard<'_>) -> Vec<(u64, u64, Vec<u8>)> {
+fn poll_from_every_offset(shard: &TestShard<'_>) -> Vec<(u64, u64, Vec<u8>)> {
     let (log, model) = (&shard.logs[0], &shard.models[0]);
     let first = |from| shard.run(log.poll(query(from, 1, 1))).unwrap().first_offset;
     let end = model.end();
-    shard.check();
+    shard.check_all();
     assert_eq!((first(From::First), first(From::Offset(end))), (Some(0), None));
     for (_, appended) in &model.batches {
         let next = appended.base_offset + u64::from(appended.message_count);
@@ -42,48 +42,48 @@ fn poll_everywhere(shard: &Shard<'_>) -> Vec<(u64, u64, Vec<u8>)> {
             (next < end).then_some(next)
         );
     }
-    let figures = shard.run(log.figures());
+    let size = shard.run(log.figures());
     let bytes: usize = model.batches.iter().map(|(bytes, _)| bytes.len()).sum();
-    assert_eq!((figures.messages, figures.bytes), (end, bytes as u64));
+    assert_eq!((size.messages, size.bytes), (end, bytes as u64));
     let mut slices = Vec::new();
     for offset in 0..end {
         assert_eq!(first(From::Last((end - offset) as u32)), Some(offset));
         for messages in [1, 2, 7].map(|messages| (end - offset).min(messages)) {
-            slices.push((offset, messages, slice(shard, offset, messages)));
+            slices.push((offset, messages, poll_exactly(shard, offset, messages)));
         }
     }
     slices
 }
 
 #[test]
-fn polls_by_offset_time_and_slice_cross_segment_tail_and_backlog() {
+fn polls_return_the_same_data_from_segment_tail_and_backlog() {
     for cache_bytes in [0, 1 << 20] {
         let sim = Sim::new(1);
-        let mut setup = Setup::of(1);
+        let mut setup = ShardSetup::new(1);
         setup.limits.cache_bytes = cache_bytes;
         let mut shard = setup.start(&sim);
         let mut slices = Vec::new();
-        let mut add = |shard: &mut Shard<'_>, count, sizes: &[usize], ack| {
-            (0..count).for_each(|_| shard.round(0..1, sizes, ack));
-            slices.extend(poll_everywhere(shard));
+        let mut add = |shard: &mut TestShard<'_>, count, sizes: &[usize], ack| {
+            (0..count).for_each(|_| shard.append_round(0..1, sizes, ack));
+            slices.extend(poll_from_every_offset(shard));
         };
         // Only a backlog, then a segment and a backlog.
-        add(&mut shard, 3, &SMALL, Ack::Durable);
+        add(&mut shard, 3, &SMALL_PAYLOADS, Ack::Durable);
         shard = shard.cut_power();
-        shard.renew();
-        add(&mut shard, 3, &SMALL, Ack::Appended);
+        shard.replace_journal();
+        add(&mut shard, 3, &SMALL_PAYLOADS, Ack::Appended);
         assert_eq!(shard.stats().batches, 3);
         // The backlog moves to the tail, and another follows that.
         add(&mut shard, 1, &[70_000, 10], Ack::Appended);
-        add(&mut shard, 2, &SMALL, Ack::Appended);
+        add(&mut shard, 2, &SMALL_PAYLOADS, Ack::Appended);
         shard.sleep(1_100);
-        add(&mut shard, 4, &SMALL, Ack::Written);
+        add(&mut shard, 4, &SMALL_PAYLOADS, Ack::Written);
         assert!(shard.stats().batches >= 6 && shard.stats().backlog_bytes > 0);
         // The segment alone gives the same bytes.
         assert!(shard.close());
         let shard = shard.cut_power();
         for (offset, messages, bytes) in slices {
-            assert!(slice(&shard, offset, messages) == bytes, "{messages} from {offset}");
+            assert!(poll_exactly(&shard, offset, messages) == bytes, "{messages} from {offset}");
         }
     }
 }
@@ -91,18 +91,18 @@ fn polls_by_offset_time_and_slice_cross_segment_tail_and_backlog() {
 #[test]
 fn the_backlog_is_served_without_reading_a_file() {
     let sim = Sim::new(2);
-    let mut shard = Setup::of(4).start(&sim);
-    shard.rounds(5, 0..4, 100);
+    let mut shard = ShardSetup::new(4).start(&sim);
+    shard.append_rounds(5, 0..4, 100);
     assert_eq!(shard.stats().batches, 20);
     let reads = sim.disk().count(IoOp::Read);
-    shard.check();
+    shard.check_all();
     assert_eq!(sim.disk().count(IoOp::Read), reads);
 }
 
 #[test]
-fn with_enforce_fsync_a_waiting_poll_is_answered_when_the_journal_is_synced() {
+fn with_enforce_fsync_a_waiting_poll_returns_when_the_journal_is_synced() {
     let sim = Sim::new(3);
-    let mut setup = Setup::of(1);
+    let mut setup = ShardSetup::new(1);
     setup.config.enforce_fsync = true;
     let mut shard = setup.start(&sim);
     let hang = sim.disk().inject(Fault::stall().of(IoOp::Write).for_ever());

@@ -17,12 +17,12 @@ use corelog_storage::{
 
 use crate::common::*;
 
-pub(super) const FILE: &str = "/journal/0.journal";
+pub(super) const JOURNAL_FILE: &str = "/journal/0.journal";
 /// Bytes of the ring.
-pub(super) const RING: u64 = 256 << 10;
+pub(super) const RING_BYTES: u64 = 256 << 10;
 
 #[derive(Clone)]
-pub(super) struct Setup {
+pub(super) struct ShardSetup {
     pub(super) partitions: usize,
     pub(super) direct_partitions: usize,
     pub(super) config: LogConfig,
@@ -30,33 +30,33 @@ pub(super) struct Setup {
     pub(super) accepts_loss: bool,
 }
 
-impl Setup {
+impl ShardSetup {
     /// Every small batch is journaled.
-    pub(super) fn of(partitions: usize) -> Setup {
+    pub(super) fn new(partitions: usize) -> ShardSetup {
         let (config, limits) = (small_segments(), SharedLimits::default());
-        Setup { partitions, direct_partitions: 0, config, limits, accepts_loss: false }
+        ShardSetup { partitions, direct_partitions: 0, config, limits, accepts_loss: false }
     }
 
-    pub(super) fn start(self, sim: &Sim) -> Shard<'_> {
+    pub(super) fn start(self, sim: &Sim) -> TestShard<'_> {
         sim.disk().put("/journal/other", b"").unwrap();
         let models = vec![Model::default(); self.partitions];
-        let shard = Shard::open(sim, self, models);
+        let shard = TestShard::open(sim, self, models);
         assert!(shard.recovered.is_absent);
-        shard.renew();
+        shard.replace_journal();
         shard
     }
 }
 
 /// An append that may not have been answered yet.
-pub(super) struct Sent {
+pub(super) struct PendingAppend {
     partition: usize,
     bytes: Bytes,
     pub(super) reply: Reply,
 }
 
-pub(super) struct Shard<'a> {
+pub(super) struct TestShard<'a> {
     sim: &'a Sim,
-    pub(super) setup: Setup,
+    pub(super) setup: ShardSetup,
     pub(super) shared: Shared<SimPlatform>,
     pub(super) journal: Journal<SimPlatform>,
     pub(super) logs: Vec<Log>,
@@ -74,19 +74,19 @@ pub(super) fn incarnation(partition: usize) -> u64 {
 }
 
 /// The directory of a partition, as a part of its files' paths.
-pub(super) fn dir(partition: usize) -> String {
+pub(super) fn partition_dir(partition: usize) -> String {
     format!("/p{partition}/")
 }
 
-impl<'a> Shard<'a> {
-    fn open(sim: &'a Sim, setup: Setup, models: Vec<Model>) -> Self {
-        Shard::try_open(sim, setup, models).unwrap()
+impl<'a> TestShard<'a> {
+    fn open(sim: &'a Sim, setup: ShardSetup, models: Vec<Model>) -> Self {
+        TestShard::try_open(sim, setup, models).unwrap()
     }
 
     /// Reads the old journal and opens the partitions, as the engine does. No error means a halt.
     pub(super) fn try_open(
         sim: &'a Sim,
-        setup: Setup,
+        setup: ShardSetup,
         models: Vec<Model>,
     ) -> Result<Self, Option<OpenError>> {
         let shared = Shared::new(sim.platform().clone(), setup.limits.clone());
@@ -100,17 +100,17 @@ impl<'a> Shard<'a> {
                 other => panic!("{other:?}"),
             });
         });
-        let mut recovered = sim.run(journal.read(Path::new(FILE))).unwrap();
+        let mut recovered = sim.run(journal.read(Path::new(JOURNAL_FILE))).unwrap();
         let (mut logs, mut reports) = (Vec::new(), Vec::new());
         for number in 0..setup.partitions {
             let incarnation = incarnation(number);
-            let is_in_doubt = recovered.may_have_lost(incarnation) && !setup.accepts_loss;
+            let may_have_lost = recovered.may_have_lost(incarnation) && !setup.accepts_loss;
             let mut replay = recovered.replays.remove(&incarnation).unwrap_or_default();
-            if is_in_doubt {
+            if may_have_lost {
                 replay = replay.in_doubt(recovered.loss.clone().unwrap());
             }
             journal.restore(incarnation, replay);
-            let place = Place { dir: format!("/p{number}").into(), incarnation, ..place() };
+            let place = Place { dir: format!("/p{number}").into(), incarnation, ..default_place() };
             let config = setup.config.clone();
             let opening = Log::open_journaled(shared.clone(), journal.clone(), place, config);
             let (log, report) = sim.run_until_halt(1 << 24, opening).ok_or(None)??;
@@ -118,16 +118,27 @@ impl<'a> Shard<'a> {
             reports.push(report);
         }
         let rng = Rng::new(sim.steps());
-        Ok(Shard { sim, setup, shared, journal, logs, models, reports, recovered, notices, rng })
+        Ok(TestShard {
+            sim,
+            setup,
+            shared,
+            journal,
+            logs,
+            models,
+            reports,
+            recovered,
+            notices,
+            rng,
+        })
     }
 
     /// Replaces the old journal, which must be replayed, and starts the new one.
-    pub(super) fn renew(&self) {
+    pub(super) fn replace_journal(&self) {
         assert_eq!(self.stats().replays, 0);
-        if self.sim.disk().exists(FILE) {
-            self.sim.disk().delete(FILE).unwrap();
+        if self.sim.disk().exists(JOURNAL_FILE) {
+            self.sim.disk().delete(JOURNAL_FILE).unwrap();
         }
-        let mut config = JournalConfig::new(FILE.into(), RING, self.sim.steps());
+        let mut config = JournalConfig::new(JOURNAL_FILE.into(), RING_BYTES, self.sim.steps());
         config.direct_partitions = self.setup.direct_partitions;
         self.sim.run(self.journal.create(&config)).unwrap();
         self.journal.start();
@@ -136,9 +147,9 @@ impl<'a> Shard<'a> {
     /// Opens everything again after `end`, and keeps the old journal.
     pub(super) fn restart(self, end: impl FnOnce()) -> Self {
         end();
-        let Shard { sim, setup, models, shared, journal, logs, .. } = self;
+        let TestShard { sim, setup, models, shared, journal, logs, .. } = self;
         drop((shared, journal, logs));
-        Shard::open(sim, setup, models)
+        TestShard::open(sim, setup, models)
     }
 
     pub(super) fn cut_power(self) -> Self {
@@ -148,7 +159,7 @@ impl<'a> Shard<'a> {
 
     /// Everything that was acknowledged is served, now and after a power cut.
     pub(super) fn assert_survives(self) -> Self {
-        self.check();
+        self.check_all();
         let shard = self.cut_power();
         assert!(shard.recovered.loss.is_none(), "{:?}", shard.recovered.loss);
         assert_eq!(shard.recovered.damaged_batches, 0);
@@ -156,7 +167,7 @@ impl<'a> Shard<'a> {
             assert!(report.damage.is_empty() && !report.read_only, "{report:?}");
             assert_eq!(report.altered, None);
         }
-        shard.check();
+        shard.check_all();
         shard
     }
 
@@ -187,23 +198,23 @@ impl<'a> Shard<'a> {
         partitions: Range<usize>,
         sizes: &[usize],
         ack: Ack,
-    ) -> Vec<Sent> {
+    ) -> Vec<PendingAppend> {
         let send = |partition: usize| {
             let bytes = batch(self.rng.next_u64(), sizes);
-            Sent { partition, reply: append(&self.logs[partition], &bytes, ack), bytes }
+            PendingAppend { partition, reply: append(&self.logs[partition], &bytes, ack), bytes }
         };
         self.sim.run(async { partitions.map(send).collect() })
     }
 
     /// Waits for the responses, and returns the errors. It takes long enough to end a burst.
-    pub(super) fn settle(&mut self, sent: Vec<Sent>) -> Vec<AppendError> {
-        let is_answered = |_| {
+    pub(super) fn await_replies(&mut self, sent: Vec<PendingAppend>) -> Vec<AppendError> {
+        let all_replied = |_| {
             self.sleep(5);
             sent.iter().all(|sent| sent.reply.get().is_some())
         };
-        assert!((0..4_000).any(is_answered), "no response: {:?}", self.stats());
+        assert!((0..4_000).any(all_replied), "no response: {:?}", self.stats());
         let mut errors = Vec::new();
-        for Sent { partition, bytes, reply } in sent {
+        for PendingAppend { partition, bytes, reply } in sent {
             match reply.get().unwrap() {
                 Ok(appended) => {
                     assert_eq!(appended.base_offset, self.models[partition].end());
@@ -216,31 +227,35 @@ impl<'a> Shard<'a> {
     }
 
     /// Appends a durable message of `len` bytes to each of `partitions`, and returns the errors.
-    pub(super) fn try_round(&mut self, partitions: Range<usize>, len: usize) -> Vec<AppendError> {
+    pub(super) fn try_append_round(
+        &mut self,
+        partitions: Range<usize>,
+        len: usize,
+    ) -> Vec<AppendError> {
         let sent = self.send(partitions, &[len], Ack::Durable);
-        self.settle(sent)
+        self.await_replies(sent)
     }
 
-    pub(super) fn round(&mut self, partitions: Range<usize>, sizes: &[usize], ack: Ack) {
+    pub(super) fn append_round(&mut self, partitions: Range<usize>, sizes: &[usize], ack: Ack) {
         let sent = self.send(partitions, sizes, ack);
-        let errors = self.settle(sent);
+        let errors = self.await_replies(sent);
         assert!(errors.is_empty(), "{errors:?}");
     }
 
     /// `count` rounds of one durable message of `len` bytes. Each is a group of its own.
-    pub(super) fn rounds(&mut self, count: usize, partitions: Range<usize>, len: usize) {
-        (0..count).for_each(|_| self.round(partitions.clone(), &[len], Ack::Durable));
+    pub(super) fn append_rounds(&mut self, count: usize, partitions: Range<usize>, len: usize) {
+        (0..count).for_each(|_| self.append_round(partitions.clone(), &[len], Ack::Durable));
     }
 
     /// The partition holds what was acknowledged, and nothing else.
-    pub(super) fn check_one(&self, partition: usize) {
+    pub(super) fn check_partition(&self, partition: usize) {
         let (log, model) = (&self.logs[partition], &self.models[partition]);
         assert_eq!(log.watermarks().appended(), model.end(), "partition {partition}");
         self.sim.run(model.check_all(log, &mut Rng::new(partition as u64)));
     }
 
-    pub(super) fn check(&self) {
-        (0..self.logs.len()).for_each(|partition| self.check_one(partition));
+    pub(super) fn check_all(&self) {
+        (0..self.logs.len()).for_each(|partition| self.check_partition(partition));
     }
 
     pub(super) fn stats(&self) -> JournalStats {
@@ -251,12 +266,12 @@ impl<'a> Shard<'a> {
         self.notices.borrow().clone()
     }
 
-    pub(super) fn replayed(&self) -> Vec<u64> {
+    pub(super) fn replayed_batches(&self) -> Vec<u64> {
         self.reports.iter().map(|report| report.replayed_batches).collect()
     }
 
-    fn record(&self, partition: usize, offset: u64) -> JournalRecord {
-        let bytes = self.sim.disk().contents(FILE).unwrap();
+    fn find_record(&self, partition: usize, offset: u64) -> JournalRecord {
+        let bytes = self.sim.disk().contents(JOURNAL_FILE).unwrap();
         let (slots, ring) = bytes.split_at(JOURNAL_RING_AT as usize);
         let (head, _) = JournalHead::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap();
         let mut records = scan_journal(&head, ring, &[]).records.into_iter();
@@ -265,12 +280,12 @@ impl<'a> Shard<'a> {
     }
 
     /// Where the header of a batch's record is in the file.
-    pub(super) fn header_byte(&self, partition: usize, offset: u64) -> u64 {
-        JOURNAL_RING_AT + self.record(partition, offset).position % RING
+    pub(super) fn header_position(&self, partition: usize, offset: u64) -> u64 {
+        JOURNAL_RING_AT + self.find_record(partition, offset).position % RING_BYTES
     }
 
     /// Where the last byte of a batch's payload is in the file.
-    pub(super) fn payload_byte(&self, partition: usize, offset: u64) -> u64 {
-        JOURNAL_RING_AT + self.record(partition, offset).batch.end as u64 - 1
+    pub(super) fn payload_position(&self, partition: usize, offset: u64) -> u64 {
+        JOURNAL_RING_AT + self.find_record(partition, offset).batch.end as u64 - 1
     }
 }

@@ -5,15 +5,15 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{LogConfig, MANIFEST_FILE};
 
-use super::shard::Setup;
-use crate::common::{assert_same, filled_and_killed, open};
+use super::shard::ShardSetup;
+use crate::common::{assert_same_batch, fill_and_kill, open};
 
 #[test]
-fn a_snapshot_holds_the_durable_batches_that_a_poisoned_partition_could_not_drain() {
+fn a_snapshot_includes_durable_batches_that_a_poisoned_partition_could_not_drain() {
     for op in [IoOp::Write, IoOp::Sync] {
         let sim = Sim::new(1);
-        let mut shard = Setup::of(1).start(&sim);
-        shard.rounds(3, 0..1, 100);
+        let mut shard = ShardSetup::new(1).start(&sim);
+        shard.append_rounds(3, 0..1, 100);
         let drain = sim.disk().inject(Fault::fail(errno::EIO).of(op).on(".log").for_ever());
         // The drain of the first snapshot poisons the partition, and the second finds it poisoned.
         for _ in 0..2 {
@@ -22,7 +22,7 @@ fn a_snapshot_holds_the_durable_batches_that_a_poisoned_partition_could_not_drai
             assert_eq!((snapshot.end().next_offset, snapshot.journaled().count()), (0, 3));
             for (held, (sent, appended)) in snapshot.journaled().zip(&shard.models[0].batches) {
                 let (batch, _) = UnverifiedBatch::split_first(held).unwrap();
-                assert_same(&batch.verify().unwrap(), sent, *appended);
+                assert_same_batch(&batch.verify().unwrap(), sent, *appended);
             }
         }
     }
@@ -31,16 +31,16 @@ fn a_snapshot_holds_the_durable_batches_that_a_poisoned_partition_could_not_drai
 /// The first batch is durable in the segment, above the stored mark. After a failed sync, the segment also
 /// holds the three journaled ones, and cannot make them durable.
 #[test]
-fn a_snapshot_holds_every_durable_batch_after_a_reopening_in_which_no_write_succeeds() {
+fn a_snapshot_includes_all_durable_batches_after_reopening_on_a_full_disk() {
     for (op, enforce_fsync) in [(IoOp::Write, false), (IoOp::Write, true), (IoOp::Sync, false)] {
-        let (sim, mut setup) = (Sim::new(1), Setup::of(1));
+        let (sim, mut setup) = (Sim::new(1), ShardSetup::new(1));
         setup.config.enforce_fsync = enforce_fsync;
         let mut shard = setup.start(&sim);
         let full = || Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever();
         sim.disk().inject(full().on(MANIFEST_FILE));
-        shard.rounds(1, 0..1, 100);
+        shard.append_rounds(1, 0..1, 100);
         drop(sim.run(async { shard.logs[0].snapshot().await }));
-        shard.rounds(3, 0..1, 100);
+        shard.append_rounds(3, 0..1, 100);
         assert_eq!(shard.stats().batches, 4);
         let drain = sim.disk().inject(Fault::fail(errno::EIO).of(op).on(".log").for_ever());
         drop(sim.run(async { shard.logs[0].snapshot().await }));
@@ -49,7 +49,7 @@ fn a_snapshot_holds_every_durable_batch_after_a_reopening_in_which_no_write_succ
         sim.disk().inject(full());
         for _ in 0..2 {
             shard.reopen(0);
-            shard.check();
+            shard.check_all();
             let snapshot = sim.run(async { shard.logs[0].snapshot().await }).unwrap();
             let held = (snapshot.end().next_offset, snapshot.journaled().count());
             assert_eq!(held, (1, 3), "{op:?}, enforce_fsync {enforce_fsync}");
@@ -59,9 +59,9 @@ fn a_snapshot_holds_every_durable_batch_after_a_reopening_in_which_no_write_succ
 
 /// Recovery cannot tell which batches above the stored mark were acknowledged as durable.
 #[test]
-fn a_snapshot_holds_every_recovered_batch_after_a_restart_in_which_no_write_succeeds() {
+fn a_snapshot_includes_all_recovered_batches_after_restarting_on_a_full_disk() {
     let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..LogConfig::default() });
-    let model = filled_and_killed(&sim, config, &[100; 3]);
+    let model = fill_and_kill(&sim, config, &[100; 3]);
     sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;

@@ -9,28 +9,29 @@ use corelog_storage::Ack;
 
 use crate::common::*;
 
-const FILE: &str = "consumer_offsets";
+const OFFSETS_FILE: &str = "consumer_offsets";
 
-fn fill(sim: &Sim) {
+fn fill_disk(sim: &Sim) {
     sim.disk().set_capacity(sim.disk().used());
 }
 
 /// A log whose consumers are at offset 1, in a file with a sparse second slot, as releases up to 0.1.4 wrote it.
-async fn with_sparse_file(sim: &Sim, consumers: u32) -> Log {
-    log_of(sim, 10).await.close().await.unwrap();
+async fn open_with_sparse_offsets_file(sim: &Sim, consumers: u32) -> Log {
+    log_with_messages(sim, 10).await.close().await.unwrap();
     let entry = |id| OffsetEntry { kind: ConsumerKind::Consumer, id, offset: 1 };
     let (entries, mut slot) = ((0..consumers).map(entry).collect(), [0; SLOT_LEN]);
-    OffsetTable { sequence: 1, incarnation: place().incarnation, entries }.encode(&mut slot);
-    sim.disk().put(place().dir.join(FILE), &slot).unwrap();
+    OffsetTable { sequence: 1, incarnation: default_place().incarnation, entries }
+        .encode(&mut slot);
+    sim.disk().put(default_place().dir.join(OFFSETS_FILE), &slot).unwrap();
     let how = Open { write: true, ..Open::default() };
-    let file = sim.disk().open(&place().dir.join(FILE), how).await.unwrap();
+    let file = sim.disk().open(&default_place().dir.join(OFFSETS_FILE), how).await.unwrap();
     file.set_len(2 * SLOT_LEN as u64).await.unwrap();
     file.sync().await.unwrap();
     file.close().await.unwrap();
     open(sim.platform(), small_segments()).await
 }
 
-fn after_power_cut(sim: &Sim, seed: u64, id: u32) -> Option<u64> {
+fn offset_after_power_cut(sim: &Sim, seed: u64, id: u32) -> Option<u64> {
     let copy = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
     copy.run(async {
         let (log, report) = try_open(copy.platform(), small_segments()).await.unwrap();
@@ -39,38 +40,38 @@ fn after_power_cut(sim: &Sim, seed: u64, id: u32) -> Option<u64> {
     })
 }
 
-async fn advance_and_delete(sim: &Sim, log: &Log) {
-    fill(sim);
+async fn advance_and_delete_on_full_disk(sim: &Sim, log: &Log) {
+    fill_disk(sim);
     log.store_offset(consumer(0), 5, Ack::Durable).await.unwrap();
-    assert_eq!(after_power_cut(sim, 1, 0), Some(5));
+    assert_eq!(offset_after_power_cut(sim, 1, 0), Some(5));
     log.delete_offset(consumer(0), Ack::Durable).await.unwrap();
-    assert_eq!(after_power_cut(sim, 1, 0), None);
+    assert_eq!(offset_after_power_cut(sim, 1, 0), None);
 }
 
 #[test]
-fn a_new_file_needs_no_more_space_even_after_it_failed_to_grow() {
+fn offsets_advance_on_a_full_disk_even_after_the_file_failed_to_grow() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = log_of(&sim, 10).await;
+        let log = log_with_messages(&sim, 10).await;
         log.flush(Ack::Durable).await.unwrap();
         // 253 entries fill a slot.
         (1..253).for_each(|id| drop(log.store_offset(consumer(id), 1, Ack::Appended)));
         log.store_offset(consumer(0), 1, Ack::Durable).await.unwrap();
-        fill(&sim);
+        fill_disk(&sim);
         log.store_offset(consumer(253), 1, Ack::Durable).await.unwrap_err();
-        assert!(!sim.disk().exists(place().dir.join("consumer_offsets.tmp")));
+        assert!(!sim.disk().exists(default_place().dir.join("consumer_offsets.tmp")));
         log.delete_offset(consumer(253), Ack::Durable).await.unwrap();
-        advance_and_delete(&sim, &log).await;
+        advance_and_delete_on_full_disk(&sim, &log).await;
     });
 }
 
 #[test]
-fn a_sparse_file_gets_its_space_after_startup() {
+fn a_sparse_offsets_file_is_fully_allocated_after_startup() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = with_sparse_file(&sim, 200).await;
+        let log = open_with_sparse_offsets_file(&sim, 200).await;
         sim.clock().sleep(Duration::from_secs(2)).await;
-        advance_and_delete(&sim, &log).await;
+        advance_and_delete_on_full_disk(&sim, &log).await;
     });
 }
 
@@ -78,11 +79,11 @@ fn a_sparse_file_gets_its_space_after_startup() {
 fn a_sparse_file_is_overwritten_in_place_until_there_is_space() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = with_sparse_file(&sim, 29).await;
-        advance_and_delete(&sim, &log).await;
+        let log = open_with_sparse_offsets_file(&sim, 29).await;
+        advance_and_delete_on_full_disk(&sim, &log).await;
         sim.disk().set_capacity(u64::MAX);
         log.store_offset(consumer(0), 7, Ack::Durable).await.unwrap();
-        assert_eq!(after_power_cut(&sim, 1, 0), Some(7));
+        assert_eq!(offset_after_power_cut(&sim, 1, 0), Some(7));
     });
 }
 
@@ -91,14 +92,14 @@ fn the_only_slot_is_overwritten_only_if_a_power_cut_cannot_tear_it() {
     for (consumers, id, is_safe) in [(29, 28, true), (29, 29, false), (30, 29, false)] {
         let sim = Sim::new(1);
         let ended = sim.run_until_halt(u64::MAX, async {
-            let log = with_sparse_file(&sim, consumers).await;
-            fill(&sim);
-            sim.disk().inject(Fault::halt().of(IoOp::Write).on(FILE).over(0..1));
+            let log = open_with_sparse_offsets_file(&sim, consumers).await;
+            fill_disk(&sim);
+            sim.disk().inject(Fault::halt().of(IoOp::Write).on(OFFSETS_FILE).over(0..1));
             log.store_offset(consumer(id), 5, Ack::Durable).await.unwrap_err();
         });
         assert_eq!(ended.is_none(), is_safe, "{consumers} consumers, id {id}");
         for seed in 0..20 {
-            assert!(matches!(after_power_cut(&sim, seed, 28), Some(1 | 5)), "seed {seed}");
+            assert!(matches!(offset_after_power_cut(&sim, seed, 28), Some(1 | 5)), "seed {seed}");
         }
     }
 }

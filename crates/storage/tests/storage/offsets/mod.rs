@@ -1,7 +1,7 @@
 //! Stored consumer offsets.
 
 mod consumers;
-mod consumers_meanwhile;
+mod consumers_concurrent;
 mod full_disk;
-mod offsets_settle;
-mod offsets_unread;
+mod unreadable_offsets;
+mod unsynced_offsets;

@@ -5,12 +5,12 @@ use corelog_io::sim::Sim;
 use corelog_storage::{Ack, From, LogConfig, PollError, PollQuery, Shared};
 
 #[test]
-fn a_batch_over_the_limit_is_measured_and_neither_served_nor_committed() {
+fn an_oversized_batch_reports_its_length_and_is_neither_served_nor_committed() {
     for (payload, is_cold) in [(50_000, false), (50_000, true), (40 << 20, true)] {
         let (sim, long) = (Sim::new(1), batch(2, &[payload]));
         sim.run(async {
             let shared = Shared::new(sim.platform().clone(), Default::default());
-            let open = || Log::open(shared.clone(), place(), LogConfig::default());
+            let open = || Log::open(shared.clone(), default_place(), LogConfig::default());
             let mut log = open().await.unwrap().0;
             for bytes in [&batch(1, &[10]), &long] {
                 append_wait(&log, bytes, Ack::Written).await;

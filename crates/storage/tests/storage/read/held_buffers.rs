@@ -14,7 +14,7 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, LogConfig, PollError, SharedLimits};
 
 /// Nothing is kept for readers, and windows are small.
-fn bare() -> SharedLimits {
+fn no_cache_limits() -> SharedLimits {
     SharedLimits {
         cache_bytes: 0,
         read_bytes: 64 << 10,
@@ -24,7 +24,7 @@ fn bare() -> SharedLimits {
 }
 
 /// Most bytes that reads had filled and somebody held, while a read was on its way.
-async fn held_while_waiting<T>(sim: &Sim, work: impl Future<Output = T>) -> (T, usize) {
+async fn peak_held_read_bytes<T>(sim: &Sim, work: impl Future<Output = T>) -> (T, usize) {
     let (most, done) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
     let (seen, ended) = (Rc::clone(&most), Rc::clone(&done));
     let platform = sim.platform().clone();
@@ -41,16 +41,17 @@ async fn held_while_waiting<T>(sim: &Sim, work: impl Future<Output = T>) -> (T, 
 }
 
 #[test]
-fn a_poll_on_its_way_holds_nothing_of_what_it_has_passed() {
+fn a_scanning_poll_releases_the_buffers_that_it_has_passed() {
     let sim = Sim::new(1);
-    sim.run(filled(sim.platform(), small_segments(), &[20_000; 60]));
+    sim.run(fill_and_close(sim.platform(), small_segments(), &[20_000; 60]));
     // Without an index everything before is walked.
     sim.disk().delete(index_file(0)).unwrap();
     sim.run(async {
-        let (log, _) = open_limited(sim.platform(), small_segments(), bare()).await.unwrap();
+        let (log, _) =
+            open_with_limits(sim.platform(), small_segments(), no_cache_limits()).await.unwrap();
         sim.disk().set_delay_us(1_000..=1_000);
         let one = poll(&log, From::Offset(40), 1, 1);
-        let (got, held) = held_while_waiting(&sim, one).await;
+        let (got, held) = peak_held_read_bytes(&sim, one).await;
         assert_eq!(got.unwrap().messages, 1);
         assert!(log.stats().disk_read_bytes > 500_000, "many windows were passed");
         assert_eq!(held, 0, "held while the next window was waited for");
@@ -58,13 +59,13 @@ fn a_poll_on_its_way_holds_nothing_of_what_it_has_passed() {
 }
 
 #[test]
-fn a_poll_that_holds_too_much_ends_at_the_end_of_a_segment_too() {
+fn a_poll_over_its_buffer_budget_stops_at_the_end_of_a_segment() {
     let sim = Sim::new(2);
-    let model = sim.run(filled(sim.platform(), small_segments(), &[200_000; 12]));
-    let next = logs(&sim)[1];
+    let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[200_000; 12]));
+    let next = segment_offsets(&sim)[1];
     sim.run(async {
-        let limits = SharedLimits { held_bytes: 0, ..bare() };
-        let (log, _) = open_limited(sim.platform(), small_segments(), limits).await.unwrap();
+        let limits = SharedLimits { held_bytes: 0, ..no_cache_limits() };
+        let (log, _) = open_with_limits(sim.platform(), small_segments(), limits).await.unwrap();
         let got = poll(&log, From::Offset(next - 1), u32::MAX, 1 << 20).await.unwrap();
         assert_eq!(got.next, next, "the next segment would have to be waited for");
         model.check_all(&log, &mut corelog_io::sim::Rng::new(1)).await;
@@ -72,11 +73,12 @@ fn a_poll_that_holds_too_much_ends_at_the_end_of_a_segment_too() {
 }
 
 #[test]
-fn a_partition_with_a_fault_holds_only_what_it_serves() {
+fn a_poisoned_partition_releases_the_buffers_of_unwritten_batches() {
     let sim = Sim::new(3);
     sim.run(async {
         let limits = SharedLimits { write_bytes: 64 << 10, ..SharedLimits::default() };
-        let (log, _) = open_limited(sim.platform(), LogConfig::default(), limits).await.unwrap();
+        let (log, _) =
+            open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
         let kept = batch(1, &[10_000]);
         append_wait(&log, &kept, Ack::Written).await;
         let before = sim.disk().buffers().used();
@@ -100,7 +102,7 @@ fn a_partition_with_a_fault_holds_only_what_it_serves() {
 
 /// Design: an idle partition holds at most its tail block, and the cache its budget.
 #[test]
-fn an_idle_partition_holds_no_buffer_beyond_the_budget_of_the_cache() {
+fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
     for (seed, enforce_fsync) in [(4, true), (5, false)] {
         for cache_bytes in [0, 8 << 10] {
             let sim = Sim::new(seed);
@@ -113,7 +115,7 @@ fn an_idle_partition_holds_no_buffer_beyond_the_budget_of_the_cache() {
                     ..SharedLimits::default()
                 };
                 let config = LogConfig { enforce_fsync, ..small_segments() };
-                let (log, _) = open_limited(sim.platform(), config, limits).await.unwrap();
+                let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
                 for tag in 0..200 {
                     append(
                         &log,
@@ -135,20 +137,20 @@ fn an_idle_partition_holds_no_buffer_beyond_the_budget_of_the_cache() {
 
 /// Both want the same window, the second poll runs first when its read has failed.
 #[test]
-fn the_error_of_a_shared_read_is_that_of_who_asked_for_it() {
+fn polls_that_share_a_failed_read_retry_it_or_return_its_error() {
     for (times, fails) in [(1, false), (u64::MAX, true)] {
         let sim = Sim::new(6);
-        sim.run(filled(sim.platform(), LogConfig::default(), &[20_000; 20]));
+        sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[20_000; 20]));
         sim.run(async {
-            let limits = SharedLimits { cache_bytes: 1 << 20, ..bare() };
-            let opened = open_limited(sim.platform(), LogConfig::default(), limits).await;
+            let limits = SharedLimits { cache_bytes: 1 << 20, ..no_cache_limits() };
+            let opened = open_with_limits(sim.platform(), LogConfig::default(), limits).await;
             let (log, _) = opened.unwrap();
             poll(&log, From::Offset(0), 1, 1).await.unwrap();
             sim.disk().set_delay_us(1_000..=1_000);
             let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
             let fault = if fails { fault.for_ever() } else { fault.times(times) };
             sim.disk().inject(fault);
-            let (mut asks, mut follows) = (
+            let (mut leader, mut follower) = (
                 pin!(poll(&log, From::Offset(10), 1, 1)),
                 pin!(poll(&log, From::Offset(10), 1, 1)),
             );
@@ -156,8 +158,8 @@ fn the_error_of_a_shared_read_is_that_of_who_asked_for_it() {
             poll_fn(|cx| {
                 for turn in [begun, !begun] {
                     let (future, result) = match turn {
-                        false => (asks.as_mut(), &mut first),
-                        true => (follows.as_mut(), &mut second),
+                        false => (leader.as_mut(), &mut first),
+                        true => (follower.as_mut(), &mut second),
                     };
                     if result.is_none()
                         && let Poll::Ready(got) = future.poll(cx)
@@ -185,7 +187,7 @@ fn the_error_of_a_shared_read_is_that_of_who_asked_for_it() {
 
 /// Readers that sit on all of the shard's write buffers hold up no close, and no mark.
 #[test]
-fn a_close_needs_no_buffer_that_readers_hold() {
+fn a_close_succeeds_while_readers_hold_all_buffers() {
     let sim = Sim::new(7);
     sim.run(async {
         sim.disk().buffers().set_limit(64 << 10);

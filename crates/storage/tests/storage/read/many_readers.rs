@@ -11,7 +11,13 @@ use corelog_storage::{Ack, From, LogConfig, Place, Shared, SharedLimits};
 use crate::common::*;
 
 /// Each reader takes `messages` of 1,000 bytes of its own, `per_poll` at a time, with random pauses.
-fn check(partitions: u64, readers: u64, per_batch: u64, per_poll: u32, messages: u64) {
+fn check_read_amplification(
+    partitions: u64,
+    readers: u64,
+    per_batch: u64,
+    per_poll: u32,
+    messages: u64,
+) {
     let sim = Sim::new(readers + per_batch);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
@@ -22,7 +28,7 @@ fn check(partitions: u64, readers: u64, per_batch: u64, per_poll: u32, messages:
             LogConfig::default()
         };
         for number in 0..partitions {
-            let place = Place { dir: format!("/{number}").into(), ..place() };
+            let place = Place { dir: format!("/{number}").into(), ..default_place() };
             let open =
                 async || Log::open(shared.clone(), place.clone(), config.clone()).await.unwrap().0;
             let log = open().await;
@@ -66,24 +72,24 @@ fn check(partitions: u64, readers: u64, per_batch: u64, per_poll: u32, messages:
 }
 
 #[test]
-fn a_few_readers_do_not_evict_each_other() {
-    check(1, 1, 100, 100, 40_000);
-    check(4, 4, 100, 100, 20_000);
-    check(8, 8, 1_000, 10, 10_000);
-    check(8, 8, 1, 1, 6_000);
-    check(12, 12, 1_000, 5_000, 10_000);
+fn a_few_readers_do_not_evict_each_others_cached_data() {
+    check_read_amplification(1, 1, 100, 100, 40_000);
+    check_read_amplification(4, 4, 100, 100, 20_000);
+    check_read_amplification(8, 8, 1_000, 10, 10_000);
+    check_read_amplification(8, 8, 1, 1, 6_000);
+    check_read_amplification(12, 12, 1_000, 5_000, 10_000);
 }
 
 #[test]
-fn many_readers_share_the_cache() {
-    check(32, 32, 100, 100, 4_000);
-    check(64, 64, 100, 7, 2_000);
-    check(200, 200, 100, 10, 1_200);
-    check(256, 256, 20, 5, 1_200);
-    check(256, 256, 1, 10, 1_000);
+fn many_readers_share_the_cache_with_little_read_amplification() {
+    check_read_amplification(32, 32, 100, 100, 4_000);
+    check_read_amplification(64, 64, 100, 7, 2_000);
+    check_read_amplification(200, 200, 100, 10, 1_200);
+    check_read_amplification(256, 256, 20, 5, 1_200);
+    check_read_amplification(256, 256, 1, 10, 1_000);
 }
 
 #[test]
-fn many_readers_of_one_partition_keep_their_places() {
-    check(1, 128, 10, 10, 1_500);
+fn many_readers_of_one_partition_cause_little_read_amplification() {
+    check_read_amplification(1, 128, 10, 10, 1_500);
 }

@@ -11,11 +11,11 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, LogConfig, Place, PollError, Shared, SharedLimits};
 
-const BATCH: usize = 20_000;
+const PAYLOAD_LEN: usize = 20_000;
 const BATCHES: u64 = 300;
 
 /// Windows of 128 KiB; room for `ahead` bytes ahead.
-fn limits(ahead: usize) -> SharedLimits {
+fn read_ahead_limits(ahead: usize) -> SharedLimits {
     SharedLimits {
         cache_bytes: 4 << 20,
         read_bytes: 128 << 10,
@@ -25,28 +25,36 @@ fn limits(ahead: usize) -> SharedLimits {
 }
 
 /// A closed log of one segment, 6 MB.
-fn log_of_6_mb(sim: &Sim) -> Model {
-    let batches = vec![BATCH; BATCHES as usize];
-    let model = sim.run(filled(sim.platform(), LogConfig::default(), &batches));
+fn write_6_mb_log(sim: &Sim) -> Model {
+    let batches = vec![PAYLOAD_LEN; BATCHES as usize];
+    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &batches));
     sim.disk().set_delay_us(1_000..=1_000);
     model
 }
 
-async fn open_with(sim: &Sim, limits: SharedLimits) -> (Log, Shared<corelog_io::sim::SimPlatform>) {
+async fn open_with_shared(
+    sim: &Sim,
+    limits: SharedLimits,
+) -> (Log, Shared<corelog_io::sim::SimPlatform>) {
     let shared = Shared::new(sim.platform().clone(), limits);
-    let opened = Log::open(shared.clone(), place(), LogConfig::default()).await;
+    let opened = Log::open(shared.clone(), default_place(), LogConfig::default()).await;
     (opened.unwrap().0, shared)
 }
 
 /// Reads `from..to` in polls of 100,000 bytes and compares every batch.
-async fn read(log: &Log, model: &Model, from: u64, to: u64) -> Result<(), (u64, PollError)> {
+async fn read_and_compare(
+    log: &Log,
+    model: &Model,
+    from: u64,
+    to: u64,
+) -> Result<(), (u64, PollError)> {
     let mut next = from;
     while next < to {
         let got = poll(log, From::Offset(next), u32::MAX, 100_000).await;
         let got = got.map_err(|error| (next, error))?;
         for served in got.batches() {
             let (bytes, appended) = &model.batches[served.first_offset() as usize];
-            assert_same(&served, bytes, *appended);
+            assert_same_batch(&served, bytes, *appended);
         }
         assert!(got.next > next, "a poll below the end serves something");
         next = got.next;
@@ -55,19 +63,19 @@ async fn read(log: &Log, model: &Model, from: u64, to: u64) -> Result<(), (u64, 
 }
 
 /// Bytes of log files read since the count was `before`.
-fn read_since(log: &Log, before: u64) -> u64 {
+fn bytes_read_since(log: &Log, before: u64) -> u64 {
     log.stats().disk_read_bytes - before
 }
 
 #[test]
-fn a_sequential_reader_finds_its_bytes_read() {
+fn read_ahead_halves_the_time_of_a_sequential_scan() {
     let time_and_bytes = |ahead: usize| {
         let sim = Sim::new(1);
-        let model = log_of_6_mb(&sim);
+        let model = write_6_mb_log(&sim);
         sim.run(async {
-            let (log, _) = open_with(&sim, limits(ahead)).await;
+            let (log, _) = open_with_shared(&sim, read_ahead_limits(ahead)).await;
             let began = sim.clock().now_us();
-            read(&log, &model, 0, BATCHES).await.unwrap();
+            read_and_compare(&log, &model, 0, BATCHES).await.unwrap();
             (sim.clock().now_us() - began, log.stats().disk_read_bytes)
         })
     };
@@ -75,98 +83,102 @@ fn a_sequential_reader_finds_its_bytes_read() {
     let (ahead, ahead_bytes) = time_and_bytes(1 << 20);
     assert!(ahead * 2 < serial, "{ahead} us with reads ahead, {serial} us without");
     // Windows overlap by a block, and nothing is read twice.
-    let file = BATCHES * (BATCH as u64 + 304);
+    let file = BATCHES * (PAYLOAD_LEN as u64 + 304);
     for bytes in [serial_bytes, ahead_bytes] {
         assert!((file..file + file / 15).contains(&bytes), "{bytes} bytes of {file}");
     }
 }
 
 #[test]
-fn a_reader_that_stops_has_cost_little_and_a_random_one_nothing() {
+fn random_polls_cause_no_read_ahead_and_a_short_scan_causes_little() {
     let sim = Sim::new(2);
-    log_of_6_mb(&sim);
+    write_6_mb_log(&sim);
     sim.run(async {
-        let (log, shared) = open_with(&sim, limits(1 << 20)).await;
+        let (log, shared) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
         // One batch each, far from one another.
         for offset in [10, 200, 90, 280] {
             assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().messages, 1);
         }
         sim.clock().sleep(Duration::from_secs(1)).await;
-        assert!(read_since(&log, 0) <= 4 * (128 << 10), "{}", read_since(&log, 0));
+        assert!(bytes_read_since(&log, 0) <= 4 * (128 << 10), "{}", bytes_read_since(&log, 0));
         let before = log.stats().disk_read_bytes;
         poll(&log, From::Offset(120), 1, 1).await.unwrap();
         poll(&log, From::Offset(121), 1, 1).await.unwrap();
         sim.clock().sleep(Duration::from_secs(1)).await;
-        assert!(read_since(&log, before) <= 2 * (128 << 10), "{}", read_since(&log, before));
+        assert!(
+            bytes_read_since(&log, before) <= 2 * (128 << 10),
+            "{}",
+            bytes_read_since(&log, before)
+        );
         assert!(shared.cached_bytes() <= 4 << 20);
     });
 }
 
 #[test]
-fn ten_readers_behind_one_another_cost_one_read() {
+fn ten_readers_that_follow_each_other_read_the_file_once() {
     let sim = Sim::new(3);
-    let model = log_of_6_mb(&sim);
+    let model = write_6_mb_log(&sim);
     sim.run(async {
-        let (log, shared) = open_with(&sim, limits(512 << 10)).await;
+        let (log, shared) = open_with_shared(&sim, read_ahead_limits(512 << 10)).await;
         // Each a few polls behind the one before, in a cache smaller than the log.
         for step in 0..BATCHES / 10 + 10 {
-            for behind in 0..10 {
-                let Some(at) = step.checked_sub(behind) else { continue };
+            for lag in 0..10 {
+                let Some(at) = step.checked_sub(lag) else { continue };
                 let (from, to) = (at * 10, (at * 10 + 10).min(BATCHES));
-                read(&log, &model, from, to).await.unwrap();
+                read_and_compare(&log, &model, from, to).await.unwrap();
                 assert!(shared.cached_bytes() <= 4 << 20, "{}", shared.cached_bytes());
             }
         }
-        let file = BATCHES * (BATCH as u64 + 304);
+        let file = BATCHES * (PAYLOAD_LEN as u64 + 304);
         let bytes = log.stats().disk_read_bytes;
         assert!((file..file + file / 15).contains(&bytes), "{bytes} bytes of {file}");
     });
 }
 
 #[test]
-fn a_lone_scan_that_has_outrun_the_cache_pushes_nothing_more_out_of_it() {
+fn a_single_scan_longer_than_the_cache_stops_evicting_other_data() {
     let sim = Sim::new(3);
-    let model = log_of_6_mb(&sim);
+    let model = write_6_mb_log(&sim);
     sim.run(async {
-        let limits = SharedLimits { cache_bytes: 1 << 20, ..limits(256 << 10) };
-        let (log, _) = open_with(&sim, limits).await;
+        let limits = SharedLimits { cache_bytes: 1 << 20, ..read_ahead_limits(256 << 10) };
+        let (log, _) = open_with_shared(&sim, limits).await;
         let other = async || poll(&log, From::Offset(0), 1, 1).await.unwrap();
         let mut next = 0;
         while next < 100 {
             next = poll(&log, From::Offset(next), u32::MAX, 100_000).await.unwrap().next;
         }
         other().await;
-        read(&log, &model, next, BATCHES).await.unwrap();
-        let (bytes, file) = (log.stats().disk_read_bytes, BATCHES * (BATCH as u64 + 304));
+        read_and_compare(&log, &model, next, BATCHES).await.unwrap();
+        let (bytes, file) = (log.stats().disk_read_bytes, BATCHES * (PAYLOAD_LEN as u64 + 304));
         assert!(bytes < file + file / 10, "nothing went too early: {bytes} bytes of {file}");
         other().await;
-        assert_eq!(read_since(&log, bytes), 0);
+        assert_eq!(bytes_read_since(&log, bytes), 0);
     });
 }
 
 #[test]
-fn a_long_scan_keeps_its_windows_for_a_reader_behind_it() {
+fn a_long_scan_keeps_its_windows_cached_for_a_lagging_reader() {
     let sim = Sim::new(3);
-    log_of_6_mb(&sim);
+    write_6_mb_log(&sim);
     sim.run(async {
-        let limits = SharedLimits { cache_bytes: 2 << 20, ..limits(256 << 10) };
-        let (log, _) = open_with(&sim, limits).await;
+        let limits = SharedLimits { cache_bytes: 2 << 20, ..read_ahead_limits(256 << 10) };
+        let (log, _) = open_with_shared(&sim, limits).await;
         for leader in 0..BATCHES {
             for offset in [Some(leader), leader.checked_sub(20)].into_iter().flatten() {
                 poll(&log, From::Offset(offset), 1, 1).await.unwrap();
             }
         }
-        let (bytes, file) = (log.stats().disk_read_bytes, BATCHES * (BATCH as u64 + 304));
+        let (bytes, file) = (log.stats().disk_read_bytes, BATCHES * (PAYLOAD_LEN as u64 + 304));
         assert!(bytes < file + file / 10, "{bytes} bytes of {file}");
     });
 }
 
 #[test]
-fn polls_at_once_share_a_read() {
+fn concurrent_polls_share_one_read() {
     let sim = Sim::new(4);
-    log_of_6_mb(&sim);
+    write_6_mb_log(&sim);
     sim.run(async {
-        let (log, _) = open_with(&sim, limits(0)).await;
+        let (log, _) = open_with_shared(&sim, read_ahead_limits(0)).await;
         poll(&log, From::Offset(200), 1, 1).await.unwrap();
         let one = log.stats().disk_read_bytes;
         let reads = sim.disk().count(IoOp::Read);
@@ -183,81 +195,85 @@ fn polls_at_once_share_a_read() {
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert!(polls.iter().all(|messages| messages.get() == 1));
         assert_eq!(sim.disk().count(IoOp::Read) - reads, 1);
-        assert!(read_since(&log, one) <= 128 << 10);
+        assert!(bytes_read_since(&log, one) <= 128 << 10);
     });
 }
 
 #[test]
-fn an_error_ahead_is_the_error_of_who_needs_it_and_of_nobody_else() {
+fn a_read_ahead_error_reaches_only_a_poll_that_needs_the_data() {
     let sim = Sim::new(5);
-    let model = log_of_6_mb(&sim);
+    let model = write_6_mb_log(&sim);
     sim.run(async {
-        let (log, _) = open_with(&sim, limits(1 << 20)).await;
-        read(&log, &model, 0, 20).await.unwrap();
+        let (log, _) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+        read_and_compare(&log, &model, 0, 20).await.unwrap();
         // Reads that are made ahead from here on fail once: each is made again when it is needed.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").times(3));
-        read(&log, &model, 20, 150).await.unwrap();
+        read_and_compare(&log, &model, 20, 150).await.unwrap();
         assert_eq!(sim.disk().hits(fault), 3);
         sim.clock().sleep(Duration::from_millis(50)).await;
         // From here on for ever: what was read ahead is served, then the error is the poll's.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever());
-        let (at, error) = read(&log, &model, 150, BATCHES).await.unwrap_err();
+        let (at, error) = read_and_compare(&log, &model, 150, BATCHES).await.unwrap_err();
         assert!(at > 155 && at < BATCHES, "{at}");
         let PollError::Unreadable { error, .. } = error else { panic!("{error}") };
         assert_eq!(error.source.raw_os_error(), Some(errno::EIO));
         assert!(error.at.is_some(), "{error}");
         sim.disk().lift(fault);
-        read(&log, &model, at, BATCHES).await.unwrap();
+        read_and_compare(&log, &model, at, BATCHES).await.unwrap();
     });
 }
 
 #[test]
-fn a_bit_turned_over_in_a_read_ahead_is_never_served_and_not_kept() {
+fn a_bit_flipped_during_read_ahead_is_neither_served_nor_cached() {
     for seed in 0..20 {
         let sim = Sim::new(seed);
-        let model = log_of_6_mb(&sim);
+        let model = write_6_mb_log(&sim);
         sim.run(async {
-            let (log, _) = open_with(&sim, limits(1 << 20)).await;
-            read(&log, &model, 0, 20).await.unwrap();
+            let (log, _) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+            read_and_compare(&log, &model, 0, 20).await.unwrap();
             let fault = sim.disk().inject(Fault::flip_read().on(".log"));
             let mut next = 20;
-            let mut named = 0;
-            while let Err((at, error)) = read(&log, &model, next, BATCHES).await {
+            let mut errors = 0;
+            while let Err((at, error)) = read_and_compare(&log, &model, next, BATCHES).await {
                 assert!(matches!(error, PollError::Corrupt { segment: 0, .. }), "{error}");
-                named += 1;
-                assert!(named == 1, "it is read again");
+                errors += 1;
+                assert!(errors == 1, "it is read again");
                 next = at;
             }
             assert_eq!(sim.disk().hits(fault), 1);
             // Not named where a good prefix was served, nor where the bit stood in the part of a
             // block that belongs to the batch before.
-            assert!(log.stats().corrupt_reads <= 1 && named <= log.stats().corrupt_reads);
+            assert!(log.stats().corrupt_reads <= 1 && errors <= log.stats().corrupt_reads);
         });
     }
 }
 
 #[test]
-fn windows_go_with_the_partition_even_while_they_are_read() {
+fn closing_or_dropping_a_partition_frees_its_windows_despite_pending_reads() {
     for drop_only in [false, true] {
         let sim = Sim::new(6);
-        let model = log_of_6_mb(&sim);
+        let model = write_6_mb_log(&sim);
         sim.run(async {
-            let (log, shared) = open_with(&sim, limits(1 << 20)).await;
-            read(&log, &model, 0, 40).await.unwrap();
+            let (log, shared) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+            read_and_compare(&log, &model, 0, 40).await.unwrap();
             sim.disk().inject(Fault::stall().of(IoOp::Read).on(".log").for_ever());
-            let mut parked = Box::pin(poll(&log, From::Offset(250), 1, 1));
-            let begun = poll_fn(|cx| Poll::Ready(parked.as_mut().poll(cx).is_pending()));
+            let mut pending_poll = Box::pin(poll(&log, From::Offset(250), 1, 1));
+            let begun = poll_fn(|cx| Poll::Ready(pending_poll.as_mut().poll(cx).is_pending()));
             assert!(begun.await);
             sim.clock().sleep(Duration::from_millis(10)).await;
             assert!(shared.cached_bytes() > 0);
             if drop_only {
-                drop(parked);
+                drop(pending_poll);
                 drop(log);
             } else {
                 log.close().await.unwrap();
                 assert_eq!(shared.cached_bytes(), 0);
                 sim.disk().lift_all();
-                assert_eq!(parked.await.unwrap().messages, 1, "it ends well, with its own window");
+                assert_eq!(
+                    pending_poll.await.unwrap().messages,
+                    1,
+                    "it ends well, with its own window"
+                );
             }
             sim.disk().lift_all();
             sim.clock().sleep(Duration::from_secs(5)).await;
@@ -268,30 +284,32 @@ fn windows_go_with_the_partition_even_while_they_are_read() {
 }
 
 #[test]
-fn a_poll_ends_with_what_it_has_rather_than_hold_buffers_and_wait() {
+fn a_poll_over_its_buffer_budget_returns_early_instead_of_waiting() {
     let sim = Sim::new(7);
-    let model = log_of_6_mb(&sim);
+    let model = write_6_mb_log(&sim);
     sim.run(async {
-        let (log, _) = open_with(&sim, SharedLimits { held_bytes: 0, ..limits(0) }).await;
+        let (log, _) =
+            open_with_shared(&sim, SharedLimits { held_bytes: 0, ..read_ahead_limits(0) }).await;
         let got = poll(&log, From::First, u32::MAX, 1 << 20).await.unwrap();
         assert!((1..10).contains(&got.messages), "{}: one window's", got.messages);
-        read(&log, &model, 0, BATCHES).await.unwrap();
+        read_and_compare(&log, &model, 0, BATCHES).await.unwrap();
         log.close().await.unwrap();
-        let (log, _) = open_with(&sim, limits(0)).await;
+        let (log, _) = open_with_shared(&sim, read_ahead_limits(0)).await;
         let got = poll(&log, From::First, u32::MAX, 1 << 20).await.unwrap();
         assert!(got.messages > 40, "{}", got.messages);
     });
 }
 
 #[test]
-fn loaded_indexes_and_windows_are_bounded_for_the_shard_and_go_with_trimmed_segments() {
+fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_windows() {
     let sim = Sim::new(8);
-    let other = Place { dir: place().dir.with_file_name("8"), partition_id: 8, ..place() };
+    let other =
+        Place { dir: default_place().dir.with_file_name("8"), partition_id: 8, ..default_place() };
     sim.run(async {
-        let limits = SharedLimits { loaded_indexes: 3, ..limits(256 << 10) };
+        let limits = SharedLimits { loaded_indexes: 3, ..read_ahead_limits(256 << 10) };
         let shared = Shared::new(sim.platform().clone(), limits);
         let mut logs = Vec::new();
-        for place in [place(), other] {
+        for place in [default_place(), other] {
             let log = Log::open(shared.clone(), place, small_segments()).await.unwrap().0;
             for tag in 0..60 {
                 append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
@@ -317,10 +335,10 @@ fn loaded_indexes_and_windows_are_bounded_for_the_shard_and_go_with_trimmed_segm
 }
 
 #[test]
-fn damage_elsewhere_does_not_hide_a_time_and_damage_on_the_way_is_named() {
+fn a_timestamp_lookup_reports_only_damage_on_its_search_path() {
     let sim = Sim::new(9);
-    let model = sim.run(filled(sim.platform(), small_segments(), &[60_000; 80]));
-    let segments = logs(&sim);
+    let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 80]));
+    let segments = segment_offsets(&sim);
     assert!(segments.len() >= 5);
     // The first batch of every segment but the first and the last.
     for segment in &segments[1..segments.len() - 1] {
@@ -348,13 +366,14 @@ fn damage_elsewhere_does_not_hide_a_time_and_damage_on_the_way_is_named() {
 }
 
 #[test]
-fn a_sequential_reader_beside_appends_and_rolls_sees_every_batch() {
+fn a_sequential_reader_sees_every_batch_during_appends_and_rolls() {
     for seed in 0..10 {
         let sim = Sim::new(seed);
         sim.run(async {
             let mut rng = Rng::new(seed);
-            let limits = SharedLimits { cache_bytes: 64 << 10, ..limits(128 << 10) };
-            let (log, _) = open_limited(sim.platform(), small_segments(), limits).await.unwrap();
+            let limits = SharedLimits { cache_bytes: 64 << 10, ..read_ahead_limits(128 << 10) };
+            let (log, _) =
+                open_with_limits(sim.platform(), small_segments(), limits).await.unwrap();
             let (mut model, mut next) = (Model::default(), 0);
             for _ in 0..200 {
                 let bytes = random_batch(&mut rng, 30_000);
@@ -368,7 +387,7 @@ fn a_sequential_reader_beside_appends_and_rolls_sees_every_batch() {
                         let first = served.first_offset();
                         let at = model.batches.partition_point(|(_, a)| a.base_offset < first);
                         let (bytes, appended) = &model.batches[at];
-                        assert_same(&served, bytes, *appended);
+                        assert_same_batch(&served, bytes, *appended);
                     }
                     assert!(got.next > next);
                     next = got.next;
@@ -381,33 +400,33 @@ fn a_sequential_reader_beside_appends_and_rolls_sees_every_batch() {
 }
 
 #[test]
-fn a_batch_longer_than_the_cache_makes_it_give_way() {
+fn reading_a_batch_larger_than_the_cache_empties_the_cache() {
     let sim = Sim::new(10);
-    let mut sizes = vec![BATCH; 60];
+    let mut sizes = vec![PAYLOAD_LEN; 60];
     sizes.push(5 << 20);
-    let model = sim.run(filled(sim.platform(), LogConfig::default(), &sizes));
+    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &sizes));
     sim.run(async {
-        let (log, shared) = open_with(&sim, limits(1 << 20)).await;
-        read(&log, &model, 0, 40).await.unwrap();
+        let (log, shared) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+        read_and_compare(&log, &model, 0, 40).await.unwrap();
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert!(shared.cached_bytes() > 1 << 20, "read ahead, for nobody yet");
         let got = poll(&log, From::Offset(60), 1, 1).await.unwrap();
-        assert_same(&got.batches()[0], &model.batches[60].0, model.batches[60].1);
+        assert_same_batch(&got.batches()[0], &model.batches[60].0, model.batches[60].1);
         assert_eq!(shared.cached_bytes(), 0, "it may need all the memory that reads have");
-        read(&log, &model, 40, 61).await.unwrap();
+        read_and_compare(&log, &model, 40, 61).await.unwrap();
     });
 }
 
 #[test]
-fn a_window_that_fails_behind_the_batch_that_is_asked_for_is_read_without_what_is_behind() {
+fn a_failed_window_read_is_retried_for_only_the_requested_batch() {
     let sim = Sim::new(11);
-    let model = log_of_6_mb(&sim);
+    let model = write_6_mb_log(&sim);
     sim.run(async {
-        let (log, _) = open_with(&sim, limits(0)).await;
+        let (log, _) = open_with_shared(&sim, read_ahead_limits(0)).await;
         // The read of the whole window fails, the one of the batch alone does not.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log"));
         let got = poll(&log, From::Offset(100), 1, 1).await.unwrap();
-        assert_same(&got.batches()[0], &model.batches[100].0, model.batches[100].1);
+        assert_same_batch(&got.batches()[0], &model.batches[100].0, model.batches[100].1);
         assert_eq!(sim.disk().hits(fault), 1);
         // Where that one fails as well, the error is the poll's.
         let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
@@ -420,22 +439,22 @@ fn a_window_that_fails_behind_the_batch_that_is_asked_for_is_read_without_what_i
 }
 
 #[test]
-fn a_window_of_the_active_segment_serves_nothing_that_was_written_after_it_was_read() {
+fn a_cached_window_is_not_used_for_data_written_after_it_was_read() {
     let sim = Sim::new(12);
     sim.run(async {
-        let limits = SharedLimits { cache_bytes: 512 << 10, ..limits(128 << 10) };
-        let (log, _) = open_with(&sim, limits).await;
+        let limits = SharedLimits { cache_bytes: 512 << 10, ..read_ahead_limits(128 << 10) };
+        let (log, _) = open_with_shared(&sim, limits).await;
         let mut model = Model::default();
         // The last block of each last window is read when it is full to a part only, and kept.
         for round in 0..10 {
             for tag in 0..20 {
-                let bytes = batch(round * 100 + tag, &[BATCH]);
+                let bytes = batch(round * 100 + tag, &[PAYLOAD_LEN]);
                 let appended = append_wait(&log, &bytes, Ack::Written).await;
                 model.push(bytes, appended);
             }
             for back in [15, 25, 40] {
                 let from = model.end().saturating_sub(back);
-                read(&log, &model, from, model.end()).await.unwrap();
+                read_and_compare(&log, &model, from, model.end()).await.unwrap();
             }
         }
         assert!(log.stats().disk_read_bytes > 0);
@@ -445,12 +464,12 @@ fn a_window_of_the_active_segment_serves_nothing_that_was_written_after_it_was_r
 }
 
 #[test]
-fn a_long_poll_over_windows_that_others_have_checked_lets_other_tasks_run() {
+fn a_large_poll_of_cached_data_yields_to_other_tasks() {
     let sim = Sim::new(13);
-    let model = sim.run(filled(sim.platform(), LogConfig::default(), &[50; 4_000]));
+    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[50; 4_000]));
     sim.run(async {
-        let (log, _) = open_with(&sim, SharedLimits::default()).await;
-        read(&log, &model, 0, 4_000).await.unwrap();
+        let (log, _) = open_with_shared(&sim, SharedLimits::default()).await;
+        read_and_compare(&log, &model, 0, 4_000).await.unwrap();
         let before = log.stats().disk_read_bytes;
         let mut waits = 0;
         let mut polling = pin!(poll(&log, From::First, u32::MAX, usize::MAX));
@@ -460,23 +479,23 @@ fn a_long_poll_over_windows_that_others_have_checked_lets_other_tasks_run() {
             polled
         });
         assert_eq!(got.await.unwrap().next, 4_000);
-        assert_eq!(read_since(&log, before), 0, "nothing to wait for");
+        assert_eq!(bytes_read_since(&log, before), 0, "nothing to wait for");
         assert_eq!(waits, 7, "one yield after each 512 batches");
     });
 }
 
 #[test]
-fn verifying_ahead_of_a_slow_reader_lets_no_damage_pass() {
+fn verification_during_read_ahead_does_not_miss_damage() {
     let sim = Sim::new(1);
-    let model = log_of_6_mb(&sim);
-    sim.disk().flip_bit(log_file(0), 50 * (BATCH as u64 + 304) + 9_000, 1).unwrap();
+    let model = write_6_mb_log(&sim);
+    sim.disk().flip_bit(log_file(0), 50 * (PAYLOAD_LEN as u64 + 304) + 9_000, 1).unwrap();
     sim.run(async {
-        let (log, _) = open_with(&sim, limits(1 << 20)).await;
+        let (log, _) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
         for from in (0..48).step_by(4) {
-            read(&log, &model, from, from + 4).await.unwrap();
+            read_and_compare(&log, &model, from, from + 4).await.unwrap();
             sim.clock().sleep(Duration::from_millis(10)).await;
         }
-        let failed = read(&log, &model, 48, BATCHES).await;
+        let failed = read_and_compare(&log, &model, 48, BATCHES).await;
         assert!(matches!(failed, Err((50, PollError::Corrupt { .. }))), "{failed:?}");
     });
 }

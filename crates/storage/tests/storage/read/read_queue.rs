@@ -15,7 +15,7 @@ async fn cold_logs(sim: &Sim, count: u64, batches: u64) -> (Shared<SimPlatform>,
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     let (bytes, mut logs) = (batch(1, &[1000; 100]), Vec::new());
     for number in 0..count {
-        let place = Place { dir: format!("/{number}").into(), ..place() };
+        let place = Place { dir: format!("/{number}").into(), ..default_place() };
         let open = async || Log::open(shared.clone(), place.clone(), LogConfig::default()).await;
         let log = open().await.unwrap().0;
         (0..batches).for_each(|_| _ = append(&log, &bytes, Ack::Appended));
@@ -26,7 +26,7 @@ async fn cold_logs(sim: &Sim, count: u64, batches: u64) -> (Shared<SimPlatform>,
 }
 
 /// Reads each log to its end in polls of 2 MiB. Returns the count of readers that have finished.
-fn read_all(sim: &Sim, logs: &[Log]) -> Rc<Cell<usize>> {
+fn spawn_readers(sim: &Sim, logs: &[Log]) -> Rc<Cell<usize>> {
     let finished = Rc::new(Cell::new(0));
     for log in logs {
         let (log, finished) = (log.clone(), Rc::clone(&finished));
@@ -47,7 +47,7 @@ fn many_readers_with_large_polls_get_large_reads() {
     let sim = Sim::new(1);
     sim.run(async {
         let (shared, logs) = cold_logs(&sim, 64, 60).await;
-        let finished = read_all(&sim, &logs);
+        let finished = spawn_readers(&sim, &logs);
         sim.clock().sleep(Duration::from_secs(60)).await;
         assert_eq!(finished.get(), 64);
         let counts = shared.counts();
@@ -70,7 +70,7 @@ fn reads_that_hang_do_not_block_other_partitions() {
             done.set(false);
         });
         sim.clock().sleep(Duration::from_millis(10)).await;
-        let finished = read_all(&sim, &logs[1..]);
+        let finished = spawn_readers(&sim, &logs[1..]);
         sim.clock().sleep(Duration::from_secs(5)).await;
         assert_eq!((finished.get(), stuck.get()), (1, true));
         sim.disk().lift(hang);
@@ -80,7 +80,7 @@ fn reads_that_hang_do_not_block_other_partitions() {
 }
 
 #[test]
-fn few_reads_are_in_flight_and_fewer_beside_a_write() {
+fn reads_in_flight_are_limited_and_more_strictly_during_a_write() {
     let started = |is_writing: bool| {
         let sim = Sim::new(3);
         sim.run(async {
@@ -94,7 +94,7 @@ fn few_reads_are_in_flight_and_fewer_beside_a_write() {
                 sim.clock().sleep(Duration::from_millis(100)).await;
             }
             let before = sim.disk().count(IoOp::Read);
-            read_all(&sim, &logs[1..]);
+            spawn_readers(&sim, &logs[1..]);
             sim.clock().sleep(Duration::from_millis(40)).await;
             sim.disk().count(IoOp::Read) - before
         })

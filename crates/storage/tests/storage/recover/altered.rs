@@ -10,21 +10,21 @@ use corelog_testkit::campaign_cases;
 use crate::common::*;
 
 /// The files of a killed partition with two batches above its mark.
-struct Killed {
+struct KilledPartition {
     config: LogConfig,
-    manifest: Vec<u8>,
+    manifest_path: Vec<u8>,
     log: Vec<u8>,
     /// Where the second batch begins and ends.
     start: usize,
     end: usize,
 }
 
-fn manifest() -> PathBuf {
-    place().dir.join("manifest")
+fn manifest_path() -> PathBuf {
+    default_place().dir.join("manifest")
 }
 
-impl Killed {
-    fn new(enforce_fsync: bool, start: usize, payloads: &[&[u8]]) -> Killed {
+impl KilledPartition {
+    fn new(enforce_fsync: bool, start: usize, payloads: &[&[u8]]) -> KilledPartition {
         let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync, ..LogConfig::default() });
         let mut builder = BatchBuilder::new();
         for payload in payloads {
@@ -33,20 +33,20 @@ impl Killed {
         let last = bytes::Bytes::from(builder.finish().unwrap());
         let manifest = sim.run(async {
             let log = open(sim.platform(), config.clone()).await;
-            let manifest = sim.disk().contents(manifest()).unwrap();
+            let manifest = sim.disk().contents(manifest_path()).unwrap();
             append_wait(&log, &batch(1, &[start - 304]), Ack::Durable).await;
             append_wait(&log, &last, Ack::Durable).await;
             manifest
         });
         let (mut log, end) = (sim.disk().contents(log_file(0)).unwrap(), start + last.len());
         log.truncate(end.next_multiple_of(4096));
-        Killed { config, manifest, log, start, end }
+        KilledPartition { config, manifest_path: manifest, log, start, end }
     }
 
-    fn disk(&self, change: impl FnOnce(&mut Vec<u8>)) -> Sim {
+    fn modified_disk(&self, change: impl FnOnce(&mut Vec<u8>)) -> Sim {
         let (sim, mut log) = (Sim::new(1), self.log.clone());
         change(&mut log);
-        sim.disk().put(manifest(), &self.manifest).unwrap();
+        sim.disk().put(manifest_path(), &self.manifest_path).unwrap();
         sim.disk().put(log_file(0), &log).unwrap();
         sim
     }
@@ -55,11 +55,11 @@ impl Killed {
     fn recover(&self, sim: &Sim) -> Option<Vec<u8>> {
         let end = sim.run(async { open(sim.platform(), self.config.clone()).await.bounds().end });
         sim.disk().power_cut(1);
-        sim.disk().contents(place().dir.join(format!("quarantine/{end:020}.altered"))).ok()
+        sim.disk().contents(default_place().dir.join(format!("quarantine/{end:020}.altered"))).ok()
     }
 
     fn is_altered(&self, change: impl FnOnce(&mut Vec<u8>)) -> bool {
-        self.recover(&self.disk(change)).is_some()
+        self.recover(&self.modified_disk(change)).is_some()
     }
 }
 
@@ -69,7 +69,7 @@ fn every_flipped_bit_of_the_last_batch_is_detected() {
     let cases: [(bool, usize, &[&[u8]]); 3] =
         [(true, 600, &[b"a", &[0; 600], b"z"]), (false, 500, &[b"abc"]), (true, 730, &[b""])];
     for (enforce_fsync, start, payloads) in cases {
-        let killed = Killed::new(enforce_fsync, start, payloads);
+        let killed = KilledPartition::new(enforce_fsync, start, payloads);
         assert!(!killed.is_altered(|_| {}));
         for bit in campaign_cases(8 * start..8 * killed.end, 7) {
             assert!(killed.is_altered(|log| log[bit / 8] ^= 1 << (bit % 8)), "{start}: bit {bit}");
@@ -78,10 +78,10 @@ fn every_flipped_bit_of_the_last_batch_is_detected() {
 }
 
 #[test]
-fn no_set_of_unwritten_sectors_is_altered() {
+fn no_combination_of_unwritten_sectors_counts_as_altered() {
     // Sector boundaries in every field of the batch header and of the first frame header.
     for start in (720..=768).chain(970..=1024) {
-        let killed = Killed::new(start % 2 == 0, start, &[&[1; 500], b"", &[1; 100]]);
+        let killed = KilledPartition::new(start % 2 == 0, start, &[&[1; 500], b"", &[1; 100]]);
         for lost in 1..16 {
             let tear = |log: &mut Vec<u8>| {
                 for sector in (1..5).filter(|sector| lost >> (sector - 1) & 1 == 1) {
@@ -94,9 +94,9 @@ fn no_set_of_unwritten_sectors_is_altered() {
 }
 
 #[test]
-fn a_length_that_no_crash_leaves_is_detected() {
+fn a_file_length_that_no_crash_can_cause_counts_as_altered() {
     for enforce_fsync in [false, true] {
-        let killed = Killed::new(enforce_fsync, 600, &[&[9; 9000]]);
+        let killed = KilledPartition::new(enforce_fsync, 600, &[&[9; 9000]]);
         for len in [killed.start + 20, 5000, killed.end - 1] {
             assert!(killed.is_altered(|log| log.truncate(len)), "{len}");
         }
@@ -110,21 +110,21 @@ fn a_length_that_no_crash_leaves_is_detected() {
 }
 
 #[test]
-fn a_missing_segment_or_a_later_one_is_detected() {
-    let killed = Killed::new(true, 600, &[b"a"]);
+fn a_missing_segment_or_an_unexpected_later_one_counts_as_altered() {
+    let killed = KilledPartition::new(true, 600, &[b"a"]);
     let sim = Sim::new(1);
-    sim.disk().put(manifest(), &killed.manifest).unwrap();
+    sim.disk().put(manifest_path(), &killed.manifest_path).unwrap();
     assert_eq!(killed.recover(&sim), Some(Vec::new()));
-    let sim = killed.disk(|log| log.truncate(killed.start));
+    let sim = killed.modified_disk(|log| log.truncate(killed.start));
     sim.disk().put(log_file(2), &as_stored(&batch(2, &[10]), PARTITION, 2, 1)).unwrap();
     assert_eq!(killed.recover(&sim), Some(Vec::new()));
 }
 
 #[test]
-fn the_copy_survives_a_power_cut_at_every_step() {
-    let killed = Killed::new(true, 600, &[&[9; 900]]);
+fn the_copy_of_an_altered_tail_survives_a_power_cut_at_every_step() {
+    let killed = KilledPartition::new(true, 600, &[&[9; 900]]);
     for steps in 1.. {
-        let sim = killed.disk(|log| log.truncate(1500));
+        let sim = killed.modified_disk(|log| log.truncate(1500));
         let opening = async { drop(open(sim.platform(), killed.config.clone()).await) };
         let is_done = sim.run_until_halt(steps, opening).is_some();
         sim.disk().power_cut(steps);
@@ -137,9 +137,9 @@ fn the_copy_survives_a_power_cut_at_every_step() {
 
 #[test]
 fn a_torn_tail_does_not_mix_with_the_batches_that_replace_it() {
-    let killed = Killed::new(false, 9000, &[b"a"]);
+    let killed = KilledPartition::new(false, 9000, &[b"a"]);
     for (steps, seed) in (1..120).flat_map(|steps| (0..8).map(move |seed| (steps, seed))) {
-        let sim = killed.disk(|log| log[8192..].fill(0));
+        let sim = killed.modified_disk(|log| log[8192..].fill(0));
         let opening = || open(sim.platform(), killed.config.clone());
         let _ = sim.run_until_halt(steps, async { drop(opening().await) });
         sim.disk().process_kill(seed);
@@ -150,14 +150,14 @@ fn a_torn_tail_does_not_mix_with_the_batches_that_replace_it() {
 }
 
 #[test]
-fn an_outdated_mark_does_not_cost_the_sound_batches_of_a_closed_segment() {
+fn an_outdated_durable_mark_loses_no_intact_batch_of_a_closed_segment() {
     // The bit is in the offset, the length or the payload.
     for (enforce_fsync, byte, has_rolled) in
         [(true, 8, false), (false, 32, false), (false, 400, false), (false, 400, true)]
     {
-        let killed = Killed::new(enforce_fsync, 600, &[b"kept"]);
+        let killed = KilledPartition::new(enforce_fsync, 600, &[b"kept"]);
         for steps in 1.. {
-            let sim = killed.disk(|log| {
+            let sim = killed.modified_disk(|log| {
                 log[byte] ^= 4;
                 log.truncate(if has_rolled { killed.start } else { killed.end });
             });

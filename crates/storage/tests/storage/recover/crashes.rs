@@ -19,11 +19,11 @@ use corelog_testkit::campaign_seeds;
 #[derive(Default)]
 struct Oracle {
     /// By base offset: the producer's bytes and the answer, for what must survive.
-    kept: BTreeMap<u64, (Bytes, Appended)>,
+    must_survive: BTreeMap<u64, (Bytes, Appended)>,
     /// Highest timestamp ever stamped and seen.
-    time: u64,
+    max_timestamp: u64,
     /// Offsets below this were safe at the last crash: never used again.
-    safe_end: u64,
+    surviving_end: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,17 +33,17 @@ enum Crash {
 }
 
 /// One life: random work until the crash. Gives every append that was made with its answer.
-async fn live(
+async fn run_random_workload(
     platform: &SimPlatform,
     log: &Log,
     rng: &mut Rng,
-    made: &RefCell<Vec<(Bytes, Ack, Reply)>>,
+    sent: &RefCell<Vec<(Bytes, Ack, Reply)>>,
 ) {
     for _ in 0..rng.between(5, 80) {
         let bytes = random_batch(rng, 60_000);
         let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
         let reply = append(log, &bytes, ack);
-        made.borrow_mut().push((bytes, ack, reply));
+        sent.borrow_mut().push((bytes, ack, reply));
         match rng.below(12) {
             0 => log.flush(Ack::Durable).await.unwrap(),
             1 => log.flush(Ack::Written).await.unwrap(),
@@ -64,9 +64,12 @@ async fn live(
 
 impl Oracle {
     /// Checks a freshly opened log: everything kept is there, and what else is there was appended.
-    async fn check(&mut self, log: &Log, made: &[(Bytes, Ack, Reply)], seed: u64) {
+    async fn check(&mut self, log: &Log, sent: &[(Bytes, Ack, Reply)], seed: u64) {
         let marks = log.watermarks();
-        assert!(marks.appended() >= self.safe_end, "seed {seed}: offsets below the end are used");
+        assert!(
+            marks.appended() >= self.surviving_end,
+            "seed {seed}: offsets below the end are used"
+        );
         let mut next = 0;
         let mut found = BTreeMap::new();
         while next < marks.appended() {
@@ -85,58 +88,58 @@ impl Oracle {
             assert!(header.base_timestamp > time, "seed {seed}: time goes back");
             time = header.base_timestamp;
         }
-        for (offset, (bytes, appended)) in &self.kept {
+        for (offset, (bytes, appended)) in &self.must_survive {
             let Some((header, frames)) = found.get(offset) else {
                 panic!("seed {seed}: acknowledged batch at {offset} is lost");
             };
             assert_eq!(header.base_timestamp, appended.base_timestamp, "seed {seed}");
             assert_eq!(frames[..], bytes[256..], "seed {seed}: batch at {offset} differs");
         }
-        self.only_what_was_appended(&found, made, seed);
+        self.assert_no_unknown_batches(&found, sent, seed);
         // What is there now is durable: it was made so before it was shown.
         for (offset, (header, frames)) in found {
             let mut bytes = vec![0; 256];
             bytes.extend_from_slice(&frames);
             let BatchHeader { base_offset, base_timestamp, message_count, .. } = header;
             let appended = Appended { base_offset, base_timestamp, message_count };
-            self.kept.entry(offset).or_insert((bytes.into(), appended));
+            self.must_survive.entry(offset).or_insert((bytes.into(), appended));
         }
-        self.safe_end = marks.appended();
+        self.surviving_end = marks.appended();
     }
 
-    fn only_what_was_appended(
+    fn assert_no_unknown_batches(
         &self,
         found: &BTreeMap<u64, (BatchHeader, Vec<u8>)>,
-        made: &[(Bytes, Ack, Reply)],
+        sent: &[(Bytes, Ack, Reply)],
         seed: u64,
     ) {
         for (offset, (_, frames)) in found {
-            let known = self.kept.contains_key(offset)
-                || made.iter().any(|(bytes, _, _)| bytes[256..] == frames[..]);
+            let known = self.must_survive.contains_key(offset)
+                || sent.iter().any(|(bytes, _, _)| bytes[256..] == frames[..]);
             assert!(known, "seed {seed}: the batch at {offset} was never appended");
         }
     }
 
     /// Takes over what was answered before the crash.
-    fn crashed(&mut self, made: &[(Bytes, Ack, Reply)], crash: Crash, enforce_fsync: bool) {
-        for (bytes, ack, reply) in made {
+    fn record_crash(&mut self, sent: &[(Bytes, Ack, Reply)], crash: Crash, enforce_fsync: bool) {
+        for (bytes, ack, reply) in sent {
             let Some(appended) = reply.ok() else { continue };
-            self.time = self.time.max(appended.base_timestamp);
+            self.max_timestamp = self.max_timestamp.max(appended.base_timestamp);
             let level = if enforce_fsync { Ack::Durable } else { *ack };
             let survives = match crash {
                 Crash::Kill => level >= Ack::Written,
                 Crash::PowerCut => level == Ack::Durable,
             };
             if survives {
-                self.kept.insert(appended.base_offset, (bytes.clone(), appended));
+                self.must_survive.insert(appended.base_offset, (bytes.clone(), appended));
                 let end = appended.base_offset + u64::from(appended.message_count);
-                self.safe_end = self.safe_end.max(end);
+                self.surviving_end = self.surviving_end.max(end);
             }
         }
     }
 }
 
-fn lives(seed: u64, count: usize) {
+fn run_crash_cycles(seed: u64, count: usize) {
     let sim = Sim::new(seed);
     let mut rng = Rng::new(seed ^ 0xC0FFEE);
     let config = LogConfig {
@@ -151,14 +154,14 @@ fn lives(seed: u64, count: usize) {
         ..SharedLimits::default()
     };
     let mut oracle = Oracle::default();
-    for life in 0..count {
-        let made = RefCell::new(Vec::new());
+    for cycle in 0..count {
+        let sent = RefCell::new(Vec::new());
         let steps = rng.between(1, 1_500);
         let mut inner = rng.fork();
         let body = async {
-            let opened = open_limited(sim.platform(), config.clone(), limits.clone()).await;
-            let (log, _) = opened.unwrap_or_else(|e| panic!("seed {seed} life {life}: {e}"));
-            live(sim.platform(), &log, &mut inner, &made).await;
+            let opened = open_with_limits(sim.platform(), config.clone(), limits.clone()).await;
+            let (log, _) = opened.unwrap_or_else(|e| panic!("seed {seed} life {cycle}: {e}"));
+            run_random_workload(sim.platform(), &log, &mut inner, &sent).await;
             if inner.chance(1, 3) {
                 log.close().await.unwrap();
             } else {
@@ -172,25 +175,28 @@ fn lives(seed: u64, count: usize) {
         let steps = if rng.chance(1, 2) { steps / 10 } else { steps };
         let _ = sim.run_until_halt(steps, body);
         let crash = if rng.chance(1, 2) { Crash::Kill } else { Crash::PowerCut };
-        let made = made.into_inner();
-        oracle.crashed(&made, crash, config.enforce_fsync);
+        let sent = sent.into_inner();
+        oracle.record_crash(&sent, crash, config.enforce_fsync);
         match crash {
             Crash::Kill => sim.disk().process_kill(rng.next_u64()),
             Crash::PowerCut => sim.disk().power_cut(rng.next_u64()),
         }
         sim.clock().step(rng.below(3_000_000) as i64 - 2_000_000);
         sim.run(async {
-            let opened = open_limited(sim.platform(), config.clone(), limits.clone()).await;
-            let (log, report) = opened.unwrap_or_else(|e| panic!("seed {seed} life {life}: {e}"));
-            assert_eq!(report.damage, [], "seed {seed} life {life}: no disk lied");
-            assert_unaltered(&sim, &format!("seed {seed} life {life}"));
-            oracle.check(&log, &made, seed).await;
+            let opened = open_with_limits(sim.platform(), config.clone(), limits.clone()).await;
+            let (log, report) = opened.unwrap_or_else(|e| panic!("seed {seed} life {cycle}: {e}"));
+            assert_eq!(report.damage, [], "seed {seed} life {cycle}: no disk lied");
+            assert_unaltered(&sim, &format!("seed {seed} life {cycle}"));
+            oracle.check(&log, &sent, seed).await;
             let bytes = batch(seed, &[10]);
             let appended = append_wait(&log, &bytes, Ack::Durable).await;
-            assert!(appended.base_offset >= oracle.safe_end, "seed {seed}: an offset used again");
-            assert!(appended.base_timestamp > oracle.time, "seed {seed}: time goes back");
-            oracle.kept.insert(appended.base_offset, (bytes, appended));
-            oracle.safe_end = appended.base_offset + 1;
+            assert!(
+                appended.base_offset >= oracle.surviving_end,
+                "seed {seed}: an offset used again"
+            );
+            assert!(appended.base_timestamp > oracle.max_timestamp, "seed {seed}: time goes back");
+            oracle.must_survive.insert(appended.base_offset, (bytes, appended));
+            oracle.surviving_end = appended.base_offset + 1;
             if seed.is_multiple_of(2) {
                 log.close().await.unwrap();
             }
@@ -210,8 +216,8 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
-fn many_lives_lose_nothing_that_was_answered() {
+fn repeated_crashes_lose_no_acknowledged_batch() {
     for seed in seeds() {
-        lives(seed, 4);
+        run_crash_cycles(seed, 4);
     }
 }

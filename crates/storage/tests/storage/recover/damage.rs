@@ -10,24 +10,24 @@ use corelog_storage::{
 };
 
 #[test]
-fn every_cut_of_the_last_batches_is_a_torn_tail() {
-    for cut in 0..=900 {
-        let sim = Sim::new(cut);
-        let model = filled_and_killed(&sim, LogConfig::default(), &[0, 100, 200]);
-        let starts = starts(&model);
-        sim.disk().truncate(log_file(0), cut).unwrap();
-        let whole = starts[1..].iter().filter(|end| **end <= cut).count();
-        survives_with(&sim, &model, whole, &format!("cut at {cut}"));
+fn a_file_truncated_at_any_byte_above_the_mark_recovers_its_whole_batches() {
+    for file_len in 0..=900 {
+        let sim = Sim::new(file_len);
+        let model = fill_and_kill(&sim, LogConfig::default(), &[0, 100, 200]);
+        let starts = batch_positions(&model);
+        sim.disk().truncate(log_file(0), file_len).unwrap();
+        let whole = starts[1..].iter().filter(|end| **end <= file_len).count();
+        assert_recovers_prefix(&sim, &model, whole, &format!("cut at {file_len}"));
     }
 }
 
 #[test]
-fn every_subset_of_lost_pages_and_sectors_is_a_torn_tail() {
+fn lost_pages_or_sectors_in_the_last_batch_count_as_a_torn_tail() {
     // The last batch spans four pages; any of its pages, or any one sector, may be missing.
     let sizes = [3_000, 4 * 4096 - 500];
     let probe = Sim::new(0);
-    let model = filled_and_killed(&probe, LogConfig::default(), &sizes);
-    let starts = starts(&model);
+    let model = fill_and_kill(&probe, LogConfig::default(), &sizes);
+    let starts = batch_positions(&model);
     let (from, to) = (starts[1], starts[2]);
     let pages: Vec<u64> = (from / 4096..=(to - 1) / 4096).collect();
     let mut cases: Vec<Vec<(u64, u64)>> = (1..1_u64 << pages.len())
@@ -47,24 +47,24 @@ fn every_subset_of_lost_pages_and_sectors_is_a_torn_tail() {
     cases.retain(|case| !case.is_empty());
     for (seed, case) in cases.iter().enumerate() {
         let sim = Sim::new(seed as u64);
-        let model = filled_and_killed(&sim, LogConfig::default(), &sizes);
+        let model = fill_and_kill(&sim, LogConfig::default(), &sizes);
         for (start, end) in case {
             // What stood before the batch in the same sector was written before: it stays.
             sim.disk().zero(log_file(0), (*start).max(from)..(*end).min(to)).unwrap();
         }
-        survives_with(&sim, &model, 1, &format!("{case:?}"));
+        assert_recovers_prefix(&sim, &model, 1, &format!("{case:?}"));
     }
 }
 
 #[test]
-fn in_flight_writes_leave_the_longest_prefix_and_nothing_comes_back() {
+fn recovery_keeps_only_the_intact_prefix_of_in_flight_writes() {
     // Three batches of the same length behind a good one, each present, absent or half there: the
     // classic of a write queue. A later one must not be picked up behind a new batch of that length.
     for set in 0..27_u64 {
         let states = [set % 3, set / 3 % 3, set / 9];
         let sim = Sim::new(set);
-        let model = filled_and_killed(&sim, LogConfig::default(), &[40, 100, 100, 100]);
-        let starts = starts(&model);
+        let model = fill_and_kill(&sim, LogConfig::default(), &[40, 100, 100, 100]);
+        let starts = batch_positions(&model);
         for (i, state) in states.iter().enumerate() {
             let (start, end) = (starts[i + 1], starts[i + 2]);
             match state {
@@ -74,7 +74,7 @@ fn in_flight_writes_leave_the_longest_prefix_and_nothing_comes_back() {
             }
         }
         let present = states.iter().take_while(|state| **state == 2).count();
-        survives_with(&sim, &model, 1 + present, &format!("present {states:?}"));
+        assert_recovers_prefix(&sim, &model, 1 + present, &format!("present {states:?}"));
         let quarantined = sim.disk().files().iter().any(|p| p.to_str().unwrap().contains(".from-"));
         let lost_whole = states[present..].contains(&2);
         assert_eq!(
@@ -85,11 +85,11 @@ fn in_flight_writes_leave_the_longest_prefix_and_nothing_comes_back() {
 }
 
 #[test]
-fn two_rounds_of_torn_tails() {
+fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
     let sim = Sim::new(5);
-    let mut model = filled_and_killed(&sim, LogConfig::default(), &[10, 20]);
+    let mut model = fill_and_kill(&sim, LogConfig::default(), &[10, 20]);
     for round in 0..3 {
-        let end = *starts(&model).last().unwrap();
+        let end = *batch_positions(&model).last().unwrap();
         // Longer than what is appended next, and shorter: nothing of it may stand behind either.
         let (len, left) = [(500, 300), (9_000, 8_000), (90_000, 5_000)][round as usize];
         let torn = batch(77 + round, &[len]);
@@ -104,14 +104,14 @@ fn two_rounds_of_torn_tails() {
             model.check_all(&log, &mut Rng::new(round)).await;
         });
         let file = sim.disk().contents(log_file(0)).unwrap();
-        let end = *starts(&model).last().unwrap() as usize;
+        let end = *batch_positions(&model).last().unwrap() as usize;
         assert!(file[end..].iter().all(|byte| *byte == 0), "nothing of the torn batch is left");
         sim.disk().process_kill(round);
     }
 }
 
 /// A poll of everything, stepping over damage: batches served and damages met.
-async fn read_over(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
+async fn poll_all_skipping_damage(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
     let (mut next, mut offsets, mut damages) = (0, Vec::new(), Vec::new());
     while next < log.watermarks().appended() {
         match poll(log, From::Offset(next), u32::MAX, 1 << 20).await {
@@ -137,13 +137,13 @@ async fn read_over(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
 }
 
 #[test]
-fn damage_below_the_mark_is_named_contained_and_kept() {
+fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
     let sizes = [500; 40];
     for (victim, segment_config) in [(2, LogConfig::default()), (39, LogConfig::default())] {
         let sim = Sim::new(victim);
         let config = LogConfig { index_step: 4096, ..segment_config };
-        let model = sim.run(filled(sim.platform(), config.clone(), &sizes));
-        let starts = starts(&model);
+        let model = sim.run(fill_and_close(sim.platform(), config.clone(), &sizes));
+        let starts = batch_positions(&model);
         let before = sim.disk().contents(log_file(0)).unwrap();
         sim.disk().flip_bit(log_file(0), starts[victim as usize] + 300, 3).unwrap();
         sim.run(async {
@@ -153,7 +153,7 @@ fn damage_below_the_mark_is_named_contained_and_kept() {
             let bytes = batch(1000, &[10]);
             let appended = append_wait(&log, &bytes, Ack::Durable).await;
             assert_eq!(appended.base_offset, 40);
-            let (offsets, damages) = read_over(&log).await;
+            let (offsets, damages) = poll_all_skipping_damage(&log).await;
             assert_eq!(damages, [(0, starts[victim as usize])]);
             assert!(!offsets.contains(&victim));
             assert!(offsets.contains(&0) && offsets.contains(&40));
@@ -176,7 +176,7 @@ fn damage_below_the_mark_is_named_contained_and_kept() {
         sim.run(async {
             let log = open(sim.platform(), config).await;
             assert_eq!(log.watermarks().appended(), 41);
-            let (_, damages) = read_over(&log).await;
+            let (_, damages) = poll_all_skipping_damage(&log).await;
             assert_eq!(damages, [(0, starts[victim as usize])]);
         });
     }
@@ -185,15 +185,15 @@ fn damage_below_the_mark_is_named_contained_and_kept() {
 #[test]
 fn a_sealed_segment_that_is_damaged_or_missing_leaves_the_rest_readable() {
     let sim = Sim::new(8);
-    let model = sim.run(filled(sim.platform(), small_segments(), &[60_000; 80]));
-    let sealed: Vec<u64> = logs(&sim);
+    let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 80]));
+    let sealed: Vec<u64> = segment_offsets(&sim);
     assert!(sealed.len() >= 4);
     sim.disk().flip_bit(log_file(sealed[1]), 5, 0).unwrap();
     sim.disk().delete(log_file(sealed[2])).unwrap();
     sim.run(async {
         let (log, _) = try_open(sim.platform(), small_segments()).await.unwrap();
         assert_eq!(log.watermarks().appended(), model.end());
-        let (offsets, damages) = read_over(&log).await;
+        let (offsets, damages) = poll_all_skipping_damage(&log).await;
         assert_eq!(damages[0], (sealed[1], 0));
         assert!(offsets.contains(&0) && offsets.contains(&(model.end() - 1)));
         assert!(offsets.iter().any(|o| (sealed[1]..sealed[2]).contains(o)), "behind the damage");
@@ -204,15 +204,15 @@ fn a_sealed_segment_that_is_damaged_or_missing_leaves_the_rest_readable() {
 }
 
 #[test]
-fn files_removed_by_hand_are_named() {
+fn manually_deleted_segments_are_reported_as_damage() {
     let sim = Sim::new(9);
-    let model = sim.run(filled(sim.platform(), small_segments(), &[60_000; 80]));
-    let segments = logs(&sim);
+    let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 80]));
+    let segments = segment_offsets(&sim);
     sim.disk().delete(log_file(segments[0])).unwrap();
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
         assert_eq!(log.watermarks().start(), 0, "the manifest says where the log begins");
-        let (offsets, damages) = read_over(&log).await;
+        let (offsets, damages) = poll_all_skipping_damage(&log).await;
         assert_eq!((offsets[0], damages), (segments[1], vec![(segments[1], 0)]));
         log.close().await.unwrap();
     });
@@ -223,13 +223,13 @@ fn files_removed_by_hand_are_named() {
         assert!(matches!(report.damage[..], [OpenDamage::MissingSegment { .. }]));
         let appended = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
         assert_eq!(appended.base_offset, model.end());
-        let (offsets, _) = read_over(&log).await;
+        let (offsets, _) = poll_all_skipping_damage(&log).await;
         assert!(offsets.contains(&model.end()) && offsets.contains(&segments[1]));
     });
 }
 
 #[test]
-fn a_foreign_log_is_adopted_and_only_its_last_batch_may_be_cut() {
+fn a_foreign_log_is_adopted_and_only_its_last_batch_may_be_truncated() {
     let stored = |partition: u32, offset: u64, time: u64, tag: u64| -> Bytes {
         as_stored(&batch(tag, &[100]), partition, offset, time)
     };
@@ -272,29 +272,29 @@ fn a_foreign_log_is_adopted_and_only_its_last_batch_may_be_cut() {
 }
 
 #[test]
-fn another_partitions_bytes_are_not_a_batch_here() {
+fn a_misdirected_batch_of_another_partition_is_discarded() {
     let sim = Sim::new(12);
-    let model = filled_and_killed(&sim, LogConfig::default(), &[10, 20]);
+    let model = fill_and_kill(&sim, LogConfig::default(), &[10, 20]);
     let bytes = batch(5, &[100]);
     let misdirected = as_stored(&bytes, PARTITION + 1, 2, u64::MAX / 2);
-    let end = *starts(&model).last().unwrap();
+    let end = *batch_positions(&model).last().unwrap();
     sim.disk().overwrite(log_file(0), end, &misdirected).unwrap();
-    survives_with(&sim, &model, 2, "misdirected write");
+    assert_recovers_prefix(&sim, &model, 2, "misdirected write");
     // The same with nothing before it that would tell.
     let sim = Sim::new(13);
-    let nothing = filled_and_killed(&sim, LogConfig::default(), &[]);
+    let nothing = fill_and_kill(&sim, LogConfig::default(), &[]);
     sim.disk().put(log_file(0), &as_stored(&bytes, PARTITION + 1, 0, 5_000)).unwrap();
-    survives_with(&sim, &nothing, 0, "misdirected write into an empty log");
+    assert_recovers_prefix(&sim, &nothing, 0, "misdirected write into an empty log");
 }
 
 #[test]
-fn a_newer_manifest_and_another_incarnation_are_refused() {
+fn another_incarnation_is_refused_but_a_damaged_manifest_is_not() {
     let sim = Sim::new(13);
-    sim.run(filled(sim.platform(), LogConfig::default(), &[10]));
-    let path = place().dir.join(corelog_storage::MANIFEST_FILE);
+    sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10]));
+    let path = default_place().dir.join(corelog_storage::MANIFEST_FILE);
     let kept = sim.disk().contents(&path).unwrap();
     sim.run(async {
-        let other = corelog_storage::Place { incarnation: 4, ..place() };
+        let other = corelog_storage::Place { incarnation: 4, ..default_place() };
         let shared = corelog_storage::Shared::new(sim.platform().clone(), SharedLimits::default());
         let opened = Log::open(shared, other, LogConfig::default()).await;
         let Err(error) = opened.map(|_| ()) else { panic!("another incarnation was opened") };
@@ -315,10 +315,10 @@ fn a_newer_manifest_and_another_incarnation_are_refused() {
     }
 }
 
-fn lose_manifest(sim: &Sim) {
+fn corrupt_both_manifest_slots(sim: &Sim) {
     for slot in [0, 4096] {
         sim.disk()
-            .flip_bit(place().dir.join(corelog_storage::MANIFEST_FILE), slot + 20, 1)
+            .flip_bit(default_place().dir.join(corelog_storage::MANIFEST_FILE), slot + 20, 1)
             .unwrap();
     }
 }
@@ -326,9 +326,13 @@ fn lose_manifest(sim: &Sim) {
 #[test]
 fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
     let sim = Sim::new(15);
-    let starts = starts(&sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20, 30])));
+    let starts = batch_positions(&sim.run(fill_and_close(
+        sim.platform(),
+        LogConfig::default(),
+        &[10, 20, 30],
+    )));
     sim.disk().zero(log_file(0), starts[1]..starts[3]).unwrap();
-    lose_manifest(&sim);
+    corrupt_both_manifest_slots(&sim);
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         let [OpenDamage::Manifest, OpenDamage::Corrupt { position, .. }] = report.damage[..] else {
@@ -340,18 +344,22 @@ fn zeroed_batches_of_a_closed_log_are_damage_even_without_a_manifest() {
 }
 
 #[test]
-fn zeroed_batches_of_a_sealed_segment_take_no_offsets_after_the_end() {
+fn zeroed_batches_in_a_sealed_segment_do_not_advance_the_end_offset() {
     let (sim, config) =
         (Sim::new(15), LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() });
-    let starts = starts(&sim.run(filled(sim.platform(), config.clone(), &[10, 1 << 20, 30])));
+    let starts = batch_positions(&sim.run(fill_and_close(
+        sim.platform(),
+        config.clone(),
+        &[10, 1 << 20, 30],
+    )));
     sim.disk().zero(log_file(0), starts[1]..starts[2]).unwrap();
-    lose_manifest(&sim);
+    corrupt_both_manifest_slots(&sim);
     let (log, report) = sim.run(try_open(sim.platform(), config)).unwrap();
     assert_eq!((report.row, log.watermarks().appended()), ("gap without a mark", 3));
 }
 
 #[test]
-fn a_second_writer_is_kept_out() {
+fn a_second_open_fails_while_the_partition_is_locked() {
     let sim = Sim::new(14);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -363,9 +371,9 @@ fn a_second_writer_is_kept_out() {
 }
 
 #[test]
-fn strange_names_are_ignored_and_named() {
+fn files_with_unknown_names_are_ignored_and_reported() {
     let sim = Sim::new(15);
-    sim.run(filled(sim.platform(), LogConfig::default(), &[10]));
+    sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10]));
     for strange in [
         "0.log",
         "00000000000000000001.log.gz",
@@ -375,7 +383,7 @@ fn strange_names_are_ignored_and_named() {
         "Thumbs.db",
         "99999999999999999999.log",
     ] {
-        sim.disk().put(place().dir.join(strange), b"junk").unwrap();
+        sim.disk().put(default_place().dir.join(strange), b"junk").unwrap();
     }
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -385,10 +393,10 @@ fn strange_names_are_ignored_and_named() {
 }
 
 #[test]
-fn opening_reads_the_tail_and_not_the_data() {
+fn opening_reads_only_the_tail_of_a_large_log() {
     let sim = Sim::new(16);
-    let model = filled_and_killed(&sim, small_segments(), &[60_000; 200]);
-    assert!(logs(&sim).len() > 10);
+    let model = fill_and_kill(&sim, small_segments(), &[60_000; 200]);
+    assert!(segment_offsets(&sim).len() > 10);
     let before = sim.disk().bytes(IoOp::Read);
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
@@ -399,19 +407,19 @@ fn opening_reads_the_tail_and_not_the_data() {
 }
 
 #[test]
-fn a_tail_at_the_very_end_of_the_reserved_space_is_found() {
+fn a_batch_that_ends_exactly_at_the_end_of_the_file_is_recovered() {
     // The last batch ends exactly at the file's allocated length, and exactly at a block.
     for size in [4096 - 304, (64 << 10) - 304, 8192 - 304] {
         let sim = Sim::new(size as u64);
-        let model = filled_and_killed(&sim, LogConfig::default(), &[size]);
-        let end = *starts(&model).last().unwrap();
+        let model = fill_and_kill(&sim, LogConfig::default(), &[size]);
+        let end = *batch_positions(&model).last().unwrap();
         sim.disk().truncate(log_file(0), end).unwrap();
-        survives_with(&sim, &model, 1, &format!("batch of {size}"));
+        assert_recovers_prefix(&sim, &model, 1, &format!("batch of {size}"));
     }
 }
 
 #[test]
-fn an_interrupted_creation_is_created_again() {
+fn a_partition_opens_cleanly_after_a_power_cut_during_its_creation() {
     for steps in 0..120 {
         let sim = Sim::new(steps);
         sim.run_until_halt(steps, async {
@@ -432,11 +440,11 @@ fn an_interrupted_creation_is_created_again() {
 }
 
 #[test]
-fn a_tail_made_to_cost_time_ends_the_search() {
+fn recovery_bounds_its_search_through_a_tail_of_fake_headers() {
     // A header at every 256 bytes, each promising a batch up to the end of a long tail.
     let sim = Sim::new(17);
-    let model = filled_and_killed(&sim, LogConfig::default(), &[100]);
-    let end = *starts(&model).last().unwrap();
+    let model = fill_and_kill(&sim, LogConfig::default(), &[100]);
+    let end = *batch_positions(&model).last().unwrap();
     let tail_len = 3_u64 << 20;
     let mut tail = Vec::new();
     for i in 0..tail_len / 256 {
@@ -465,9 +473,9 @@ fn a_tail_made_to_cost_time_ends_the_search() {
 
 /// What is cut holds a whole batch, so far ahead that its offset says nothing: a copy is kept.
 #[test]
-fn a_whole_batch_with_an_offset_out_of_reach_is_not_thrown_away() {
+fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
     let sim = Sim::new(1);
-    filled_and_killed(&sim, LogConfig::default(), &[500; 10]);
+    fill_and_kill(&sim, LogConfig::default(), &[500; 10]);
     let bytes = sim.disk().contents(log_file(0)).unwrap();
     let len = 256 + 48 + 500;
     let last = &bytes[9 * len..10 * len];
@@ -486,10 +494,10 @@ fn a_whole_batch_with_an_offset_out_of_reach_is_not_thrown_away() {
 /// A batch that verifies where the log breaks off, one before it being gone, is no part of the log
 /// any more. It is not thrown away either: cut, it goes to quarantine; kept, its offsets stay taken.
 #[test]
-fn a_batch_that_lost_the_one_before_it_is_neither_thrown_away_nor_overtaken() {
+fn a_batch_after_a_missing_one_is_quarantined_or_keeps_its_offsets() {
     for has_mark in [true, false] {
         let sim = Sim::new(1);
-        filled_and_killed(&sim, LogConfig::default(), &[500; 3]);
+        fill_and_kill(&sim, LogConfig::default(), &[500; 3]);
         let mut bytes = sim.disk().contents(log_file(0)).unwrap();
         let len = 256 + 48 + 500;
         bytes.truncate(3 * len);
@@ -497,7 +505,7 @@ fn a_batch_that_lost_the_one_before_it_is_neither_thrown_away_nor_overtaken() {
         bytes.drain(len..2 * len);
         sim.disk().put(log_file(0), &bytes).unwrap();
         if !has_mark {
-            sim.disk().delete(place().dir.join("manifest")).unwrap();
+            sim.disk().delete(default_place().dir.join("manifest")).unwrap();
         }
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -519,18 +527,18 @@ fn a_batch_that_lost_the_one_before_it_is_neither_thrown_away_nor_overtaken() {
 /// offsets stay taken, however many before them are gone with their bytes, and so do those of what
 /// it leads to.
 #[test]
-fn offsets_of_whole_batches_stay_taken_however_many_before_them_are_gone() {
+fn offsets_of_whole_batches_are_not_reused_after_a_large_gap() {
     let len = 256 + 48 + 500;
     // A part of one that is gone stands before it, a whole one a second time, or neither; and the next
     // one is damaged, or not.
     for (before, damaged) in [0, 1, 303, len].into_iter().flat_map(|n| [(n, false), (n, true)]) {
         let sim = Sim::new(1);
-        filled_and_killed(&sim, LogConfig::default(), &[500; 60]);
+        fill_and_kill(&sim, LogConfig::default(), &[500; 60]);
         let bytes = sim.disk().contents(log_file(0)).unwrap();
         let mut last = bytes[57 * len..60 * len].to_vec();
         last[len + 20] ^= u8::from(damaged);
         sim.disk().put(log_file(0), &[&bytes[..len], &bytes[..before], &last].concat()).unwrap();
-        sim.disk().delete(place().dir.join("manifest")).unwrap();
+        sim.disk().delete(default_place().dir.join("manifest")).unwrap();
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage.len(), 1, "{report:?}");

@@ -17,21 +17,21 @@ fn config() -> LogConfig {
     LogConfig { index_step: 4096, ..small_segments() }
 }
 
-async fn open_cold(sim: &Sim) -> Log {
+async fn open_without_cache(sim: &Sim) -> Log {
     let limits = SharedLimits { cache_bytes: 0, read_ahead_bytes: 0, ..SharedLimits::default() };
-    open_limited(sim.platform(), config(), limits).await.expect("it opens").0
+    open_with_limits(sim.platform(), config(), limits).await.expect("it opens").0
 }
 
 /// Files whose name has this ending.
-fn contents(sim: &Sim, ending: &str) -> BTreeMap<PathBuf, Vec<u8>> {
-    let files = sim.disk().files().into_iter().filter(|path| name(path).ends_with(ending));
+fn files_ending_with(sim: &Sim, ending: &str) -> BTreeMap<PathBuf, Vec<u8>> {
+    let files = sim.disk().files().into_iter().filter(|path| file_name(path).ends_with(ending));
     files.map(|path| (path.clone(), sim.disk().contents(path).unwrap())).collect()
 }
 
 /// Every index says the truth about its log: entries go up, each names a batch that begins there,
 /// and the steps between them are what they should be.
 fn check_indexes(sim: &Sim, config: &LogConfig) {
-    for (path, bytes) in contents(sim, ".log") {
+    for (path, bytes) in files_ending_with(sim, ".log") {
         let mut expected = Vec::new();
         let mut due = 0;
         for step in scan(&bytes, 0, Expect::default()) {
@@ -65,16 +65,16 @@ async fn check_lookups(log: &Log, model: &Model, rng: &mut Rng) {
 }
 
 #[test]
-fn without_any_of_them_the_log_is_found_by_its_batches() {
+fn a_log_without_indexes_or_manifest_is_recovered_from_its_batches() {
     let sim = Sim::new(1);
-    let model = sim.run(filled(sim.platform(), config(), &[7_000; 400]));
+    let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
     check_indexes(&sim, &config());
-    let honest = contents(&sim, ".index");
-    assert!(honest.len() >= 3);
-    honest.keys().for_each(|path| sim.disk().delete(path).unwrap());
-    sim.disk().delete(place().dir.join(MANIFEST_FILE)).unwrap();
+    let original = files_ending_with(&sim, ".index");
+    assert!(original.len() >= 3);
+    original.keys().for_each(|path| sim.disk().delete(path).unwrap());
+    sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
     sim.run(async {
-        let log = open_cold(&sim).await;
+        let log = open_without_cache(&sim).await;
         assert_eq!(log.watermarks().appended(), model.end());
         // Here and there, so that buffers are used again while indexes are made.
         let mut rng = Rng::new(1);
@@ -83,7 +83,7 @@ fn without_any_of_them_the_log_is_found_by_its_batches() {
             let got = poll(&log, From::Offset(offset), 3, 1 << 20).await.unwrap();
             for served in got.batches() {
                 let (bytes, appended) = &model.batches[served.first_offset() as usize];
-                assert_same(&served, bytes, *appended);
+                assert_same_batch(&served, bytes, *appended);
             }
             sim.clock().sleep(Duration::from_millis(rng.below(20))).await;
         }
@@ -91,22 +91,22 @@ fn without_any_of_them_the_log_is_found_by_its_batches() {
         log.close().await.unwrap();
     });
     check_indexes(&sim, &config());
-    assert!(contents(&sim, ".index") == honest, "made again, byte for byte");
+    assert!(files_ending_with(&sim, ".index") == original, "made again, byte for byte");
 }
 
 /// The files of a backup, or of a file system that went back: older than the log by appends and by a
 /// trim that took the segment which they speak of.
 #[test]
-fn those_of_an_earlier_day_cost_no_batch_and_no_offset() {
+fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
     for (old_index, old_manifest) in [(true, false), (false, true), (true, true)] {
         for killed in [false, true] {
-            let what = format!("index {old_index}, manifest {old_manifest}, killed {killed}");
+            let context = format!("index {old_index}, manifest {old_manifest}, killed {killed}");
             let sim = Sim::new(2);
-            sim.run(filled(sim.platform(), config(), &[7_000; 100]));
-            let old: Vec<_> = contents(&sim, ".index")
+            sim.run(fill_and_close(sim.platform(), config(), &[7_000; 100]));
+            let old: Vec<_> = files_ending_with(&sim, ".index")
                 .into_iter()
                 .filter(|_| old_index)
-                .chain(contents(&sim, "manifest").into_iter().filter(|_| old_manifest))
+                .chain(files_ending_with(&sim, "manifest").into_iter().filter(|_| old_manifest))
                 .collect();
             assert!(!old.is_empty());
             let mut model = sim.run(async {
@@ -116,7 +116,7 @@ fn those_of_an_earlier_day_cost_no_batch_and_no_offset() {
                     let bytes = batch(tag, &[7_000]);
                     model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
                 }
-                let start = log.trim(logs(&sim)[2]).await.unwrap().start;
+                let start = log.trim(segment_offsets(&sim)[2]).await.unwrap().start;
                 assert!(start > 100, "what the old files speak of is gone");
                 model.batches.retain(|(_, appended)| appended.base_offset >= start);
                 if !killed {
@@ -131,20 +131,25 @@ fn those_of_an_earlier_day_cost_no_batch_and_no_offset() {
             for round in 0..3 {
                 sim.run(async {
                     let (log, report) = try_open(sim.platform(), config()).await.unwrap();
-                    let named = |d: &OpenDamage| matches!(d, OpenDamage::MissingSegment { .. });
-                    let said = report.damage.iter().all(named);
-                    assert!(said, "{what}, round {round}: {:?}", report.damage);
-                    assert_eq!(report.damage.is_empty(), !old_manifest || round > 0, "{what}");
+                    let is_missing_segment =
+                        |d: &OpenDamage| matches!(d, OpenDamage::MissingSegment { .. });
+                    let only_missing_segments = report.damage.iter().all(is_missing_segment);
+                    assert!(only_missing_segments, "{context}, round {round}: {:?}", report.damage);
+                    assert_eq!(report.damage.is_empty(), !old_manifest || round > 0, "{context}");
                     let first = model.batches[0].1.base_offset;
-                    assert_eq!(log.watermarks().appended(), model.end(), "{what}, round {round}");
+                    assert_eq!(
+                        log.watermarks().appended(),
+                        model.end(),
+                        "{context}, round {round}"
+                    );
                     let got = poll(&log, From::First, 1, 1).await;
                     match got {
-                        Ok(got) => assert_eq!(got.batches()[0].first_offset(), first, "{what}"),
+                        Ok(got) => assert_eq!(got.batches()[0].first_offset(), first, "{context}"),
                         Err(PollError::Corrupt { resume_offset, .. }) => {
-                            assert!(old_manifest, "{what}");
-                            assert_eq!(resume_offset, Some(first), "{what}");
+                            assert!(old_manifest, "{context}");
+                            assert_eq!(resume_offset, Some(first), "{context}");
                         }
-                        Err(error) => panic!("{what}: {error}"),
+                        Err(error) => panic!("{context}: {error}"),
                     }
                     let bytes = batch(round, &[30]);
                     model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
@@ -162,11 +167,11 @@ fn those_of_an_earlier_day_cost_no_batch_and_no_offset() {
 #[test]
 fn an_index_of_another_segment_or_partition_is_not_used() {
     let sim = Sim::new(3);
-    let model = sim.run(filled(sim.platform(), config(), &[7_000; 400]));
-    let indexes = contents(&sim, ".index");
+    let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
+    let indexes = files_ending_with(&sim, ".index");
     let paths: Vec<_> = indexes.keys().cloned().collect();
     let other = Sim::new(4);
-    other.run(filled(other.platform(), config(), &[5_000; 400]));
+    other.run(fill_and_close(other.platform(), config(), &[5_000; 400]));
     let foreign = other.disk().contents(index_file(0)).unwrap();
     for round in 0..3 {
         for (i, path) in paths.iter().enumerate() {
@@ -178,7 +183,7 @@ fn an_index_of_another_segment_or_partition_is_not_used() {
             sim.disk().put(path, bytes).unwrap();
         }
         sim.run(async {
-            let log = open_cold(&sim).await;
+            let log = open_without_cache(&sim).await;
             assert_eq!(log.watermarks().appended(), model.end());
             check_lookups(&log, &model, &mut Rng::new(round)).await;
             sim.clock().sleep(Duration::from_secs(1)).await;
@@ -189,7 +194,7 @@ fn an_index_of_another_segment_or_partition_is_not_used() {
 }
 
 #[test]
-fn an_index_that_cannot_be_opened_or_read_changes_no_answer() {
+fn an_unreadable_index_does_not_change_poll_results() {
     for (code, op) in [
         (errno::EMFILE, IoOp::Open),
         (errno::EIO, IoOp::Open),
@@ -197,34 +202,34 @@ fn an_index_that_cannot_be_opened_or_read_changes_no_answer() {
         (errno::EIO, IoOp::Read),
     ] {
         let sim = Sim::new(5);
-        let model = sim.run(filled(sim.platform(), config(), &[7_000; 400]));
-        let honest = contents(&sim, ".index");
+        let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
+        let original = files_ending_with(&sim, ".index");
         let fault = Fault::fail(code).of(op).on(".index").for_ever();
         let fault = sim.disk().inject(fault);
         sim.run(async {
-            let log = open_cold(&sim).await;
+            let log = open_without_cache(&sim).await;
             let mut rng = Rng::new(1);
             for _ in 0..20 {
                 let offset = rng.below(400);
                 let got = poll(&log, From::Offset(offset), 1, 1).await.unwrap();
                 let (bytes, appended) = &model.batches[offset as usize];
-                assert_same(&got.batches()[0], bytes, *appended);
+                assert_same_batch(&got.batches()[0], bytes, *appended);
                 let time = From::Timestamp(appended.base_timestamp);
                 assert_eq!(poll(&log, time, 1, 1).await.unwrap().bytes, got.bytes);
             }
             assert!(sim.disk().hits(fault) > 0);
             log.close().await.unwrap();
             sim.disk().lift(fault);
-            let log = open_cold(&sim).await;
+            let log = open_without_cache(&sim).await;
             check_lookups(&log, &model, &mut rng).await;
             log.close().await.unwrap();
         });
-        assert!(contents(&sim, ".index") == honest, "{code} at {op:?}");
+        assert!(files_ending_with(&sim, ".index") == original, "{code} at {op:?}");
     }
 }
 
 #[test]
-fn an_append_after_each_opening_adds_one_entry_at_most() {
+fn the_index_stays_correct_across_reopens_with_one_append_each() {
     let sim = Sim::new(6);
     let mut model = Model::default();
     for round in 0..40 {
@@ -242,21 +247,23 @@ fn an_append_after_each_opening_adds_one_entry_at_most() {
             sim.disk().process_kill(round);
         }
     }
-    sim.run(async { check_lookups(&open_cold(&sim).await, &model, &mut Rng::new(6)).await });
+    sim.run(async {
+        check_lookups(&open_without_cache(&sim).await, &model, &mut Rng::new(6)).await
+    });
 }
 
 /// Zeros behind the entries of a sealed segment's index: retention sees the times of the batches.
 #[test]
-fn zeros_in_an_index_make_no_segment_old() {
+fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
     let sim = Sim::new(7);
-    let model = sim.run(filled(sim.platform(), config(), &[7_000; 400]));
-    let honest = sim.run(async {
+    let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
+    let original = sim.run(async {
         let log = open(sim.platform(), config()).await;
-        let honest = log.sealed_segments().await;
+        let original = log.sealed_segments().await;
         log.close().await.unwrap();
-        honest
+        original
     });
-    assert!(honest.len() >= 2);
+    assert!(original.len() >= 2);
     let index = sim.disk().contents(index_file(0)).unwrap();
     for entries in [1, 2, 170, 171, 1_000] {
         for keep in [0, 24, index.len()] {
@@ -265,12 +272,12 @@ fn zeros_in_an_index_make_no_segment_old() {
             sim.disk().put(index_file(0), &bytes).unwrap();
             sim.run(async {
                 let log = open(sim.platform(), config()).await;
-                let told = log.sealed_segments().await;
-                assert_eq!(told, honest, "{entries} zeros behind {keep}");
-                let last = model.batches[honest[0].end_offset as usize - 1].1.base_timestamp;
-                assert_eq!(told[0].last_timestamp, last);
+                let actual = log.sealed_segments().await;
+                assert_eq!(actual, original, "{entries} zeros behind {keep}");
+                let last = model.batches[original[0].end_offset as usize - 1].1.base_timestamp;
+                assert_eq!(actual[0].last_timestamp, last);
                 let got = poll(&log, From::Timestamp(last), 1, 1).await.unwrap();
-                assert_eq!(got.next, honest[0].end_offset);
+                assert_eq!(got.next, original[0].end_offset);
                 log.close().await.unwrap();
             });
         }
@@ -280,7 +287,7 @@ fn zeros_in_an_index_make_no_segment_old() {
 #[test]
 fn a_damaged_timestamp_in_an_index_does_not_postpone_expiry() {
     let sim = Sim::new(7);
-    let model = sim.run(filled(sim.platform(), config(), &[7_000; 400]));
+    let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
     // The second highest byte of the last entry's timestamp.
     let byte = sim.disk().contents(index_file(0)).unwrap().len() as u64 - 10;
     sim.disk().flip_bit(index_file(0), byte, 6).unwrap();
@@ -290,18 +297,18 @@ fn a_damaged_timestamp_in_an_index_does_not_postpone_expiry() {
 }
 
 #[test]
-fn what_is_made_again_is_what_was_written_live() {
+fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
     let sim = Sim::new(8);
     let mut sizes = Rng::new(8);
     let sizes: Vec<usize> = (0..500).map(|_| sizes.below(12_000) as usize).collect();
-    let model = sim.run(filled(sim.platform(), config(), &sizes));
+    let model = sim.run(fill_and_close(sim.platform(), config(), &sizes));
     check_indexes(&sim, &config());
-    let honest = contents(&sim, ".index");
+    let original = files_ending_with(&sim, ".index");
     let image = sim.disk().image_of_power_cut(1);
     for seed in campaign_seeds(15, 150) {
         let mut rng = Rng::new(seed);
         let sim = Sim::from_image(seed, &image);
-        for (path, bytes) in &honest {
+        for (path, bytes) in &original {
             let len = bytes.len() as u64;
             match rng.below(6) {
                 0 => sim.disk().delete(path).unwrap(),
@@ -320,7 +327,7 @@ fn what_is_made_again_is_what_was_written_live() {
             }
         }
         sim.run(async {
-            let log = open_cold(&sim).await;
+            let log = open_without_cache(&sim).await;
             check_lookups(&log, &model, &mut rng).await;
             // Every entry is asked for, so whatever misleads is found.
             for (_, appended) in &model.batches {
@@ -331,7 +338,7 @@ fn what_is_made_again_is_what_was_written_live() {
             log.close().await.unwrap();
         });
         // A lie in the active one costs a read, and is taken off when the segment is sealed.
-        for (path, bytes) in honest.iter().take(honest.len() - 1) {
+        for (path, bytes) in original.iter().take(original.len() - 1) {
             let now = sim.disk().contents(path).unwrap_or_default();
             let entries = |bytes: &[u8]| {
                 let whole = bytes.chunks_exact(24);
@@ -340,9 +347,9 @@ fn what_is_made_again_is_what_was_written_live() {
             };
             // A wrong time alone misleads nobody, and neither does an end that is missing for less
             // than two steps, whatever stands there instead.
-            let (now, honest) = (entries(&now), entries(bytes));
-            let told = now.iter().take(honest.len() - 2);
-            let wrong = told.filter(|entry| !honest.contains(entry)).count();
+            let (now, original) = (entries(&now), entries(bytes));
+            let actual = now.iter().take(original.len() - 2);
+            let wrong = actual.filter(|entry| !original.contains(entry)).count();
             assert_eq!(wrong, 0, "seed {seed}: {}", path.display());
         }
     }
@@ -351,7 +358,7 @@ fn what_is_made_again_is_what_was_written_live() {
 /// The log ends somewhere before its index: nothing of the index above the end is left, and every
 /// lookup finds what a walk finds.
 #[test]
-fn a_log_that_ends_before_its_index_takes_the_index_with_it() {
+fn index_entries_beyond_the_end_of_the_log_are_removed() {
     for has_manifest in [true, false] {
         let sim = Sim::new(9);
         let config = LogConfig { index_step: 4096, ..LogConfig::default() };
@@ -369,26 +376,27 @@ fn a_log_that_ends_before_its_index_takes_the_index_with_it() {
             sim.disk().lift(lag);
             model
         });
-        let (starts, index) = (starts(&model), sim.disk().contents(index_file(0)).unwrap());
+        let (starts, index) =
+            (batch_positions(&model), sim.disk().contents(index_file(0)).unwrap());
         assert!(index.len() > 24 * 8, "the index is stored: {} bytes", index.len());
         let image = sim.disk().image_of_power_cut(1);
         let middles = starts.windows(2).map(|pair| pair[0] + (pair[1] - pair[0]) / 2);
-        for cut in starts.iter().copied().chain(middles) {
-            let sim = Sim::from_image(cut, &image);
+        for file_len in starts.iter().copied().chain(middles) {
+            let sim = Sim::from_image(file_len, &image);
             if !has_manifest {
-                sim.disk().delete(place().dir.join(MANIFEST_FILE)).unwrap();
+                sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
             }
-            sim.disk().truncate(log_file(0), cut).unwrap();
-            let whole = starts[1..].iter().filter(|end| **end <= cut).count();
+            sim.disk().truncate(log_file(0), file_len).unwrap();
+            let whole = starts[1..].iter().filter(|end| **end <= file_len).count();
             let mut left = Model { batches: model.batches[..whole].to_vec() };
             for round in 0..2 {
                 sim.run(async {
                     let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
-                    assert_eq!(report.damage, [], "cut at {cut}, manifest {has_manifest}");
-                    assert_eq!(log.watermarks().appended(), left.end(), "cut at {cut}");
+                    assert_eq!(report.damage, [], "cut at {file_len}, manifest {has_manifest}");
+                    assert_eq!(log.watermarks().appended(), left.end(), "cut at {file_len}");
                     let bytes = batch(900 + round, &[900]);
                     left.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
-                    check_lookups(&log, &left, &mut Rng::new(cut)).await;
+                    check_lookups(&log, &left, &mut Rng::new(file_len)).await;
                     log.close().await.unwrap();
                 });
                 check_indexes(&sim, &config);

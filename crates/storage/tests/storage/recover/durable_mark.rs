@@ -9,22 +9,22 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, LogConfig, MANIFEST_FILE, OpenDamage, OpenError, Place, Shared};
 
-fn path() -> std::path::PathBuf {
-    place().dir.join(MANIFEST_FILE)
+fn manifest_path() -> std::path::PathBuf {
+    default_place().dir.join(MANIFEST_FILE)
 }
 
 /// The manifest that counts, and where it stands.
-fn stored(bytes: &[u8]) -> (Manifest, Slot) {
+fn current_manifest(bytes: &[u8]) -> (Manifest, Slot) {
     let (a, b) = bytes.split_at(SLOT_LEN);
     Manifest::pick(a, b).unwrap().expect("a manifest was stored")
 }
 
-fn mark(sim: &Sim) -> Mark {
-    stored(&sim.disk().durable_contents(path()).unwrap()).0.mark
+fn durable_mark(sim: &Sim) -> Mark {
+    current_manifest(&sim.disk().durable_contents(manifest_path()).unwrap()).0.mark
 }
 
 #[test]
-fn the_mark_lags_a_second_at_most() {
+fn the_durable_mark_lags_by_at_most_one_second() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -32,16 +32,16 @@ fn the_mark_lags_a_second_at_most() {
             append_wait(&log, &batch(tag, &[1_000]), Ack::Durable).await;
             sim.clock().sleep(Duration::from_millis(300)).await;
         }
-        assert!(mark(&sim).next_offset >= 1, "more than a second after the first one");
+        assert!(durable_mark(&sim).next_offset >= 1, "more than a second after the first one");
         // The clock, and an operation that takes its time.
         sim.clock().sleep(Duration::from_millis(1_050)).await;
-        assert_eq!(mark(&sim).next_offset, 5);
-        assert_eq!(mark(&sim).next_offset, log.watermarks().durable());
+        assert_eq!(durable_mark(&sim).next_offset, 5);
+        assert_eq!(durable_mark(&sim).next_offset, log.watermarks().durable());
     });
 }
 
 #[test]
-fn the_mark_lags_64_mib_at_most() {
+fn the_durable_mark_lags_by_at_most_64_mib() {
     let sim = Sim::new(2);
     sim.disk().set_delay_us(1..=2);
     sim.run(async {
@@ -52,12 +52,12 @@ fn the_mark_lags_64_mib_at_most() {
         for _ in 0..40 {
             append_wait(&log, &bytes, Ack::Durable).await;
             position += bytes.len() as u64;
-            let lag = position - mark(&sim).position;
+            let lag = position - durable_mark(&sim).position;
             // What is synced while the mark is on its way comes on top.
             assert!(lag < (64 << 20) + 2 * bytes.len() as u64, "{lag}");
         }
         assert!(sim.clock().now_us() - began < 900_000, "it is not the time that moved it");
-        assert!(mark(&sim).position > 0);
+        assert!(durable_mark(&sim).position > 0);
     });
 }
 
@@ -67,14 +67,14 @@ fn a_seal_moves_the_mark_and_a_close_sets_it_to_the_end() {
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
         append_wait(&log, &batch(1, &[1 << 20]), Ack::Written).await;
-        assert_eq!(mark(&sim).next_offset, 0);
+        assert_eq!(durable_mark(&sim).next_offset, 0);
         append_wait(&log, &batch(2, &[10]), Ack::Written).await;
         sim.clock().sleep(Duration::from_millis(100)).await;
-        let Mark { segment, position, next_offset, .. } = mark(&sim);
+        let Mark { segment, position, next_offset, .. } = durable_mark(&sim);
         assert_eq!((segment, position, next_offset), (1, 0, 1), "nobody asked for a sync");
         let last = append_wait(&log, &batch(3, &[10]), Ack::Appended).await;
         log.close().await.unwrap();
-        let Mark { segment, position, next_offset, last_timestamp } = mark(&sim);
+        let Mark { segment, position, next_offset, last_timestamp } = durable_mark(&sim);
         let len = sim.disk().durable_contents(log_file(1)).unwrap().len() as u64;
         assert_eq!((segment, position, next_offset), (1, len, 3));
         assert_eq!(last_timestamp, last.base_timestamp);
@@ -85,8 +85,12 @@ fn a_seal_moves_the_mark_and_a_close_sets_it_to_the_end() {
 fn a_damaged_slot_does_not_turn_damage_in_a_closed_log_into_a_torn_tail() {
     for slot in [0, SLOT_LEN as u64] {
         let sim = Sim::new(3);
-        let starts = starts(&sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20, 30])));
-        sim.disk().flip_bit(path(), slot + 40, 1).unwrap();
+        let starts = batch_positions(&sim.run(fill_and_close(
+            sim.platform(),
+            LogConfig::default(),
+            &[10, 20, 30],
+        )));
+        sim.disk().flip_bit(manifest_path(), slot + 40, 1).unwrap();
         sim.disk().flip_bit(log_file(0), starts[2] - 1, 1).unwrap();
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
@@ -96,7 +100,7 @@ fn a_damaged_slot_does_not_turn_damage_in_a_closed_log_into_a_torn_tail() {
 }
 
 #[test]
-fn the_mark_never_leads() {
+fn the_durable_mark_never_passes_the_synced_data() {
     for (seed, enforce_fsync) in [(1, false), (2, true), (3, false), (4, true)] {
         let sim = Sim::new(seed);
         let config = LogConfig { enforce_fsync, ..small_segments() };
@@ -110,7 +114,8 @@ fn the_mark_never_leads() {
                 sim.clock().sleep(Duration::from_micros(rng.below(400_000))).await;
                 // What if the power went now? Everything below the mark must be there.
                 let image = sim.disk().image_of_power_cut(rng.next_u64());
-                let (Manifest { mark, .. }, _) = stored(&image.contents(path()).unwrap());
+                let (Manifest { mark, .. }, _) =
+                    current_manifest(&image.contents(manifest_path()).unwrap());
                 let log = image.contents(log_file(mark.segment)).unwrap();
                 let mut at = 0;
                 while at < mark.position as usize {
@@ -120,42 +125,42 @@ fn the_mark_never_leads() {
                 }
                 assert_eq!(at as u64, mark.position, "seed {seed}");
             }
-            flushed(&log).await;
+            flush_durably(&log).await;
         });
     }
 }
 
-async fn flushed(log: &Log) {
+async fn flush_durably(log: &Log) {
     log.flush(Ack::Durable).await.unwrap();
 }
 
 #[test]
-fn a_newer_version_is_refused_and_nothing_is_changed() {
+fn a_newer_manifest_version_is_refused_and_no_file_is_changed() {
     for slot in [0, SLOT_LEN] {
         let sim = Sim::new(5);
-        sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20]));
-        let mut bytes = sim.disk().contents(path()).unwrap();
+        sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
+        let mut bytes = sim.disk().contents(manifest_path()).unwrap();
         bytes[slot + 16] = 3;
         let sum = checksum::xxh3(&bytes[slot + 16..slot + SLOT_LEN]);
         bytes[slot + 8..slot + 16].copy_from_slice(&sum.to_le_bytes());
-        sim.disk().put(path(), &bytes).unwrap();
+        sim.disk().put(manifest_path(), &bytes).unwrap();
         let before: Vec<_> = sim.disk().files();
         sim.run(async {
             let opened = try_open(sim.platform(), LogConfig::default()).await.map(|_| ());
             let Err(OpenError::Manifest { path, why }) = opened else { panic!("{opened:?}") };
-            assert_eq!(name(&path), MANIFEST_FILE);
+            assert_eq!(file_name(&path), MANIFEST_FILE);
             assert!(matches!(why, ManifestError::UnknownVersion { found: 3, .. }), "{why}");
         });
         assert_eq!(sim.disk().files(), before);
-        assert_eq!(sim.disk().contents(path()).unwrap(), bytes);
+        assert_eq!(sim.disk().contents(manifest_path()).unwrap(), bytes);
     }
 }
 
 #[test]
-fn an_unreadable_slot_counts_as_damaged_and_both_are_written_anew() {
+fn an_unreadable_manifest_slot_counts_as_damaged_and_is_rewritten() {
     for (bad, lost) in [(0..1, false), (4096..4097, false), (0..8192, true)] {
         let sim = Sim::new(6);
-        let model = sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20, 30]));
+        let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20, 30]));
         let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(MANIFEST_FILE).over(bad.clone());
         let fault = sim.disk().inject(fault.for_ever());
         sim.run(async {
@@ -167,15 +172,15 @@ fn an_unreadable_slot_counts_as_damaged_and_both_are_written_anew() {
         });
         sim.disk().process_kill(1);
         sim.disk().lift(fault);
-        let bytes = sim.disk().contents(path()).unwrap();
-        let (manifest, _) = stored(&bytes);
+        let bytes = sim.disk().contents(manifest_path()).unwrap();
+        let (manifest, _) = current_manifest(&bytes);
         assert_eq!((manifest.incarnation, manifest.mark.next_offset), (3, 3));
         if lost {
             // What was lost cannot come back: either slot is one of the new ones.
             for slot in [0, SLOT_LEN] {
                 let mut torn = bytes.clone();
                 torn[slot + 100] ^= 1;
-                assert!(stored(&torn).0.sequence <= 2);
+                assert!(current_manifest(&torn).0.sequence <= 2);
             }
         }
         sim.run(async {
@@ -186,18 +191,18 @@ fn an_unreadable_slot_counts_as_damaged_and_both_are_written_anew() {
 }
 
 #[test]
-fn an_error_that_says_nothing_about_the_bytes_refuses_and_changes_nothing() {
+fn a_manifest_error_that_is_not_damage_fails_the_open_and_changes_nothing() {
     let sim = Sim::new(7);
-    let model = sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20, 30]));
+    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20, 30]));
     for (code, op) in [(errno::EMFILE, IoOp::Open), (errno::EACCES, IoOp::Open), (6, IoOp::Read)] {
-        let before = (sim.disk().contents(path()).unwrap(), sim.disk().files());
+        let before = (sim.disk().contents(manifest_path()).unwrap(), sim.disk().files());
         let fault = sim.disk().inject(Fault::fail(code).of(op).on(MANIFEST_FILE).for_ever());
         sim.run(async {
             let opened = try_open(sim.platform(), LogConfig::default()).await.map(|_| ());
             let Err(OpenError::Io(error)) = opened else { panic!("{code}: {opened:?}") };
             assert_eq!((error.op, error.source.raw_os_error()), (op, Some(code)));
             sim.disk().lift(fault);
-            assert_eq!((sim.disk().contents(path()).unwrap(), sim.disk().files()), before);
+            assert_eq!((sim.disk().contents(manifest_path()).unwrap(), sim.disk().files()), before);
             let log = open(sim.platform(), LogConfig::default()).await;
             model.check_all(&log, &mut Rng::new(1)).await;
             log.close().await.unwrap();
@@ -206,22 +211,22 @@ fn an_error_that_says_nothing_about_the_bytes_refuses_and_changes_nothing() {
 }
 
 #[test]
-fn another_incarnation_is_refused_whatever_slot_names_it() {
+fn another_incarnation_is_refused_even_with_one_damaged_slot() {
     let sim = Sim::new(8);
-    sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20]));
+    sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
     for damaged in [None, Some(0), Some(4096)] {
-        let kept = sim.disk().contents(path()).unwrap();
+        let kept = sim.disk().contents(manifest_path()).unwrap();
         if let Some(slot) = damaged {
-            sim.disk().flip_bit(path(), slot + 40, 1).unwrap();
+            sim.disk().flip_bit(manifest_path(), slot + 40, 1).unwrap();
         }
         sim.run(async {
-            let other = Place { incarnation: 4, ..place() };
+            let other = Place { incarnation: 4, ..default_place() };
             let shared = Shared::new(sim.platform().clone(), Default::default());
             let opened = Log::open(shared, other, LogConfig::default()).await.map(|_| ());
             let Err(OpenError::OtherIncarnation { found: 3, expected: 4, .. }) = opened else {
                 panic!("{opened:?}");
             };
         });
-        sim.disk().put(path(), &kept).unwrap();
+        sim.disk().put(manifest_path(), &kept).unwrap();
     }
 }

@@ -7,14 +7,15 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{From, LogError, LossQuery, OnGap, Policy, Shared, SharedLimits};
 
-use super::plan_kinds::{LEN, manifest, segment};
+use super::plan_kinds::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;
 
 /// Opens the log, runs `work`, and cuts the power. Returns the gauge from before `work`.
-fn run(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
+fn run_and_cut_power(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
     let damaged = sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let (log, report) = Log::open(shared.clone(), place(), small_segments()).await.unwrap();
+        let (log, report) =
+            Log::open(shared.clone(), default_place(), small_segments()).await.unwrap();
         assert!(report.ignored.is_empty(), "{report:?}");
         sim.clock().sleep(Duration::from_secs(1)).await;
         let damaged = shared.damaged_segments();
@@ -31,43 +32,48 @@ fn run(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
 fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
     for (finder, end) in [("scrub", "repair"), ("scrub", "accept"), ("poll", "delete")] {
         let sim = Sim::new(1);
-        segment(&sim, 0..3);
-        segment(&sim, 3..4);
-        manifest(&sim, [0, 0], 3, 4);
-        sim.disk().flip_bit(log_file(0), LEN + 900, 1).unwrap();
-        let before = run(&sim, async |log| match finder {
+        write_segment(&sim, 0..3);
+        write_segment(&sim, 3..4);
+        write_manifest(&sim, [0, 0], 3, 4);
+        sim.disk().flip_bit(log_file(0), BATCH_LEN + 900, 1).unwrap();
+        let before = run_and_cut_power(&sim, async |log| match finder {
             "scrub" => assert_eq!(scrub(log, 1 << 30).await, (1, 0)),
             _ => assert!(poll(log, From::Offset(1), 1, 1).await.is_err()),
         });
         assert_eq!(
-            [before, run(&sim, async |_| {}), run(&sim, async |_| {})],
+            [before, run_and_cut_power(&sim, async |_| {}), run_and_cut_power(&sim, async |_| {})],
             [0, 1, 1],
             "{finder}"
         );
         match end {
-            "repair" => segment(&sim, 0..3),
-            "accept" => sim.disk().put(place().dir.join(gap_file_name(&(1..2))), &[]).unwrap(),
-            _ => drop(run(&sim, async |log| assert_eq!(log.trim(3).await.unwrap().start, 3))),
+            "repair" => write_segment(&sim, 0..3),
+            "accept" => {
+                sim.disk().put(default_place().dir.join(gap_file_name(&(1..2))), &[]).unwrap()
+            }
+            _ => drop(run_and_cut_power(&sim, async |log| {
+                assert_eq!(log.trim(3).await.unwrap().start, 3)
+            })),
         }
-        let has_record = || sim.disk().files().iter().any(|path| name(path).ends_with("damaged"));
-        assert_eq!(run(&sim, async |_| assert!(!has_record(), "{end}")), 0, "{end}");
+        let has_record =
+            || sim.disk().files().iter().any(|path| file_name(path).ends_with("damaged"));
+        assert_eq!(run_and_cut_power(&sim, async |_| assert!(!has_record(), "{end}")), 0, "{end}");
     }
 }
 
 #[test]
-fn an_accepted_loss_survives_a_power_cut_and_lookups_by_time_pass_it() {
+fn an_accepted_loss_survives_a_power_cut_and_timestamp_lookups_skip_it() {
     let sim = Sim::new(1);
-    segment(&sim, 0..5);
-    manifest(&sim, [0, 0], 0, 5);
-    run(&sim, async |log| {
-        sim.disk().flip_bit(log_file(0), LEN + 900, 1).unwrap();
+    write_segment(&sim, 0..5);
+    write_manifest(&sim, [0, 0], 0, 5);
+    run_and_cut_power(&sim, async |log| {
+        sim.disk().flip_bit(log_file(0), BATCH_LEN + 900, 1).unwrap();
         let fault =
             sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Open).on(".gap").for_ever());
         assert!(matches!(log.losses(LossQuery::Accept(0..5)).await, Err(LogError::NotRecorded(_))));
         sim.disk().lift(fault);
         assert_eq!(log.losses(LossQuery::Accept(0..5)).await.unwrap()[0].offsets, 1..2);
     });
-    let damaged = run(&sim, async |log| {
+    let damaged = run_and_cut_power(&sim, async |log| {
         let mut policy = Policy::default();
         policy.on_gap = OnGap::SkipRepaired;
         log.set_policy(policy);
@@ -84,14 +90,14 @@ fn an_accepted_loss_survives_a_power_cut_and_lookups_by_time_pass_it() {
 #[test]
 fn accepting_many_losses_reads_no_more_than_listing_them() {
     let sim = Sim::new(1);
-    segment(&sim, 0..600);
-    segment(&sim, 600..601);
-    manifest(&sim, [0, 0], 600, 601);
+    write_segment(&sim, 0..600);
+    write_segment(&sim, 600..601);
+    write_manifest(&sim, [0, 0], 600, 601);
     let lost: Vec<_> = (0..300).map(|nth| 2 * nth..2 * nth + 1).collect();
     for offsets in &lost {
-        sim.disk().flip_bit(log_file(0), offsets.start * LEN + 900, 1).unwrap();
+        sim.disk().flip_bit(log_file(0), offsets.start * BATCH_LEN + 900, 1).unwrap();
     }
-    let damaged = run(&sim, async |log| {
+    let damaged = run_and_cut_power(&sim, async |log| {
         let search = async |query| {
             let before = sim.disk().count(IoOp::Read);
             let found = log.losses(query).await.unwrap().into_iter().map(|loss| loss.offsets);
@@ -105,5 +111,5 @@ fn accepting_many_losses_reads_no_more_than_listing_them() {
         assert!(search(LossQuery::Accept(0..1)).await.1 <= listing);
         assert_eq!(search(LossQuery::Known).await.0, []);
     });
-    assert_eq!([damaged, run(&sim, async |_| {})], [0, 0]);
+    assert_eq!([damaged, run_and_cut_power(&sim, async |_| {})], [0, 0]);
 }

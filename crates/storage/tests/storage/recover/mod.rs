@@ -1,12 +1,14 @@
 //! Recovery after crashes and damage.
 
 mod altered;
+mod crash_at_every_step;
 mod crashes;
 mod damage;
 mod derived_files;
 mod durable_mark;
-mod every_step;
-mod first_mark;
+mod first_manifest;
+mod garbage_tail;
+mod interrupted_twice;
 mod known_damage;
 mod newer_format;
 mod newest_segment;
@@ -19,6 +21,4 @@ mod recovery_table;
 mod regressions;
 mod reopening;
 mod resync_cost;
-mod rubbish;
 mod skipped_damage;
-mod two_starts;

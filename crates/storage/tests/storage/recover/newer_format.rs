@@ -4,14 +4,14 @@ use corelog_format::checksum::xxh3;
 use corelog_io::sim::Sim;
 use corelog_storage::{AdmittedBatch, From, OnGap, OpenError, Policy};
 
-use super::plan_kinds::{LEN, manifest, segment};
+use super::plan_kinds::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;
 
 /// A segment with two plain batches, and a third with a producer section.
-fn with_section(sim: &Sim) -> Vec<u8> {
-    segment(sim, 0..3);
+fn write_segment_with_producer_section(sim: &Sim) -> Vec<u8> {
+    write_segment(sim, 0..3);
     let mut file = sim.disk().contents(log_file(0)).unwrap();
-    let last = &mut file[2 * LEN as usize..];
+    let last = &mut file[2 * BATCH_LEN as usize..];
     (last[52], last[56], last[64], last[68]) = (1, 7, 8, 9);
     let sum =
         xxh3(&[&last[..40], &last[48..53], &last[56..66], &last[68..72], &last[256..264]].concat());
@@ -22,11 +22,11 @@ fn with_section(sim: &Sim) -> Vec<u8> {
 }
 
 #[test]
-fn a_log_that_ends_with_a_newer_batch_is_refused_unchanged() {
+fn a_log_ending_in_a_newer_format_batch_is_refused_and_left_unchanged() {
     for mark in [None, Some(0), Some(2), Some(3)] {
         let sim = Sim::new(1);
-        let file = with_section(&sim);
-        mark.inspect(|end| manifest(&sim, [0, 0], 0, *end));
+        let file = write_segment_with_producer_section(&sim);
+        mark.inspect(|end| write_manifest(&sim, [0, 0], 0, *end));
         let files = sim.disk().files();
         let error = sim.run(try_open(sim.platform(), small_segments())).err().unwrap();
         assert!(matches!(error, OpenError::NewerFormat { .. }), "{mark:?}: {error}");
@@ -35,20 +35,20 @@ fn a_log_that_ends_with_a_newer_batch_is_refused_unchanged() {
 }
 
 #[test]
-fn a_flipped_flag_is_damage_and_the_offset_of_a_newer_batch_after_it_stays_taken() {
+fn a_flipped_flag_is_damage_and_later_newer_format_offsets_are_not_reused() {
     let sim = Sim::new(1);
-    with_section(&sim);
-    sim.disk().flip_bit(log_file(0), LEN + 52, 0).unwrap();
+    write_segment_with_producer_section(&sim);
+    sim.disk().flip_bit(log_file(0), BATCH_LEN + 52, 0).unwrap();
     let (log, report) = sim.run(try_open(sim.platform(), small_segments())).unwrap();
     assert_eq!((report.row, log.bounds().end), ("damage without a mark", 3));
 }
 
 #[test]
-fn a_newer_batch_in_a_sealed_segment_is_neither_skipped_nor_counted_as_damage() {
+fn a_sealed_newer_format_batch_is_neither_skipped_nor_counted_as_damage() {
     let sim = Sim::new(1);
-    with_section(&sim);
-    segment(&sim, 3..4);
-    manifest(&sim, [0, 0], 3, 4);
+    write_segment_with_producer_section(&sim);
+    write_segment(&sim, 3..4);
+    write_manifest(&sim, [0, 0], 3, 4);
     sim.run(async {
         let (log, mut policy) = (open(sim.platform(), small_segments()).await, Policy::default());
         policy.on_gap = OnGap::Skip;

@@ -14,21 +14,21 @@ const SIZES: [usize; 4] = [1 << 20, 700, 600, 500];
 
 /// How the life before ended, and what is left of its mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ended {
+enum PreviousRun {
     Closed,
     Killed,
     ManifestLost,
 }
 
-fn life(sim: &Sim, ended: Ended, sizes: &[usize]) -> Model {
-    match ended {
-        Ended::Killed => filled_and_killed(sim, small_segments(), sizes),
-        _ => sim.run(filled(sim.platform(), small_segments(), sizes)),
+fn simulate_previous_run(sim: &Sim, previous_run: PreviousRun, sizes: &[usize]) -> Model {
+    match previous_run {
+        PreviousRun::Killed => fill_and_kill(sim, small_segments(), sizes),
+        _ => sim.run(fill_and_close(sim.platform(), small_segments(), sizes)),
     }
 }
 
 /// Offsets that polls serve; damage is stepped over.
-async fn served(log: &Log) -> Vec<u64> {
+async fn served_offsets(log: &Log) -> Vec<u64> {
     let (mut next, mut offsets) = (log.watermarks().start(), Vec::new());
     while next < log.watermarks().appended() {
         match poll(log, From::Offset(next), u32::MAX, 1 << 22).await {
@@ -47,84 +47,90 @@ async fn served(log: &Log) -> Vec<u64> {
 }
 
 #[test]
-fn damage_at_its_first_byte_never_meets_its_own_name_again() {
-    for ended in [Ended::Closed, Ended::Killed, Ended::ManifestLost] {
+fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
+    for previous_run in [PreviousRun::Closed, PreviousRun::Killed, PreviousRun::ManifestLost] {
         for sizes in [&SIZES[..2], &SIZES[..]] {
-            let what = format!("{ended:?}, {} batches in it", sizes.len() - 1);
+            let context = format!("{previous_run:?}, {} batches in it", sizes.len() - 1);
             let sim = Sim::new(1);
-            let model = life(&sim, ended, sizes);
+            let model = simulate_previous_run(&sim, previous_run, sizes);
             sim.disk().flip_bit(log_file(1), 9, 0).unwrap();
-            if ended == Ended::ManifestLost {
-                sim.disk().delete(place().dir.join(MANIFEST_FILE)).unwrap();
+            if previous_run == PreviousRun::ManifestLost {
+                sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
             }
             let damaged = sim.disk().contents(log_file(1)).unwrap();
             let intact = sim.disk().contents(log_file(0)).unwrap();
             // Above the mark it is cut, and what stood behind it is put aside. Below it everything
             // stays where it is, and polls step over the damage.
             let mut expected = vec![0];
-            if ended != Ended::Killed {
+            if previous_run != PreviousRun::Killed {
                 expected.extend(2..model.end());
             }
-            let least = if ended == Ended::Closed { model.end() } else { 1 };
+            let least = if previous_run == PreviousRun::Closed { model.end() } else { 1 };
             for round in 0..3 {
                 sim.run(async {
                     let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
                     if round == 0 {
-                        let named = |d: &OpenDamage| {
+                        let is_expected_damage = |d: &OpenDamage| {
                             matches!(d, OpenDamage::Corrupt { segment: 1, position: 0, .. })
                         };
-                        let cut = ended == Ended::Killed;
-                        assert_eq!(report.damage.iter().any(named), !cut, "{what}");
+                        let is_truncated = previous_run == PreviousRun::Killed;
+                        assert_eq!(
+                            report.damage.iter().any(is_expected_damage),
+                            !is_truncated,
+                            "{context}"
+                        );
                         // Kept aside: the whole batches of what is cut, and a file that holds none
                         // where the next one needs its name.
-                        let moved = ended == Ended::ManifestLost && sizes.len() == 2;
-                        assert_eq!(report.cut_bytes > 0, cut || moved, "{what}");
-                        let aside = moved || cut && sizes.len() > 2;
-                        assert_eq!(report.quarantined.is_empty(), !aside, "{what}");
+                        let moved = previous_run == PreviousRun::ManifestLost && sizes.len() == 2;
+                        assert_eq!(report.cut_bytes > 0, is_truncated || moved, "{context}");
+                        let is_quarantined = moved || is_truncated && sizes.len() > 2;
+                        assert_eq!(report.quarantined.is_empty(), !is_quarantined, "{context}");
                     }
                     let next = append_wait(&log, &batch(90 + round, &[40]), Ack::Durable).await;
-                    assert!(next.base_offset >= least, "{what}: {}", next.base_offset);
-                    assert!(expected.iter().all(|offset| *offset < next.base_offset), "{what}");
+                    assert!(next.base_offset >= least, "{context}: {}", next.base_offset);
+                    assert!(expected.iter().all(|offset| *offset < next.base_offset), "{context}");
                     expected.push(next.base_offset);
-                    assert_eq!(served(&log).await, expected, "{what}, round {round}");
+                    assert_eq!(served_offsets(&log).await, expected, "{context}, round {round}");
                 });
                 sim.disk().process_kill(round);
             }
-            assert!(sim.disk().contents(log_file(0)).unwrap() == intact, "{what}");
+            assert!(sim.disk().contents(log_file(0)).unwrap() == intact, "{context}");
             let mut files = sim.disk().files().into_iter().filter(|p| !p.ends_with("manifest"));
             let kept = files.any(|path| {
                 let bytes = sim.disk().contents(path).unwrap();
                 let all = damaged.iter().rposition(|byte| *byte != 0).unwrap() + 1;
                 bytes.starts_with(&damaged[..all])
             });
-            assert!(kept, "{what}: what may be read one day is kept");
+            assert!(kept, "{context}: what may be read one day is kept");
         }
     }
 }
 
 #[test]
-fn it_may_be_empty_or_hold_only_zeros() {
-    for ended in [Ended::Closed, Ended::Killed, Ended::ManifestLost] {
+fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
+    for previous_run in [PreviousRun::Closed, PreviousRun::Killed, PreviousRun::ManifestLost] {
         for zeros in [0, 1, 255, 256, 4096, 9_000, 1 << 20] {
             for sizes in [&[][..], &SIZES[..1], &SIZES[..]] {
-                let what = format!("{ended:?}, {zeros} zeros, {} batches", sizes.len());
+                let context = format!("{previous_run:?}, {zeros} zeros, {} batches", sizes.len());
                 let sim = Sim::new(2);
-                let mut model = life(&sim, ended, sizes);
+                let mut model = simulate_previous_run(&sim, previous_run, sizes);
                 sim.disk().put(log_file(model.end()), &vec![0; zeros]).unwrap();
-                if ended == Ended::ManifestLost {
-                    sim.disk().delete(place().dir.join(MANIFEST_FILE)).unwrap();
+                if previous_run == PreviousRun::ManifestLost {
+                    sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
                 }
                 for round in 0..3 {
                     sim.run(async {
                         let opened = try_open(sim.platform(), small_segments()).await;
                         let (log, report) = opened.unwrap();
                         // Without a mark the name of a later file says that more was stored.
-                        let gap = ended == Ended::ManifestLost && round == 0 && sizes.len() == 4;
-                        assert!(gap || report.damage.is_empty(), "{what}: {:?}", report.damage);
-                        assert_eq!(log.watermarks().appended(), model.end(), "{what}");
+                        let gap = previous_run == PreviousRun::ManifestLost
+                            && round == 0
+                            && sizes.len() == 4;
+                        assert!(gap || report.damage.is_empty(), "{context}: {:?}", report.damage);
+                        assert_eq!(log.watermarks().appended(), model.end(), "{context}");
                         for place in [From::Last(1), From::Offset(model.end().saturating_sub(1))] {
                             let got = poll(&log, place, 9, 1).await.unwrap();
-                            assert_eq!(got.messages, u32::from(model.end() > 0), "{what}");
+                            assert_eq!(got.messages, u32::from(model.end() > 0), "{context}");
                         }
                         assert_eq!(
                             poll(&log, From::Offset(model.end()), 9, 1).await.unwrap().messages,
@@ -142,15 +148,16 @@ fn it_may_be_empty_or_hold_only_zeros() {
 }
 
 #[test]
-fn a_life_may_end_at_any_step_of_beginning_it() {
+fn a_crash_at_any_step_of_creating_a_segment_is_recovered() {
     let every = [(false, false), (false, true), (true, false), (true, true)];
     for (enforce_fsync, preallocate_segments) in every {
         let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segments() };
         let (mut stored, mut lost) = (0, 0);
         for step in 1.. {
-            let mut ended = 0;
-            for (seed, power) in [(step, false), (step + 1_000, true), (step + 2_000, true)] {
-                let what = format!("{config:?} step {step} power {power}");
+            let mut completed = 0;
+            for (seed, is_power_cut) in [(step, false), (step + 1_000, true), (step + 2_000, true)]
+            {
+                let context = format!("{config:?} step {step} power {is_power_cut}");
                 let sim = Sim::new(seed);
                 let model = RefCell::new(Model::default());
                 let log = sim.run(async {
@@ -169,7 +176,7 @@ fn a_life_may_end_at_any_step_of_beginning_it() {
                 });
                 sim.disk().lift(halt);
                 drop(log);
-                match power {
+                match is_power_cut {
                     true => sim.disk().power_cut(seed),
                     false => sim.disk().process_kill(seed),
                 }
@@ -177,23 +184,23 @@ fn a_life_may_end_at_any_step_of_beginning_it() {
                 for round in 0..2 {
                     sim.run(async {
                         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
-                        assert_eq!(report.damage, [], "{what}");
+                        assert_eq!(report.damage, [], "{context}");
                         let end = log.watermarks().appended();
-                        assert!((model.end()..=2 + round).contains(&end), "{what}: end {end}");
+                        assert!((model.end()..=2 + round).contains(&end), "{context}: end {end}");
                         if round == 0 {
                             lost += u32::from(end == 1);
                             stored += u32::from(end == 2);
                         }
-                        model.take_in(&log).await;
+                        model.add_unacknowledged(&log).await;
                         let bytes = batch(90 + round, &[40]);
                         model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
                         model.check_all(&log, &mut Rng::new(round)).await;
                     });
                     sim.disk().power_cut(seed);
                 }
-                ended += u32::from(done.is_some());
+                completed += u32::from(done.is_some());
             }
-            if ended == 3 {
+            if completed == 3 {
                 break;
             }
         }
@@ -204,23 +211,23 @@ fn a_life_may_end_at_any_step_of_beginning_it() {
 /// Its file cannot be made, now and then, for any reason: the append is refused, the next one tries
 /// again, and nothing that is left behind is in the way, in this life or the next.
 #[test]
-fn a_file_that_cannot_be_begun_leaves_nothing_in_the_way() {
+fn a_failed_segment_creation_does_not_block_later_appends() {
     for code in [errno::ENOSPC, errno::EMFILE, errno::EACCES] {
         for op in [IoOp::Open, IoOp::Allocate] {
             let is_refusal = code == errno::ENOSPC || op == IoOp::Open;
-            let fault = Fault::fail(code).of(op).on(name(&log_file(1))).for_ever();
-            begun_in_vain(&format!("{code} at {op:?}"), is_refusal, |sim| {
+            let fault = Fault::fail(code).of(op).on(file_name(&log_file(1))).for_ever();
+            check_failed_segment_creation(&format!("{code} at {op:?}"), is_refusal, |sim| {
                 sim.disk().inject(fault.clone());
             });
         }
     }
     // The file is there, and no descriptor is left for the sync of its name.
-    begun_in_vain("one descriptor", true, |sim| {
+    check_failed_segment_creation("one descriptor", true, |sim| {
         sim.disk().set_open_files_max(sim.disk().open_files() + 1);
     });
 }
 
-fn begun_in_vain(what: &str, is_refusal: bool, harm: impl Fn(&Sim)) {
+fn check_failed_segment_creation(context: &str, is_refusal: bool, inject_fault: impl Fn(&Sim)) {
     let sim = Sim::new(3);
     let mut model = sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
@@ -229,20 +236,20 @@ fn begun_in_vain(what: &str, is_refusal: bool, harm: impl Fn(&Sim)) {
         model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
         // The mark is stored, which takes a descriptor, too.
         sim.clock().sleep(Duration::from_secs(3)).await;
-        harm(&sim);
+        inject_fault(&sim);
         for _ in 0..3 {
             let refused = append(&log, &batch(1, &[10]), Ack::Durable);
             let _ = log.flush(Ack::Durable).await;
             let refused = refused.get().unwrap().unwrap_err();
             let poisoned = matches!(refused, AppendError::Poisoned(_));
-            assert_eq!(poisoned, !is_refusal, "{what}: {refused}");
+            assert_eq!(poisoned, !is_refusal, "{context}: {refused}");
         }
         sim.disk().lift_all();
         sim.disk().set_open_files_max(usize::MAX);
         if log.fault().is_none() {
             let bytes = batch(1, &[10]);
             let appended = append_wait(&log, &bytes, Ack::Durable).await;
-            assert_eq!(appended.base_offset, 1, "{what}: no offset was used");
+            assert_eq!(appended.base_offset, 1, "{context}: no offset was used");
             model.push(bytes, appended);
         }
         model
@@ -250,7 +257,7 @@ fn begun_in_vain(what: &str, is_refusal: bool, harm: impl Fn(&Sim)) {
     sim.disk().process_kill(3);
     sim.run(async {
         let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
-        assert_eq!(report.damage, [], "{what}");
+        assert_eq!(report.damage, [], "{context}");
         let bytes = batch(2, &[10]);
         model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
         model.check_all(&log, &mut Rng::new(3)).await;

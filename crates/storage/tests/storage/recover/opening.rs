@@ -8,37 +8,37 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, From, LogConfig, OpenDamage, OpenError, SharedLimits};
 
 /// A batch as a server stored it.
-fn stored(offset: u64, time: u64, tag: u64) -> Bytes {
+fn stored_batch(offset: u64, time: u64, tag: u64) -> Bytes {
     as_stored(&batch(tag, &[100]), PARTITION, offset, time)
 }
 
 #[test]
-fn an_index_entry_at_the_very_end_of_the_log_does_not_move_its_end() {
-    for lie in [0, 2, 1 << 40] {
-        let sim = Sim::new(lie);
-        let mut model = sim.run(filled(sim.platform(), LogConfig::default(), &[700; 10]));
+fn a_wrong_index_entry_at_the_end_does_not_change_the_end_offset() {
+    for wrong_offset in [0, 2, 1 << 40] {
+        let sim = Sim::new(wrong_offset);
+        let mut model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
         let position = sim.disk().contents(log_file(0)).unwrap().len() as u64;
-        let entry = IndexEntry { base_offset: lie, base_timestamp: u64::MAX, position };
+        let entry = IndexEntry { base_offset: wrong_offset, base_timestamp: u64::MAX, position };
         let mut index = sim.disk().contents(index_file(0)).unwrap();
-        index.truncate(24 * usize::from(lie > 0));
+        index.truncate(24 * usize::from(wrong_offset > 0));
         index.extend(entry.encode());
         sim.disk().put(index_file(0), &index).unwrap();
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage, []);
-            assert_eq!(log.watermarks().appended(), model.end(), "the index said {lie}");
+            assert_eq!(log.watermarks().appended(), model.end(), "the index said {wrong_offset}");
             let bytes = batch(77, &[10]);
             model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
-            model.check_all(&log, &mut Rng::new(lie)).await;
+            model.check_all(&log, &mut Rng::new(wrong_offset)).await;
         });
     }
 }
 
 #[test]
-fn an_entry_of_a_batch_that_was_lost_costs_no_memory_of_time() {
+fn an_index_entry_for_a_lost_batch_does_not_break_timestamp_lookups() {
     // The index may be stored before the batch that its last entry names is durable.
     let sim = Sim::new(4);
-    let model = sim.run(filled(sim.platform(), LogConfig::default(), &[700; 10]));
+    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
     let position = sim.disk().contents(log_file(0)).unwrap().len() as u64;
     let entry = IndexEntry { base_offset: model.end(), base_timestamp: u64::MAX, position };
     let mut index = sim.disk().contents(index_file(0)).unwrap();
@@ -52,7 +52,7 @@ fn an_entry_of_a_batch_that_was_lost_costs_no_memory_of_time() {
 }
 
 #[test]
-fn time_goes_on_behind_an_empty_last_segment() {
+fn timestamps_keep_increasing_after_an_empty_last_segment() {
     let sim = Sim::new(5);
     sim.run(async {
         // A roll whose next segment stays empty: the disk is full.
@@ -85,9 +85,9 @@ fn time_goes_on_behind_an_empty_last_segment() {
 }
 
 #[test]
-fn time_goes_on_behind_damage_in_the_last_batches() {
+fn timestamps_keep_increasing_after_damage_in_the_last_segment() {
     let sim = Sim::new(6);
-    let model = sim.run(filled(sim.platform(), LogConfig::default(), &[700; 10]));
+    let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
     sim.disk().flip_bit(log_file(0), 400, 1).unwrap();
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -99,10 +99,10 @@ fn time_goes_on_behind_damage_in_the_last_batches() {
 }
 
 #[test]
-fn a_foreign_log_with_a_damaged_length_in_its_middle_is_not_cut() {
+fn a_foreign_log_with_a_damaged_length_in_its_middle_is_not_truncated() {
     // Without a mark only an incomplete LAST batch may be cut. A length that points beyond the end
     // of the file looks like one, but whole batches stand behind it.
-    let batches: Vec<Bytes> = (0..5).map(|i| stored(i, 5_000 + i, i)).collect();
+    let batches: Vec<Bytes> = (0..5).map(|i| stored_batch(i, 5_000 + i, i)).collect();
     let bytes = batches.concat();
     let sim = Sim::new(7);
     sim.disk().put(log_file(0), &bytes).unwrap();
@@ -119,14 +119,14 @@ fn a_foreign_log_with_a_damaged_length_in_its_middle_is_not_cut() {
 }
 
 #[test]
-fn the_highest_time_there_is_panics_nowhere() {
+fn a_batch_with_the_maximum_timestamp_causes_no_panic() {
     let sim = Sim::new(8);
-    sim.disk().put(log_file(0), &stored(0, u64::MAX, 1)).unwrap();
+    sim.disk().put(log_file(0), &stored_batch(0, u64::MAX, 1)).unwrap();
     sim.run(async { open(sim.platform(), LogConfig::default()).await.close().await.unwrap() });
     // Something else went on writing the file that we had taken over.
     let mut bytes = sim.disk().contents(log_file(0)).unwrap();
     let kept = bytes.len();
-    bytes.extend_from_slice(&stored(1, 5_000, 2));
+    bytes.extend_from_slice(&stored_batch(1, 5_000, 2));
     sim.disk().put(log_file(0), &bytes).unwrap();
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -136,21 +136,21 @@ fn the_highest_time_there_is_panics_nowhere() {
 }
 
 /// A producer's batch of one message.
-fn carrying(payload: &[u8]) -> Bytes {
+fn batch_with_payload(payload: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(payload).id(1)).unwrap();
     builder.finish().unwrap().into()
 }
 
 #[test]
-fn a_payload_that_looks_like_stored_batches_is_neither_served_nor_holds_up_appends() {
+fn batches_forged_inside_a_payload_are_not_served_and_do_not_block_appends() {
     // The producer knows the partition and guesses the offset; its batch's header is damaged later.
     for (offset, time) in [(2, u64::MAX), (2, 1), (u64::MAX - 1, u64::MAX), (1 << 40, 5)] {
         let sim = Sim::new(9);
         let outer = sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
             append_wait(&log, &batch(1, &[10]), Ack::Written).await;
-            let outer = carrying(&stored(offset, time, 7).repeat(3));
+            let outer = batch_with_payload(&stored_batch(offset, time, 7).repeat(3));
             append_wait(&log, &outer, Ack::Written).await;
             log.close().await.unwrap();
             outer
@@ -168,13 +168,13 @@ fn a_payload_that_looks_like_stored_batches_is_neither_served_nor_holds_up_appen
             assert_eq!(poll(&log, From::First, 100, 1 << 20).await.unwrap().next, 1);
             assert!(poll(&log, From::Offset(1), 100, 1 << 20).await.is_err());
             let got = poll(&log, From::Offset(end), 100, 1 << 20).await.unwrap();
-            assert_same(&got.batches()[0], &bytes, appended);
+            assert_same_batch(&got.batches()[0], &bytes, appended);
         });
     }
 }
 
 #[test]
-fn options_outside_of_their_limits_are_refused_before_any_file_is_made() {
+fn an_invalid_config_is_refused_before_any_file_is_created() {
     let sim = Sim::new(10);
     sim.run(async {
         for config in [
@@ -193,8 +193,8 @@ fn an_index_that_could_not_be_read_once_is_read_the_next_time() {
     let sim = Sim::new(11);
     let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
     sim.run(async {
-        filled(sim.platform(), small_segments(), &[5_000; 300]).await;
-        let opened = open_limited(sim.platform(), small_segments(), limits).await;
+        fill_and_close(sim.platform(), small_segments(), &[5_000; 300]).await;
+        let opened = open_with_limits(sim.platform(), small_segments(), limits).await;
         let (log, _) = opened.unwrap();
         let cost = async |offset: u64| {
             let before = log.stats().disk_read_bytes;
@@ -210,16 +210,16 @@ fn an_index_that_could_not_be_read_once_is_read_the_next_time() {
 }
 
 #[test]
-fn blank_files_in_between_are_stepped_over_and_removed() {
+fn blank_segment_files_are_skipped_and_removed() {
     for reserved in [0, 9_000] {
         let sim = Sim::new(12);
         // Offsets 0..3 fill the first segment; the second begins at 3.
         // All of it above the mark, which never moves.
         let fault = Fault::lose_write().on("manifest").from_nth(2).for_ever();
         let fault = sim.disk().inject(fault);
-        let model = filled_and_killed(&sim, small_segments(), &[500_000, 500_000, 100_000, 10, 20]);
+        let model = fill_and_kill(&sim, small_segments(), &[500_000, 500_000, 100_000, 10, 20]);
         sim.disk().lift(fault);
-        assert_eq!(logs(&sim), [0, 3]);
+        assert_eq!(segment_offsets(&sim), [0, 3]);
         for blank in [1, 2, 4, 7] {
             sim.disk().put(log_file(blank), &vec![0; reserved]).unwrap();
             sim.disk().put(index_file(blank), &[1; 24]).unwrap();
@@ -231,22 +231,23 @@ fn blank_files_in_between_are_stepped_over_and_removed() {
             model.check_all(&log, &mut Rng::new(1)).await;
             assert_eq!(log.watermarks().appended(), 5);
         });
-        assert_eq!(logs(&sim), [0, 3]);
+        assert_eq!(segment_offsets(&sim), [0, 3]);
         assert!(!sim.disk().exists(index_file(7)), "it would lie about a later file");
     }
 }
 
 #[test]
-fn a_file_that_was_taken_away_does_not_come_back_although_the_mark_does_not_move() {
-    for stray in [&[][..], &stored(9, 7, 1)] {
+fn removal_of_a_stray_segment_is_durable_even_if_the_mark_is_unchanged() {
+    for stray in [&[][..], &stored_batch(9, 7, 1)] {
         let sim = Sim::new(13);
-        sim.run(filled(sim.platform(), LogConfig::default(), &[10, 20]));
+        sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
         sim.disk().put(log_file(9), stray).unwrap();
         let log = sim.run(open(sim.platform(), LogConfig::default()));
         for seed in 0..20 {
             let left = sim.disk().image_of_power_cut(seed).files();
             assert!(!left.contains(&log_file(9)), "seed {seed}: {left:?}");
-            let aside = left.iter().filter(|path| path.starts_with(place().dir.join("quarantine")));
+            let aside =
+                left.iter().filter(|path| path.starts_with(default_place().dir.join("quarantine")));
             // The file, and the record of an altered tail.
             assert_eq!(aside.count(), 2 * usize::from(!stray.is_empty()), "seed {seed}");
         }

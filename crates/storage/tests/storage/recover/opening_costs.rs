@@ -35,15 +35,15 @@ fn cost_of_opening(sim: &Sim, config: &LogConfig) -> ([u64; 13], u64) {
     (std::array::from_fn(|op| after.0[op] - before.0[op]), after.1 - before.1)
 }
 
-fn stored(offset: u64) -> Bytes {
+fn stored_batch(offset: u64) -> Bytes {
     as_stored(&batch(offset, &[100]), PARTITION, offset, 5_000 + offset)
 }
 
 /// Sealed segments of one batch each, and the engine's own last one.
-fn segments(count: u64) -> Sim {
+fn sim_with_segments(count: u64) -> Sim {
     let sim = Sim::new(count);
     for offset in 0..count {
-        sim.disk().put(log_file(offset), &stored(offset)).unwrap();
+        sim.disk().put(log_file(offset), &stored_batch(offset)).unwrap();
     }
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -56,9 +56,9 @@ fn segments(count: u64) -> Sim {
 }
 
 #[test]
-fn the_number_of_segments_costs_no_operation() {
+fn the_cost_of_opening_does_not_depend_on_the_number_of_segments() {
     let costs = [1, 10, 100, 1_000].map(|count| {
-        let sim = segments(count);
+        let sim = sim_with_segments(count);
         let closed = cost_of_opening(&sim, &LogConfig::default());
         // And above the mark: a life that was killed.
         sim.run(async {
@@ -75,8 +75,8 @@ fn the_number_of_segments_costs_no_operation() {
 }
 
 #[test]
-fn opening_what_was_closed_writes_nothing() {
-    let sim = segments(3);
+fn opening_a_cleanly_closed_log_writes_nothing() {
+    let sim = sim_with_segments(3);
     let (ops, _) = cost_of_opening(&sim, &LogConfig::default());
     for (op, count) in OPS.into_iter().zip(ops) {
         let changes =
@@ -89,7 +89,7 @@ fn opening_what_was_closed_writes_nothing() {
 /// Ten thousand partitions are opened at once after a crash: each sync is one too many that is not needed.
 #[test]
 fn opening_after_a_kill_syncs_the_log_and_stores_the_mark() {
-    let sim = segments(3);
+    let sim = sim_with_segments(3);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_wait(&log, &batch(1, &[1_000]), Ack::Written).await;
@@ -102,11 +102,11 @@ fn opening_after_a_kill_syncs_the_log_and_stores_the_mark() {
 }
 
 #[test]
-fn an_index_that_lies_all_over_costs_a_few_reads() {
+fn an_entirely_wrong_index_costs_only_a_few_extra_reads() {
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
     let sim = Sim::new(2);
-    let model = sim.run(filled(sim.platform(), config.clone(), &[3_900; 1_000]));
-    let (honest, _) = cost_of_opening(&sim, &config);
+    let model = sim.run(fill_and_close(sim.platform(), config.clone(), &[3_900; 1_000]));
+    let (intact_index_ops, _) = cost_of_opening(&sim, &config);
     let bytes = sim.disk().contents(index_file(0)).unwrap();
     assert!(bytes.len() > 24 * 900);
     for (i, raw) in bytes.chunks_exact(24).enumerate().skip(1) {
@@ -114,8 +114,8 @@ fn an_index_that_lies_all_over_costs_a_few_reads() {
         let entry = IndexEntry { position: entry.position + 1, ..entry };
         sim.disk().overwrite(index_file(0), i as u64 * 24, &entry.encode()).unwrap();
     }
-    let (lying, read) = cost_of_opening(&sim, &config);
-    let reads = lying[2] - honest[2];
+    let (wrong_index_ops, read) = cost_of_opening(&sim, &config);
+    let reads = wrong_index_ops[2] - intact_index_ops[2];
     assert!((5..25).contains(&reads), "{reads} reads of {} entries", bytes.len() / 24);
     assert!(read < 16 << 20, "{read} bytes read of 4 MiB");
     sim.run(async {

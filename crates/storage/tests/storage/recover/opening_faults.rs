@@ -1,15 +1,15 @@
 //! Opening on a bad or a full disk: nothing unreadable is cut, nothing is lost for want of space.
 
-use crate::common::situations::{check_read_only, situation};
+use crate::common::recovery_cases::{check_read_only, recovery_case};
 use crate::common::*;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, From, LogConfig, OpenDamage, PollError};
 
 /// A life that was killed above the mark: offsets 0..4 in one file.
-fn killed() -> (Sim, Model, [u64; 5]) {
+fn killed_log() -> (Sim, Model, [u64; 5]) {
     let sim = Sim::new(1);
-    let model = filled_and_killed(&sim, LogConfig::default(), &[5_000, 5_000, 9_000, 300]);
+    let model = fill_and_kill(&sim, LogConfig::default(), &[5_000, 5_000, 9_000, 300]);
     let mut at = 0;
     let ends = model.batches.iter().map(|(bytes, _)| {
         at += bytes.len() as u64;
@@ -19,19 +19,19 @@ fn killed() -> (Sim, Model, [u64; 5]) {
     (sim, model, starts.try_into().unwrap())
 }
 
-fn bad_sector(sim: &Sim, at: u64) -> corelog_io::sim::FaultId {
+fn inject_bad_sector(sim: &Sim, at: u64) -> corelog_io::sim::FaultId {
     let at = at.next_multiple_of(4096);
-    let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(name(&log_file(0)));
+    let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0)));
     sim.disk().inject(fault.over(at..at + 1).for_ever())
 }
 
 /// The last batch is not given back at the first attempt, and is at the second: its offset is taken.
 #[test]
-fn a_read_error_that_passes_takes_no_offset_away() {
+fn a_transient_read_error_during_recovery_loses_no_offset() {
     let sim = Sim::new(1);
-    let model = filled_and_killed(&sim, LogConfig::default(), &[5_000]);
+    let model = fill_and_kill(&sim, LogConfig::default(), &[5_000]);
     // The walk asks for much at once, and then for what it needs.
-    let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(name(&log_file(0)));
+    let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0)));
     sim.disk().inject(fault.times(2));
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -45,9 +45,9 @@ fn a_read_error_that_passes_takes_no_offset_away() {
 
 /// Nobody knows the times of what cannot be read: a lookup by time must not say that nothing is there.
 #[test]
-fn a_lookup_by_time_does_not_end_before_what_could_not_be_read() {
-    let (sim, model, starts) = killed();
-    bad_sector(&sim, starts[2]);
+fn a_timestamp_lookup_that_may_match_unreadable_data_fails() {
+    let (sim, model, starts) = killed_log();
+    inject_bad_sector(&sim, starts[2]);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         let time = From::Timestamp(model.batches[3].1.base_timestamp);
@@ -58,11 +58,11 @@ fn a_lookup_by_time_does_not_end_before_what_could_not_be_read() {
 }
 
 #[test]
-fn what_could_not_be_read_is_there_when_it_can_be_read_again() {
+fn unreadable_batches_are_served_once_the_read_error_clears() {
     for code in [errno::EIO, 61, 84] {
-        let (sim, mut model, starts) = killed();
+        let (sim, mut model, starts) = killed_log();
         let at = starts[2].next_multiple_of(4096);
-        let fault = Fault::fail(code).of(IoOp::Read).on(name(&log_file(0))).over(at..at + 1);
+        let fault = Fault::fail(code).of(IoOp::Read).on(file_name(&log_file(0))).over(at..at + 1);
         let fault = sim.disk().inject(fault.for_ever());
         let end = sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -98,18 +98,18 @@ fn what_could_not_be_read_is_there_when_it_can_be_read_again() {
                 .iter()
                 .zip(&model.batches)
             {
-                assert_same(batch, bytes, *appended);
+                assert_same_batch(batch, bytes, *appended);
             }
         });
     }
 }
 
 #[test]
-fn a_torn_tail_in_front_of_a_bad_sector_is_not_cut() {
-    let (sim, model, starts) = killed();
+fn a_torn_tail_before_a_bad_sector_is_not_truncated() {
+    let (sim, model, starts) = killed_log();
     let before = sim.disk().contents(log_file(0)).unwrap();
     sim.disk().flip_bit(log_file(0), starts[1] + 300, 1).unwrap();
-    let fault = bad_sector(&sim, starts[2]);
+    let fault = inject_bad_sector(&sim, starts[2]);
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert_eq!(report.row, "unreadable");
@@ -131,11 +131,11 @@ fn a_torn_tail_in_front_of_a_bad_sector_is_not_cut() {
 }
 
 #[test]
-fn below_the_mark_a_bad_sector_takes_no_offset() {
+fn a_bad_sector_below_the_mark_does_not_change_the_end_offset() {
     let sim = Sim::new(2);
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
-    let model = sim.run(filled(sim.platform(), config.clone(), &[3_000; 6]));
-    let fault = bad_sector(&sim, 4 * 3_304);
+    let model = sim.run(fill_and_close(sim.platform(), config.clone(), &[3_000; 6]));
+    let fault = inject_bad_sector(&sim, 4 * 3_304);
     sim.run(async {
         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Unreadable { segment: 0, .. }]));
@@ -150,8 +150,8 @@ fn below_the_mark_a_bad_sector_takes_no_offset() {
 }
 
 #[test]
-fn without_space_for_the_quarantine_it_opens_for_reading_and_loses_nothing() {
-    let situation = situation("torn tail");
+fn without_space_for_the_quarantine_the_log_opens_read_only_and_loses_nothing() {
+    let situation = recovery_case("torn tail");
     let sim = situation.sim(3);
     let before = sim.disk().contents(log_file(1)).unwrap();
     sim.disk().set_capacity(sim.disk().used());
@@ -160,7 +160,7 @@ fn without_space_for_the_quarantine_it_opens_for_reading_and_loses_nothing() {
         assert!(report.read_only && report.row == "torn tail");
         assert!(log.fault().unwrap().error.is_full());
         check_read_only(&situation, &log, "full").await;
-        let halves = sim.disk().files().into_iter().filter(|path| name(path).ends_with("tmp"));
+        let halves = sim.disk().files().into_iter().filter(|path| file_name(path).ends_with("tmp"));
         assert_eq!(halves.count(), 0, "half a copy takes no space");
         let now = sim.disk().contents(log_file(1)).unwrap();
         assert_eq!(now.len(), before.len(), "nothing is cut");
@@ -173,13 +173,13 @@ fn without_space_for_the_quarantine_it_opens_for_reading_and_loses_nothing() {
         assert_eq!(report.quarantined.len(), 2);
     });
     sim.disk().process_kill(3);
-    situation.judge(&sim, false, "after it was full");
+    situation.check_recovery(&sim, false, "after it was full");
 }
 
 #[test]
-fn a_mark_that_cannot_be_stored_lags_and_refuses_nothing() {
+fn a_failure_to_store_the_mark_blocks_neither_opening_nor_appends() {
     for code in [errno::ENOSPC, errno::EIO] {
-        let (sim, mut model, _) = killed();
+        let (sim, mut model, _) = killed_log();
         let fault = Fault::fail(code).of(IoOp::Write).on(corelog_storage::MANIFEST_FILE);
         let fault = sim.disk().inject(fault.for_ever());
         sim.run(async {

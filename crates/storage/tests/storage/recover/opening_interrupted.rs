@@ -3,46 +3,47 @@
 
 use std::time::Duration;
 
-use crate::common::situations::{check_read_only, rows, situation};
+use crate::common::recovery_cases::{check_read_only, recovery_case, row_names};
 use crate::common::*;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform};
 use corelog_storage::{Ack, OpenError, OpenReport};
 
 /// What opening came to; `None` where it was cut off.
-type Opened = Option<Result<(Log, OpenReport), OpenError>>;
+type OpenOutcome = Option<Result<(Log, OpenReport), OpenError>>;
 
 /// Opens with a fault in force; says whether it was met.
-fn open_with(sim: &Sim, fault: Fault) -> (bool, Opened) {
+fn open_with_fault(sim: &Sim, fault: Fault) -> (bool, OpenOutcome) {
     let fault = sim.disk().inject(fault);
     let opened = sim.run_until_halt(1_000_000, try_open(sim.platform(), small_segments()));
     (sim.disk().hits(fault) > 0, opened)
 }
 
 #[test]
-fn an_opening_that_is_cut_off_at_any_step_comes_to_the_same() {
-    for row in rows() {
-        let situation = situation(row);
+fn recovery_interrupted_at_any_step_reaches_the_same_result() {
+    for row in row_names() {
+        let situation = recovery_case(row);
         let mut steps = 0;
         for nth in 1.. {
-            let mut met = false;
-            for (power, seed) in [(false, nth), (true, nth + 1_000)] {
-                let what = format!("{row}, cut off at operation {nth}, power {power}, seed {seed}");
+            let mut was_triggered = false;
+            for (is_power_cut, seed) in [(false, nth), (true, nth + 1_000)] {
+                let context =
+                    format!("{row}, cut off at operation {nth}, power {is_power_cut}, seed {seed}");
                 let sim = situation.sim(seed);
                 // Twice: the second attempt is cut off somewhere, too.
                 for at in [nth, 1 + seed % (steps + 1)] {
-                    let (hit, opened) = open_with(&sim, Fault::halt().from_nth(at));
-                    met |= hit && at == nth;
+                    let (hit, opened) = open_with_fault(&sim, Fault::halt().from_nth(at));
+                    was_triggered |= hit && at == nth;
                     drop(opened);
-                    match power {
+                    match is_power_cut {
                         true => sim.disk().power_cut(seed),
                         false => sim.disk().process_kill(seed),
                     }
-                    situation.harm(&sim);
+                    situation.reset_faults(&sim);
                 }
-                situation.judge(&sim, false, &what);
+                situation.check_recovery(&sim, false, &context);
             }
-            if !met {
+            if !was_triggered {
                 break;
             }
             steps = nth;
@@ -52,41 +53,42 @@ fn an_opening_that_is_cut_off_at_any_step_comes_to_the_same() {
 }
 
 #[test]
-fn an_opening_in_which_any_step_fails_loses_nothing_and_works_the_next_time() {
-    let may_answer = |op, code| match code {
+fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
+    let can_fail_with = |op, code| match code {
         errno::EMFILE => op == IoOp::Open,
         _ => !matches!(op, IoOp::Read | IoOp::Sync | IoOp::SyncDir),
     };
-    for row in rows() {
-        let situation = situation(row);
+    for row in row_names() {
+        let situation = recovery_case(row);
         for code in [errno::ENOSPC, errno::EMFILE] {
             for nth in 1.. {
-                let what = format!("{row}, error {code} at operation {nth}");
+                let context = format!("{row}, error {code} at operation {nth}");
                 let sim = situation.sim(nth);
                 // Which operation it is shows in an undisturbed run of the same seed.
-                let (_, opened) = open_with(&sim, Fault::fail(0).on("nowhere"));
+                let (_, opened) = open_with_fault(&sim, Fault::fail(0).on("nowhere"));
                 drop(opened);
                 let Some(event) = sim.disk().trace().get(nth as usize - 1).cloned() else { break };
-                if !may_answer(event.op, code) {
+                if !can_fail_with(event.op, code) {
                     continue;
                 }
                 let sim = situation.sim(nth);
-                let (met, opened) = open_with(&sim, Fault::fail(code).from_nth(nth));
-                assert!(met, "{what}");
+                let (was_triggered, opened) =
+                    open_with_fault(&sim, Fault::fail(code).from_nth(nth));
+                assert!(was_triggered, "{context}");
                 match opened.expect("nothing halts") {
                     Ok((log, report)) if report.read_only => {
-                        situation.harm(&sim);
-                        sim.run(check_read_only(&situation, &log, &what));
+                        situation.reset_faults(&sim);
+                        sim.run(check_read_only(&situation, &log, &context));
                     }
-                    Ok((log, _)) => assert!(log.fault().is_none(), "{what}"),
+                    Ok((log, _)) => assert!(log.fault().is_none(), "{context}"),
                     Err(OpenError::Io(error)) => {
-                        assert_eq!(error.source.raw_os_error(), Some(code), "{what}: {error}");
+                        assert_eq!(error.source.raw_os_error(), Some(code), "{context}: {error}");
                     }
-                    Err(error) => panic!("{what}: {error}"),
+                    Err(error) => panic!("{context}: {error}"),
                 }
                 sim.disk().process_kill(nth);
-                situation.harm(&sim);
-                situation.judge(&sim, false, &what);
+                situation.reset_faults(&sim);
+                situation.check_recovery(&sim, false, &context);
             }
         }
     }
@@ -95,22 +97,22 @@ fn an_opening_in_which_any_step_fails_loses_nothing_and_works_the_next_time() {
 /// A file that does not continue the log is moved away, and the opening is killed at any step of that.
 /// The log then grows over its name and beyond, and the power fails.
 #[test]
-fn what_was_moved_away_does_not_come_back_into_a_log_that_has_grown_over_it() {
-    let (mut nth, mut met) = (0, true);
-    while met {
+fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
+    let (mut nth, mut was_triggered) = (0, true);
+    while was_triggered {
         nth += 1;
-        for cut in 0..6 {
-            let what = format!("killed at {nth}, power cut {cut}");
-            let sim = Sim::new(cut);
-            let mut model = sim.run(filled(sim.platform(), small_segments(), &[10, 10]));
+        for seed in 0..6 {
+            let context = format!("killed at {nth}, power cut {seed}");
+            let sim = Sim::new(seed);
+            let mut model = sim.run(fill_and_close(sim.platform(), small_segments(), &[10, 10]));
             let time = model.batches[1].1.base_timestamp;
             sim.disk()
                 .put(log_file(9), &as_stored(&batch(77, &[150]), PARTITION, 9, time))
                 .unwrap();
-            let (hit, opened) = open_with(&sim, Fault::halt().from_nth(nth));
-            met = hit;
+            let (hit, opened) = open_with_fault(&sim, Fault::halt().from_nth(nth));
+            was_triggered = hit;
             drop(opened);
-            sim.disk().process_kill(cut);
+            sim.disk().process_kill(seed);
             sim.disk().lift_all();
             sim.run(async {
                 let log = open(sim.platform(), small_segments()).await;
@@ -123,12 +125,12 @@ fn what_was_moved_away_does_not_come_back_into_a_log_that_has_grown_over_it() {
                 let bytes = batch(24, &[10]);
                 model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
             });
-            sim.disk().power_cut(cut);
+            sim.disk().power_cut(seed);
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
-                assert_eq!((&report.damage[..], &report.altered), (&[][..], &None), "{what}");
-                assert_eq!(log.watermarks().durable(), model.end(), "{what}");
-                model.check_all(&log, &mut Rng::new(cut)).await;
+                assert_eq!((&report.damage[..], &report.altered), (&[][..], &None), "{context}");
+                assert_eq!(log.watermarks().durable(), model.end(), "{context}");
+                model.check_all(&log, &mut Rng::new(seed)).await;
             });
         }
     }

@@ -9,41 +9,41 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{Cut, MANIFEST_FILE};
 
 use crate::common::*;
-use crate::journal::bypassed::killed;
+use crate::journal::bypassed::kill_and_damage;
 
 /// The length of a batch.
-pub(super) const LEN: u64 = 2_304;
+pub(super) const BATCH_LEN: u64 = 2_304;
 
 /// What a start does besides opening the log.
 #[derive(Clone)]
-pub(super) enum Start {
+pub(super) enum StartupMode {
     Plain,
     /// The segment is hard-linked.
     Linked(u64),
     /// The fault is permanent.
-    With(Fault),
+    WithFault(Fault),
     Journaled,
     Cut(Cut),
     Widen(Range<u64>),
 }
 
 /// Writes a segment with one batch per offset.
-pub(super) fn segment(sim: &Sim, offsets: Range<u64>) {
+pub(super) fn write_segment(sim: &Sim, offsets: Range<u64>) {
     let stored = |at| as_stored(&batch(at, &[2_000]), PARTITION, at, 100 + at);
     sim.disk()
         .put(log_file(offsets.start), &offsets.flat_map(stored).collect::<Vec<u8>>())
         .unwrap();
 }
 
-fn put(sim: &Sim, name: &str, bytes: &[u8]) {
-    sim.disk().put(place().dir.join(name), bytes).unwrap();
+fn write_file(sim: &Sim, name: &str, bytes: &[u8]) {
+    sim.disk().put(default_place().dir.join(name), bytes).unwrap();
 }
 
 /// Writes a manifest whose slots have these starts, and the mark at `next_offset` in `segment`.
-pub(super) fn manifest(sim: &Sim, starts: [u64; 2], segment: u64, next_offset: u64) {
+pub(super) fn write_manifest(sim: &Sim, starts: [u64; 2], segment: u64, next_offset: u64) {
     let mark = Mark {
         segment,
-        position: (next_offset - segment) * LEN,
+        position: (next_offset - segment) * BATCH_LEN,
         next_offset,
         last_timestamp: 99 + next_offset,
     };
@@ -54,19 +54,19 @@ pub(super) fn manifest(sim: &Sim, starts: [u64; 2], segment: u64, next_offset: u
         adopted_end: 0,
         mark,
     };
-    put(sim, MANIFEST_FILE, &[slot(0).encode(), slot(1).encode()].concat());
+    write_file(sim, MANIFEST_FILE, &[slot(0).encode(), slot(1).encode()].concat());
 }
 
-fn published(sim: &Sim, start: u64, segments: &[(u64, u64)]) {
+fn write_bucket_manifest_copy(sim: &Sim, start: u64, segments: &[(u64, u64)]) {
     let segment = |&(base, end)| RemoteSegment {
         base,
         end,
-        bytes: (end - base) * LEN,
+        bytes: (end - base) * BATCH_LEN,
         last_timestamp: 99 + end,
         ..Default::default()
     };
     let segments = segments.iter().map(segment).collect();
-    put(
+    write_file(
         sim,
         MANIFEST_COPY_FILE,
         &RemoteManifest {
@@ -81,52 +81,54 @@ fn published(sim: &Sim, start: u64, segments: &[(u64, u64)]) {
 }
 
 /// Builds the directory of `kind`, from a closed log with the segments 0..2 and 2..6.
-pub(super) fn build(sim: &Sim, kind: &str) -> Start {
+pub(super) fn build_directory(sim: &Sim, kind: &str) -> StartupMode {
     let disk = sim.disk();
     let journaled = |sizes: &[usize], damaged: &[usize]| {
-        killed(sim, sizes, damaged);
-        Start::Journaled
+        kill_and_damage(sim, sizes, damaged);
+        StartupMode::Journaled
     };
     match kind {
-        "create" => return Start::Plain,
+        "create" => return StartupMode::Plain,
         "restore" => return journaled(&[300, 70_000, 300], &[0]),
         "proven" => return journaled(&[70_000, 70_000, 300], &[0]),
         "replay after a gap" => return journaled(&[70_000, 300, 70_000], &[0, 2]),
         _ => {}
     }
-    segment(sim, 0..2);
-    segment(sim, 2..6);
-    manifest(sim, [0, 0], 2, 6);
-    let mut start = Start::Plain;
+    write_segment(sim, 0..2);
+    write_segment(sim, 2..6);
+    write_manifest(sim, [0, 0], 2, 6);
+    let mut start = StartupMode::Plain;
     for change in kind.split(", ") {
         match change {
-            "unmarked" => manifest(sim, [0, 0], 0, 1),
-            "flipped" => disk.flip_bit(log_file(2), LEN + 900, 1).unwrap(),
+            "unmarked" => write_manifest(sim, [0, 0], 0, 1),
+            "flipped" => disk.flip_bit(log_file(2), BATCH_LEN + 900, 1).unwrap(),
             "torn" => disk.truncate(log_file(2), 8_192).unwrap(),
-            "rolled" => segment(sim, 6..6),
-            "blank" => segment(sim, 8..8),
-            "stray" => segment(sim, 9..10),
+            "rolled" => write_segment(sim, 6..6),
+            "blank" => write_segment(sim, 8..8),
+            "stray" => write_segment(sim, 9..10),
             "missing" => disk.delete(log_file(2)).unwrap(),
-            "never created" => manifest(sim, [0, 0], 6, 6),
-            "foreign" => disk.delete(place().dir.join(MANIFEST_FILE)).unwrap(),
-            "manifest lost" => put(sim, MANIFEST_FILE, &[1; 2 * SLOT_LEN]),
-            "trimmed" => manifest(sim, [0, 2], 2, 6),
-            "swap" => {
-                put(sim, &format!("{:020}.repaired", 0), &disk.contents(log_file(0)).unwrap())
-            }
+            "never created" => write_manifest(sim, [0, 0], 6, 6),
+            "foreign" => disk.delete(default_place().dir.join(MANIFEST_FILE)).unwrap(),
+            "manifest lost" => write_file(sim, MANIFEST_FILE, &[1; 2 * SLOT_LEN]),
+            "trimmed" => write_manifest(sim, [0, 2], 2, 6),
+            "swap" => write_file(
+                sim,
+                &format!("{:020}.repaired", 0),
+                &disk.contents(log_file(0)).unwrap(),
+            ),
             "first missing" => disk.delete(log_file(0)).unwrap(),
-            "cut.tmp" | "unlink.tmp" => put(sim, change, &[]),
-            "bucket ahead" => published(sim, 2, &[(2, 6), (6, 9)]),
-            "first published" => published(sim, 0, &[(0, 2)]),
-            "linked" => start = Start::Linked(2),
+            "cut.tmp" | "unlink.tmp" => write_file(sim, change, &[]),
+            "bucket ahead" => write_bucket_manifest_copy(sim, 2, &[(2, 6), (6, 9)]),
+            "first published" => write_bucket_manifest_copy(sim, 0, &[(0, 2)]),
+            "linked" => start = StartupMode::Linked(2),
             "unreadable" => {
-                let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(name(&log_file(2)));
-                start = Start::With(fault.over(4_096..4_097).for_ever());
+                let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(2)));
+                start = StartupMode::WithFault(fault.over(4_096..4_097).for_ever());
             }
-            "truncate" => start = Start::Cut(Cut::Truncate(1)),
-            "truncate at 4" => start = Start::Cut(Cut::Truncate(4)),
-            "reset" => start = Start::Cut(Cut::Reset(20)),
-            "widen" => start = Start::Widen(0..9),
+            "truncate" => start = StartupMode::Cut(Cut::Truncate(1)),
+            "truncate at 4" => start = StartupMode::Cut(Cut::Truncate(4)),
+            "reset" => start = StartupMode::Cut(Cut::Reset(20)),
+            "widen" => start = StartupMode::Widen(0..9),
             other => panic!("unknown change {other}"),
         }
     }

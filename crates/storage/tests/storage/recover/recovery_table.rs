@@ -1,6 +1,6 @@
 //! The recovery table, row by row: each is reached on real bytes, and opening comes to what it says.
 
-use crate::common::situations::{rows, situation};
+use crate::common::recovery_cases::{recovery_case, row_names};
 
 /// One test a row, and the names for the test that finds a row without one.
 macro_rules! rows {
@@ -9,8 +9,8 @@ macro_rules! rows {
         $(
             #[test]
             fn $test() {
-                let situation = situation($row);
-                situation.judge(&situation.sim(1), true, $row);
+                let situation = recovery_case($row);
+                situation.check_recovery(&situation.sim(1), true, $row);
             }
         )*
     };
@@ -20,21 +20,21 @@ rows! {
     new_is_created: "new",
     whole_is_kept: "whole",
     adopted_is_kept: "adopted",
-    torn_tail_is_cut: "torn tail",
-    stray_segment_is_moved_away: "stray segment",
-    begun_again_at_the_mark: "begun again",
+    a_torn_tail_is_truncated: "torn tail",
+    a_stray_segment_is_quarantined: "stray segment",
+    a_missing_segment_without_synced_data_is_recreated: "begun again",
     corrupt_is_left: "corrupt",
-    cut_short_keeps_its_offsets_taken: "cut short",
-    missing_segment_keeps_its_offsets_taken: "missing segment",
+    offsets_lost_below_the_mark_are_not_reused: "cut short",
+    offsets_of_a_missing_segment_are_not_reused: "missing segment",
     unreadable_is_left: "unreadable",
-    incomplete_batch_is_cut: "incomplete batch",
-    incomplete_batch_inside_is_left: "incomplete batch inside",
-    damage_without_a_mark_is_left: "damage without a mark",
-    gap_without_a_mark_is_left: "gap without a mark",
-    no_log_left_begins_again: "no log left",
+    an_incomplete_last_batch_is_truncated: "incomplete batch",
+    an_incomplete_batch_inside_the_log_is_not_truncated: "incomplete batch inside",
+    damage_without_a_mark_is_not_truncated: "damage without a mark",
+    a_gap_without_a_mark_is_not_truncated: "gap without a mark",
+    a_log_without_any_segment_restarts: "no log left",
 }
 
 #[test]
-fn every_row_of_the_document_has_its_test() {
-    assert_eq!(rows(), ROWS);
+fn every_row_of_the_recovery_table_has_a_test() {
+    assert_eq!(row_names(), ROWS);
 }

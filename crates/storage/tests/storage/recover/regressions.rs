@@ -6,11 +6,11 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, OpenError};
 
-use super::plan_kinds::build;
+use super::plan_kinds::build_directory;
 use crate::common::*;
 
 /// Opens the log as each of several power cuts would leave it.
-fn after_power_cuts(sim: &Sim, check: impl AsyncFn(Log)) {
+fn check_after_power_cuts(sim: &Sim, check: impl AsyncFn(Log)) {
     for seed in 0..16 {
         let sim = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
         sim.run(async { check(open(sim.platform(), small_segments()).await).await });
@@ -18,10 +18,10 @@ fn after_power_cuts(sim: &Sim, check: impl AsyncFn(Log)) {
 }
 
 #[test]
-fn a_failed_retry_does_not_reset_stored_offsets() {
+fn a_failed_retry_to_read_consumer_offsets_does_not_reset_them() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = log_of(&sim, 5).await;
+        let log = log_with_messages(&sim, 5).await;
         log.store_offset(consumer(1), 3, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
         let fail = |code, op| {
@@ -43,7 +43,7 @@ fn a_failed_retry_does_not_reset_stored_offsets() {
 fn a_stored_offset_survives_an_earlier_failed_sync_of_its_directory() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = log_of(&sim, 5).await;
+        let log = log_with_messages(&sim, 5).await;
         log.flush(Ack::Durable).await.unwrap();
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
         log.store_offset(consumer(1), 1, Ack::Durable).await.unwrap_err();
@@ -51,16 +51,16 @@ fn a_stored_offset_survives_an_earlier_failed_sync_of_its_directory() {
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1), "the file is visible");
         log.store_offset(consumer(1), 3, Ack::Durable).await.unwrap();
     });
-    after_power_cuts(&sim, async |log| {
+    check_after_power_cuts(&sim, async |log| {
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(3))
     });
 }
 
 /// If the log opened without the rewrite, its polls would end at the mark.
 #[test]
-fn a_full_disk_hides_no_batch_of_a_synced_topic() {
+fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
     let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..small_segments() });
-    let model = filled_and_killed(&sim, config.clone(), &[100; 3]);
+    let model = fill_and_kill(&sim, config.clone(), &[100; 3]);
     let full = sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
     sim.run(async {
         let end = try_open(sim.platform(), config.clone()).await.map(|(log, _)| log.readable_end());
@@ -72,13 +72,13 @@ fn a_full_disk_hides_no_batch_of_a_synced_topic() {
 }
 
 #[test]
-fn a_segment_whose_name_recovery_failed_to_sync_is_created_again() {
+fn a_segment_is_recreated_if_recovery_failed_to_sync_its_directory_entry() {
     for kind in ["never created", "missing"] {
         for code in [errno::ENOSPC, errno::EIO] {
             let mut was_visible = false;
             for nth in 1.. {
                 let sim = Sim::new(nth);
-                build(&sim, kind);
+                build_directory(&sim, kind);
                 let fault = sim.disk().inject(Fault::fail(code).of(IoOp::SyncDir).from_nth(nth));
                 drop(sim.run(try_open(sim.platform(), small_segments())));
                 if sim.disk().hits(fault) == 0 {
@@ -93,7 +93,7 @@ fn a_segment_whose_name_recovery_failed_to_sync_is_created_again() {
                         6
                     );
                 });
-                after_power_cuts(&sim, async |log| {
+                check_after_power_cuts(&sim, async |log| {
                     let got = poll(&log, From::Offset(6), 1, 1).await.map(|got| got.messages);
                     assert!(matches!(got, Ok(1)), "{kind}, error {code} in sync {nth}: {got:?}");
                 });

@@ -15,11 +15,11 @@ use corelog_storage::{
 
 /// What was appended and answered, in the order of the offsets.
 #[derive(Default)]
-struct Told {
+struct AppendHistory {
     replies: Vec<(bytes::Bytes, Ack, Reply)>,
 }
 
-impl Told {
+impl AppendHistory {
     fn append(&mut self, log: &Log, bytes: bytes::Bytes, ack: Ack) {
         let reply = append(log, &bytes, ack);
         self.replies.push((bytes, ack, reply));
@@ -27,7 +27,7 @@ impl Told {
 
     /// Batches that were answered as at least `least`, with everything before them: all of it is
     /// promised.
-    fn promised(&self, least: Ack) -> Model {
+    fn guaranteed_batches(&self, least: Ack) -> Model {
         let rank = |ack| matches!(ack, Ack::Written) as u8 + 2 * (ack == Ack::Durable) as u8;
         let kept = self
             .replies
@@ -50,60 +50,114 @@ impl Told {
 }
 
 /// The log serves what `model` holds, from offset 0 on, byte for byte.
-async fn assert_holds(log: &Log, model: &Model, what: &str) {
+async fn assert_serves_model(log: &Log, model: &Model, context: &str) {
     let mut next = 0;
     for (bytes, appended) in &model.batches {
         let got = poll(log, From::Offset(next), 1, 1).await;
-        let got = got.unwrap_or_else(|error| panic!("{what}: at {next}: {error}"));
-        assert_eq!(got.messages, 1, "{what}: at {next} of {}", model.end());
+        let got = got.unwrap_or_else(|error| panic!("{context}: at {next}: {error}"));
+        assert_eq!(got.messages, 1, "{context}: at {next} of {}", model.end());
         let served = &got.batches()[0];
         let base_timestamp = served.header().base_timestamp;
         let known = appended.base_timestamp;
-        assert!(known == 0 || known == base_timestamp, "{what}: at {next}");
-        assert_same(served, bytes, Appended { base_timestamp, ..*appended });
+        assert!(known == 0 || known == base_timestamp, "{context}: at {next}");
+        assert_same_batch(served, bytes, Appended { base_timestamp, ..*appended });
         next = got.next;
     }
 }
 
 /// A fault in the `nth` operation of a kind, anywhere in a life that also rolls.
 #[derive(Debug, Clone, Copy)]
-struct Scene {
+struct FaultScenario {
     op: IoOp,
-    on: &'static str,
-    code: i32,
+    path_pattern: &'static str,
+    error_code: i32,
     nth_max: u64,
     enforce_fsync: bool,
 }
 
-const SCENES: [Scene; 8] = [
-    Scene { op: IoOp::Write, on: ".log", code: errno::EIO, nth_max: 12, enforce_fsync: false },
-    Scene { op: IoOp::Write, on: ".log", code: errno::EIO, nth_max: 12, enforce_fsync: true },
-    Scene { op: IoOp::Write, on: ".log", code: errno::ENOSPC, nth_max: 12, enforce_fsync: false },
-    Scene { op: IoOp::Sync, on: ".log", code: errno::EIO, nth_max: 12, enforce_fsync: false },
-    Scene { op: IoOp::Sync, on: ".log", code: errno::EIO, nth_max: 12, enforce_fsync: true },
-    Scene { op: IoOp::SetLen, on: ".log", code: errno::EIO, nth_max: 2, enforce_fsync: false },
-    Scene { op: IoOp::SyncDir, on: "7", code: errno::EIO, nth_max: 2, enforce_fsync: false },
-    Scene { op: IoOp::Allocate, on: ".log", code: errno::EIO, nth_max: 12, enforce_fsync: false },
+const SCENARIOS: [FaultScenario; 8] = [
+    FaultScenario {
+        op: IoOp::Write,
+        path_pattern: ".log",
+        error_code: errno::EIO,
+        nth_max: 12,
+        enforce_fsync: false,
+    },
+    FaultScenario {
+        op: IoOp::Write,
+        path_pattern: ".log",
+        error_code: errno::EIO,
+        nth_max: 12,
+        enforce_fsync: true,
+    },
+    FaultScenario {
+        op: IoOp::Write,
+        path_pattern: ".log",
+        error_code: errno::ENOSPC,
+        nth_max: 12,
+        enforce_fsync: false,
+    },
+    FaultScenario {
+        op: IoOp::Sync,
+        path_pattern: ".log",
+        error_code: errno::EIO,
+        nth_max: 12,
+        enforce_fsync: false,
+    },
+    FaultScenario {
+        op: IoOp::Sync,
+        path_pattern: ".log",
+        error_code: errno::EIO,
+        nth_max: 12,
+        enforce_fsync: true,
+    },
+    FaultScenario {
+        op: IoOp::SetLen,
+        path_pattern: ".log",
+        error_code: errno::EIO,
+        nth_max: 2,
+        enforce_fsync: false,
+    },
+    FaultScenario {
+        op: IoOp::SyncDir,
+        path_pattern: "7",
+        error_code: errno::EIO,
+        nth_max: 2,
+        enforce_fsync: false,
+    },
+    FaultScenario {
+        op: IoOp::Allocate,
+        path_pattern: ".log",
+        error_code: errno::EIO,
+        nth_max: 12,
+        enforce_fsync: false,
+    },
 ];
 
 /// Random appends until the fault; `None` where the fault did not come.
-async fn poisoned(sim: &Sim, scene: Scene, seed: u64) -> Option<(Log, Told, FaultId)> {
-    let config = LogConfig { enforce_fsync: scene.enforce_fsync, ..small_segments() };
+async fn append_until_poisoned(
+    sim: &Sim,
+    scenario: FaultScenario,
+    seed: u64,
+) -> Option<(Log, AppendHistory, FaultId)> {
+    let config = LogConfig { enforce_fsync: scenario.enforce_fsync, ..small_segments() };
     let log = open(sim.platform(), config).await;
-    let (mut rng, mut told) = (Rng::new(seed), Told::default());
-    let fault =
-        Fault::fail(scene.code).of(scene.op).on(scene.on).from_nth(rng.between(1, scene.nth_max));
+    let (mut rng, mut history) = (Rng::new(seed), AppendHistory::default());
+    let fault = Fault::fail(scenario.error_code)
+        .of(scenario.op)
+        .on(scenario.path_pattern)
+        .from_nth(rng.between(1, scenario.nth_max));
     let fault = sim.disk().inject(fault);
     for _ in 0..120 {
         let ack = [Ack::Appended, Ack::Written, Ack::Written, Ack::Durable][rng.index(4)];
         let len = if rng.chance(1, 4) { 200_000 } else { 3_000 };
-        told.append(&log, batch(rng.next_u64(), &[rng.below(len) as usize]), ack);
+        history.append(&log, batch(rng.next_u64(), &[rng.below(len) as usize]), ack);
         if rng.chance(1, 2) {
             sim.clock().sleep(Duration::from_micros(rng.below(3_000))).await;
         }
         if log.fault().is_some() {
             sim.clock().sleep(Duration::from_millis(rng.below(20))).await;
-            return Some((log, told, fault));
+            return Some((log, history, fault));
         }
     }
     None
@@ -112,25 +166,26 @@ async fn poisoned(sim: &Sim, scene: Scene, seed: u64) -> Option<(Log, Told, Faul
 /// Recovery in place keeps what was promised, and a power cut afterwards takes none of it, although
 /// the failed sync may have lost what it was to keep and later syncs do not tell.
 #[test]
-fn what_was_promised_outlives_the_fault_and_a_power_cut_after_it() {
-    let mut met = [0; SCENES.len()];
-    for (number, scene) in SCENES.into_iter().enumerate() {
+fn acknowledged_batches_survive_a_fault_a_reopen_and_a_power_cut() {
+    let mut fault_counts = [0; SCENARIOS.len()];
+    for (number, scenario) in SCENARIOS.into_iter().enumerate() {
         for seed in 0..25 {
-            let what = format!("{scene:?} seed {seed}");
+            let context = format!("{scenario:?} seed {seed}");
             let sim = Sim::new(seed);
             let kept = sim.run(async {
-                let (log, told, fault) = poisoned(&sim, scene, seed).await?;
+                let (log, history, fault) = append_until_poisoned(&sim, scenario, seed).await?;
                 sim.disk().lift(fault);
                 let (log, report) = log.reopen().await.unwrap();
-                assert_eq!(report.damage, [], "{what}");
-                assert_holds(&log, &told.promised(Ack::Written), &what).await;
+                assert_eq!(report.damage, [], "{context}");
+                assert_serves_model(&log, &history.guaranteed_batches(Ack::Written), &context)
+                    .await;
                 // All that is there counts as durable from now on: the next answer says so.
                 let bytes = batch(99, &[700]);
                 let end = log.watermarks().appended();
                 let appended = append_wait(&log, &bytes, Ack::Durable).await;
-                assert_eq!(appended.base_offset, end, "{what}");
+                assert_eq!(appended.base_offset, end, "{context}");
                 let mut kept = Model::default();
-                for (bytes, _, _) in told.replies.iter().take(end as usize) {
+                for (bytes, _, _) in history.replies.iter().take(end as usize) {
                     let appended =
                         Appended { base_offset: kept.end(), base_timestamp: 0, ..appended };
                     kept.push(bytes.clone(), appended);
@@ -139,63 +194,65 @@ fn what_was_promised_outlives_the_fault_and_a_power_cut_after_it() {
                 Some(kept)
             });
             let Some(kept) = kept else { continue };
-            met[number] += 1;
+            fault_counts[number] += 1;
             sim.disk().power_cut(seed + 7);
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
-                assert_eq!(report.damage, [], "{what}");
-                assert_holds(&log, &kept, &what).await;
+                assert_eq!(report.damage, [], "{context}");
+                assert_serves_model(&log, &kept, &context).await;
             });
         }
     }
-    assert!(met.iter().all(|n| *n > 5), "{met:?}");
+    assert!(fault_counts.iter().all(|n| *n > 5), "{fault_counts:?}");
 }
 
 /// The same where the process dies of it, or is closed, and another one opens. It may find the
 /// manifest unreadable: then it does not know what was synced, and must not count on any of it.
 #[test]
-fn what_was_promised_outlives_the_fault_a_new_process_and_a_power_cut_after_it() {
-    for (number, scene) in SCENES.into_iter().enumerate() {
+fn acknowledged_batches_survive_a_fault_a_restart_and_a_power_cut() {
+    for (number, scenario) in SCENARIOS.into_iter().enumerate() {
         for (seed, lost) in (0..20).map(|seed| (seed, seed % 4 > 1)) {
-            let what = format!("{scene:?} seed {seed} lost {lost}");
+            let context = format!("{scenario:?} seed {seed} lost {lost}");
             let sim = Sim::new(seed);
-            let told = sim.run(async {
-                let (log, told, fault) = poisoned(&sim, scene, seed).await?;
+            let history = sim.run(async {
+                let (log, history, fault) = append_until_poisoned(&sim, scenario, seed).await?;
                 sim.disk().lift(fault);
                 if seed % 2 == 0 {
                     assert!(log.close().await.is_err());
                 }
-                Some(told)
+                Some(history)
             });
-            let Some(told) = told else { continue };
+            let Some(history) = history else { continue };
             sim.disk().process_kill(seed + number as u64);
             if lost {
-                lose_manifest(&sim);
+                corrupt_both_manifest_slots(&sim);
             }
             let end = sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
                 match lost {
                     // A torn write passes for damage then.
-                    true => assert_eq!(report.damage[0], OpenDamage::Manifest, "{what}"),
-                    false => assert_eq!(report.damage, [], "{what}"),
+                    true => assert_eq!(report.damage[0], OpenDamage::Manifest, "{context}"),
+                    false => assert_eq!(report.damage, [], "{context}"),
                 }
-                assert_holds(&log, &told.promised(Ack::Written), &what).await;
+                assert_serves_model(&log, &history.guaranteed_batches(Ack::Written), &context)
+                    .await;
                 append_wait(&log, &batch(99, &[700]), Ack::Durable).await.base_offset
             });
             sim.disk().power_cut(seed + 7);
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
-                assert_eq!(report.damage, [], "{what}");
-                assert_holds(&log, &told.promised(Ack::Written), &what).await;
-                assert!(log.watermarks().appended() > end, "{what}");
+                assert_eq!(report.damage, [], "{context}");
+                assert_serves_model(&log, &history.guaranteed_batches(Ack::Written), &context)
+                    .await;
+                assert!(log.watermarks().appended() > end, "{context}");
             });
         }
     }
 }
 
 /// Damages both slots, durably.
-fn lose_manifest(sim: &Sim) {
-    let path = place().dir.join(MANIFEST_FILE);
+fn corrupt_both_manifest_slots(sim: &Sim) {
+    let path = default_place().dir.join(MANIFEST_FILE);
     for slot in [0, SLOT_LEN as u64] {
         sim.disk().flip_bit(&path, slot + 40, 1).unwrap();
     }
@@ -203,27 +260,29 @@ fn lose_manifest(sim: &Sim) {
 
 /// What was durable survives a fault and a power cut without any reopening.
 #[test]
-fn what_was_durable_outlives_a_power_cut_at_the_fault() {
-    for scene in SCENES {
+fn durable_batches_survive_a_power_cut_right_after_a_fault() {
+    for scenario in SCENARIOS {
         for seed in 0..15 {
-            let what = format!("{scene:?} seed {seed}");
+            let context = format!("{scenario:?} seed {seed}");
             let sim = Sim::new(seed);
-            let told = sim.run(async { poisoned(&sim, scene, seed).await.map(|scene| scene.1) });
-            let Some(told) = told else { continue };
-            let least = if scene.enforce_fsync { Ack::Appended } else { Ack::Durable };
+            let history = sim.run(async {
+                append_until_poisoned(&sim, scenario, seed).await.map(|scenario| scenario.1)
+            });
+            let Some(history) = history else { continue };
+            let least = if scenario.enforce_fsync { Ack::Appended } else { Ack::Durable };
             sim.disk().power_cut(seed);
             sim.disk().lift_all();
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
-                assert_eq!(report.damage, [], "{what}");
-                assert_holds(&log, &told.promised(least), &what).await;
+                assert_eq!(report.damage, [], "{context}");
+                assert_serves_model(&log, &history.guaranteed_batches(least), &context).await;
             });
         }
     }
 }
 
 #[test]
-fn a_healthy_partition_is_not_reopened_and_a_closed_one_neither() {
+fn reopening_a_healthy_or_closed_partition_is_refused() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -237,7 +296,7 @@ fn a_healthy_partition_is_not_reopened_and_a_closed_one_neither() {
 
 /// Old polls are served until the old life has ended; a write that hangs is waited for.
 #[test]
-fn the_old_life_ends_first_and_serves_until_then() {
+fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
     let sim = Sim::new(2);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -270,14 +329,14 @@ fn the_old_life_ends_first_and_serves_until_then() {
 
 /// A disk that stays broken: the partition stays closed with the reason, and opens when it is mended.
 #[test]
-fn a_recovery_that_fails_says_why_and_loses_nothing() {
+fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
     for (op, on) in [(IoOp::Write, ".log"), (IoOp::Open, ".log"), (IoOp::SetLen, ".log")] {
         let sim = Sim::new(3);
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
-            let mut told = Told::default();
+            let mut history = AppendHistory::default();
             for tag in 0..5 {
-                told.append(&log, batch(tag, &[5_000]), Ack::Written);
+                history.append(&log, batch(tag, &[5_000]), Ack::Written);
                 log.flush(Ack::Written).await.unwrap();
             }
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(".log"));
@@ -289,7 +348,12 @@ fn a_recovery_that_fails_says_why_and_loses_nothing() {
             sim.disk().lift(fault);
             // Closed is closed, but it may be tried again in place.
             let (log, _) = log.reopen().await.unwrap();
-            assert_holds(&log, &told.promised(Ack::Written), &format!("{op:?} {on}")).await;
+            assert_serves_model(
+                &log,
+                &history.guaranteed_batches(Ack::Written),
+                &format!("{op:?} {on}"),
+            )
+            .await;
             append_wait(&log, &batch(9, &[10]), Ack::Durable).await;
         });
     }
@@ -298,18 +362,18 @@ fn a_recovery_that_fails_says_why_and_loses_nothing() {
 /// What was durable is not cut, whatever the fault has done to it: the mark is stored where it
 /// stood, so that damage below is damage, and not a torn tail.
 #[test]
-fn damage_below_what_was_durable_is_told_and_not_cut() {
+fn a_reopen_reports_damage_in_durable_batches_without_truncating() {
     let sim = Sim::new(4);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let mut told = Told::default();
+        let mut history = AppendHistory::default();
         for tag in 0..6 {
-            told.append(&log, batch(tag, &[5_000]), Ack::Durable);
+            history.append(&log, batch(tag, &[5_000]), Ack::Durable);
             log.flush(Ack::Durable).await.unwrap();
         }
-        let len = told.replies[0].0.len() as u64;
+        let len = history.replies[0].0.len() as u64;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
-        told.append(&log, batch(6, &[5_000]), Ack::Written);
+        history.append(&log, batch(6, &[5_000]), Ack::Written);
         assert!(log.flush(Ack::Written).await.is_err());
         sim.disk().flip_bit(log_file(0), 3 * len + 1_000, 0).unwrap();
         let (log, report) = log.reopen().await.unwrap();
@@ -323,38 +387,44 @@ fn damage_below_what_was_durable_is_told_and_not_cut() {
 
 /// On a full copy-on-write file system, neither the mark can be stored nor the batches above it rewritten.
 #[test]
-fn a_partition_that_is_reopened_while_no_write_succeeds_serves_what_was_durable() {
-    for scene in SCENES.into_iter().filter(|scene| scene.enforce_fsync) {
+fn a_partition_reopened_while_all_writes_fail_serves_its_durable_batches() {
+    for scenario in SCENARIOS.into_iter().filter(|scenario| scenario.enforce_fsync) {
         let mut unsynced = 0;
         for seed in 0..20 {
             let sim = Sim::new(seed);
             sim.run(async {
-                let Some((mut log, told, fault)) = poisoned(&sim, scene, seed).await else {
+                let Some((mut log, history, fault)) =
+                    append_until_poisoned(&sim, scenario, seed).await
+                else {
                     return;
                 };
                 sim.disk().lift(fault);
                 let full = sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
                 let _ = log.close().await;
-                let (durable, what) =
-                    (log.watermarks().durable(), format!("{scene:?}, seed {seed}"));
-                let promised = told.promised(Ack::Durable);
+                let (durable, context) =
+                    (log.watermarks().durable(), format!("{scenario:?}, seed {seed}"));
+                let promised = history.guaranteed_batches(Ack::Durable);
                 for _ in 0..2 {
                     let report;
-                    (log, report) = log.reopen().await.expect(&what);
-                    assert_holds(&log, &promised, &what).await;
+                    (log, report) = log.reopen().await.expect(&context);
+                    assert_serves_model(&log, &promised, &context).await;
                     if !report.unsynced {
                         return;
                     }
-                    assert_eq!(log.readable_end(), durable, "{what}");
-                    assert_eq!(log.snapshot().await.unwrap().end().next_offset, durable, "{what}");
+                    assert_eq!(log.readable_end(), durable, "{context}");
+                    assert_eq!(
+                        log.snapshot().await.unwrap().end().next_offset,
+                        durable,
+                        "{context}"
+                    );
                 }
                 unsynced += 1;
                 sim.disk().lift(full);
-                let (log, report) = log.reopen().await.expect(&what);
-                assert!(!report.read_only && !report.unsynced, "{what}");
-                assert_holds(&log, &promised, &what).await;
+                let (log, report) = log.reopen().await.expect(&context);
+                assert!(!report.read_only && !report.unsynced, "{context}");
+                assert_serves_model(&log, &promised, &context).await;
             });
         }
-        assert!(unsynced > 5, "{scene:?}: {unsynced}");
+        assert!(unsynced > 5, "{scenario:?}: {unsynced}");
     }
 }

@@ -7,7 +7,7 @@ use corelog_io::IoOp;
 use corelog_io::sim::Sim;
 use corelog_storage::{Ack, From, LogConfig, Place, Shared, SharedLimits};
 
-fn carrying(payload: &[u8]) -> Bytes {
+fn batch_with_payload(payload: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(payload).id(1)).unwrap();
     builder.finish().unwrap().into()
@@ -34,7 +34,7 @@ fn headers_in_a_payload_do_not_make_the_search_quadratic() {
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_wait(&log, &batch(1, &[10]), Ack::Written).await;
-        append_wait(&log, &carrying(&payload), Ack::Written).await;
+        append_wait(&log, &batch_with_payload(&payload), Ack::Written).await;
         log.close().await.unwrap();
     });
     let at = 256 + 48 + 10;
@@ -53,7 +53,7 @@ fn headers_in_a_payload_do_not_make_the_search_quadratic() {
 }
 
 #[test]
-fn whole_batches_of_partition_0_are_found_at_every_distance_behind_zeros() {
+fn a_batch_of_partition_0_is_found_after_any_number_of_zeros() {
     // Zeros are passed over in steps, and with offset 0 and time 0 the header's first 32 bytes are
     // zeros, too.
     let mut builder = BatchBuilder::new();
@@ -65,7 +65,7 @@ fn whole_batches_of_partition_0_are_found_at_every_distance_behind_zeros() {
         let sim = Sim::new(gap as u64);
         sim.disk().put(log_file(0), &file).unwrap();
         sim.run(async {
-            let place = Place { partition_id: 0, ..place() };
+            let place = Place { partition_id: 0, ..default_place() };
             let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
             let (log, report) = Log::open(shared, place, LogConfig::default()).await.unwrap();
             assert_eq!(report.damage.len(), 1, "gap {gap}");

@@ -8,7 +8,7 @@ use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage};
 use crate::common::*;
 
 /// A log whose batches above the mark are unreadable until the faults are lifted.
-fn unreadable(seed: u64) -> Sim {
+fn log_with_unreadable_tail(seed: u64) -> Sim {
     let sim = Sim::new(seed);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -18,11 +18,12 @@ fn unreadable(seed: u64) -> Sim {
         append_wait(&log, &batch(2, &[9_000]), Ack::Written).await;
     });
     sim.disk().process_kill(seed);
-    sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(name(&log_file(0))).for_ever());
+    sim.disk()
+        .inject(Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0))).for_ever());
     sim
 }
 
-fn fail_manifest(sim: &Sim, code: i32) {
+fn fail_manifest_writes(sim: &Sim, code: i32) {
     sim.disk().inject(Fault::fail(code).of(IoOp::Write).on(MANIFEST_FILE).for_ever());
 }
 
@@ -31,7 +32,7 @@ fn try_append(sim: &Sim) -> Option<u64> {
     sim.run(async {
         let opened = try_open(sim.platform(), LogConfig::default()).await;
         let (log, _) = opened.ok().filter(|(_, report)| !report.read_only)?;
-        fail_manifest(sim, errno::ENOSPC);
+        fail_manifest_writes(sim, errno::ENOSPC);
         Some(append_wait(&log, &batch(3, &[10]), Ack::Durable).await.base_offset)
     })
 }
@@ -46,13 +47,13 @@ fn assert_serves(sim: &Sim, offset: u64) {
 }
 
 #[test]
-fn failed_manifest_writes_cost_no_later_append() {
+fn appends_after_skipped_damage_survive_failed_manifest_writes() {
     for (seed, code) in (0..600).zip([errno::EIO, errno::ENOSPC].into_iter().cycle()) {
-        let sim = unreadable(seed);
+        let sim = log_with_unreadable_tail(seed);
         let failures = 1 + seed % 3;
         let offset = (0..=failures).find_map(|attempt| {
             if attempt < failures {
-                fail_manifest(&sim, code);
+                fail_manifest_writes(&sim, code);
             }
             let offset = try_append(&sim);
             sim.disk().process_kill(seed);
@@ -68,8 +69,8 @@ fn failed_manifest_writes_cost_no_later_append() {
 #[test]
 fn the_damage_is_reported_although_the_manifest_write_fails() {
     for code in [errno::EIO, errno::ENOSPC] {
-        let sim = unreadable(1);
-        fail_manifest(&sim, code);
+        let sim = log_with_unreadable_tail(1);
+        fail_manifest_writes(&sim, code);
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert!(matches!(report.damage[..], [OpenDamage::Unreadable { segment: 0, .. }]));
@@ -79,12 +80,12 @@ fn the_damage_is_reported_although_the_manifest_write_fails() {
 }
 
 #[test]
-fn a_damaged_manifest_slot_costs_no_later_append() {
+fn appends_after_skipped_damage_survive_a_damaged_manifest_slot() {
     for slot in [0, SLOT_LEN as u64] {
-        let sim = unreadable(slot);
+        let sim = log_with_unreadable_tail(slot);
         let offset = try_append(&sim).unwrap();
         sim.disk().power_cut(slot);
-        sim.disk().flip_bit(place().dir.join(MANIFEST_FILE), slot + 20, 1).unwrap();
+        sim.disk().flip_bit(default_place().dir.join(MANIFEST_FILE), slot + 20, 1).unwrap();
         assert_serves(&sim, offset);
     }
 }

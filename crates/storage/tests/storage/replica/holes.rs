@@ -13,11 +13,11 @@ use corelog_storage::{
 use super::*;
 
 /// Has the batches of term 0, except where the function returns an error.
-pub(crate) struct Peer<F>(pub(crate) F);
+pub(crate) struct FakePeer<F>(pub(crate) F);
 
-impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for Peer<F> {
+impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for FakePeer<F> {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
-        let batch = || Ok(stamped(0, offset - offset % EACH));
+        let batch = || Ok(leader_batch(0, offset - offset % MESSAGES_PER_BATCH));
         Box::pin(std::future::ready(self.0(offset).map_or_else(batch, Err)))
     }
 
@@ -27,7 +27,7 @@ impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for
     }
 }
 
-pub(crate) async fn expect(log: &Log, start: u64, end: u64) -> Log {
+pub(crate) async fn widen_log(log: &Log, start: u64, end: u64) -> Log {
     match log.plan_holes(start..end).await.unwrap() {
         Some(plan) => log.cut(plan).await.unwrap().0,
         None => log.clone(),
@@ -35,13 +35,13 @@ pub(crate) async fn expect(log: &Log, start: u64, end: u64) -> Log {
 }
 
 /// The offsets that the log cannot serve by itself. All others hold the batches of term 0.
-pub(crate) async fn holes(log: &Log) -> Vec<(u64, u64)> {
+pub(crate) async fn missing_ranges(log: &Log) -> Vec<(u64, u64)> {
     let (mut holes, mut next) = (Vec::<Range<u64>>::new(), log.bounds().start);
     while next < log.bounds().end {
         next = match log.read_batches(query(From::Offset(next), 1, 1)).await {
             Ok(read) => {
                 let pieces: Vec<&[u8]> = read.pieces.iter().map(AsRef::as_ref).collect();
-                assert!(pieces.concat() == stamped(0, next), "{next}");
+                assert!(pieces.concat() == leader_batch(0, next), "{next}");
                 read.next_offset
             }
             Err(PollError::Corrupt { resume_offset: Some(end), .. }) => {
@@ -55,7 +55,7 @@ pub(crate) async fn holes(log: &Log) -> Vec<(u64, u64)> {
     holes.into_iter().map(|hole| (hole.start, hole.end)).collect()
 }
 
-async fn wait(sim: &Sim, seconds: u64) {
+async fn sleep_secs(sim: &Sim, seconds: u64) {
     sim.clock().sleep(Duration::from_secs(seconds)).await;
 }
 
@@ -64,36 +64,36 @@ fn holes_on_both_sides_survive_a_restart_and_are_filled_without_a_poll() {
     for held in [0, 2, 8] {
         let sim = Sim::new(1);
         sim.run(async {
-            let log = cut(&open_replica(&sim).await.0, Cut::Reset(10)).await;
-            extend(&log, 0, 10 + held).await;
+            let log = apply_cut(&open_replica(&sim).await.0, Cut::Reset(10)).await;
+            append_up_to(&log, 0, 10 + held).await;
             log.set_visible(40);
-            let log = expect(&expect(&log, u64::MAX, 20).await, 4, 0).await;
-            let log = expect(&log, 0, 30).await;
+            let log = widen_log(&widen_log(&log, u64::MAX, 20).await, 4, 0).await;
+            let log = widen_log(&log, 0, 30).await;
             assert!(log.plan_holes(0..30).await.unwrap().is_none());
             let refused = log.plan_holes(0..u64::MAX).await;
             assert!(matches!(refused, Err(LogError::OffsetTooHigh { .. })));
             let expected = if held == 0 { vec![(0, 30)] } else { vec![(0, 10), (10 + held, 30)] };
-            assert_eq!(holes(&log).await, expected);
+            assert_eq!(missing_ranges(&log).await, expected);
             log.close().await.unwrap();
             let (log, _) = open_replica(&sim).await;
-            log.set_repair_source(Some(Arc::new(Peer(|_| None))));
+            log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
             log.set_visible(30);
-            wait(&sim, 5).await;
-            extend(&log, 0, 32).await;
-            assert_eq!((log.bounds().start, holes(&log).await), (0, vec![]));
+            sleep_secs(&sim, 5).await;
+            append_up_to(&log, 0, 32).await;
+            assert_eq!((log.bounds().start, missing_ranges(&log).await), (0, vec![]));
         });
     }
 }
 
 #[test]
-fn a_truncation_in_or_next_to_damage_keeps_every_sound_batch_below_it() {
+fn a_truncation_in_or_next_to_damage_keeps_every_intact_batch_below_it() {
     for end in (0..=22).step_by(2) {
         let sim = Sim::new(1);
         sim.run(async {
             let (log, _) = open_replica(&sim).await;
-            extend(&log, 0, 10).await;
-            let log = expect(&log, 0, 16).await;
-            extend(&log, 0, 22).await;
+            append_up_to(&log, 0, 10).await;
+            let log = widen_log(&log, 0, 16).await;
+            append_up_to(&log, 0, 22).await;
             for segment in [0, 16] {
                 sim.disk().flip_bit(log_file(segment), 400_000, 0).unwrap();
             }
@@ -101,24 +101,24 @@ fn a_truncation_in_or_next_to_damage_keeps_every_sound_batch_below_it() {
             let plan = log.plan_cut(Cut::Truncate(end)).await.unwrap();
             let (log, _) = log.cut(plan).await.unwrap();
             assert_eq!(log.bounds().end, end);
-            extend(&log, 0, end + 2).await;
+            append_up_to(&log, 0, end + 2).await;
             let lost = [(2, 4), (10, 16), (18, 20)].into_iter().filter(|lost| lost.0 < end);
             let lost: Vec<_> = lost.map(|(from, to)| (from, end.min(to))).collect();
-            assert_eq!(holes(&log).await, lost, "{end}");
-            log.set_repair_source(Some(Arc::new(Peer(|_| None))));
-            wait(&sim, 5).await;
-            assert_eq!(holes(&log).await, [], "{end}");
+            assert_eq!(missing_ranges(&log).await, lost, "{end}");
+            log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
+            sleep_secs(&sim, 5).await;
+            assert_eq!(missing_ranges(&log).await, [], "{end}");
         });
     }
 }
 
 #[test]
-fn the_parts_of_a_hole_that_have_a_source_are_served_and_filled() {
+fn the_parts_of_a_hole_that_a_peer_has_are_served_and_filled() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = expect(&open_replica(&sim).await.0, 0, 30).await;
+        let log = widen_log(&open_replica(&sim).await.0, 0, 30).await;
         log.set_visible(30);
-        log.set_repair_source(Some(Arc::new(Peer(|offset| match offset {
+        log.set_repair_source(Some(Arc::new(FakePeer(|offset| match offset {
             0..4 => Some(SourceError::Deleted),
             10..16 | 20..22 => Some(SourceError::Damaged),
             _ => None,
@@ -126,12 +126,12 @@ fn the_parts_of_a_hole_that_have_a_source_are_served_and_filled() {
         let lost = poll(&log, From::Offset(10), 1, 1).await;
         assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(16), .. })));
         assert_eq!(poll(&log, From::Offset(17), 1, 1).await.unwrap().next, 18);
-        wait(&sim, 2).await;
-        assert_eq!(holes(&log).await, [(0, 4), (10, 16), (20, 22)]);
+        sleep_secs(&sim, 2).await;
+        assert_eq!(missing_ranges(&log).await, [(0, 4), (10, 16), (20, 22)]);
         assert_eq!(log.bounds().last_timestamp, 29_000);
-        log.set_repair_source(Some(Arc::new(Peer(|_| None))));
-        wait(&sim, 5).await;
-        assert_eq!(holes(&log).await, []);
+        log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
+        sleep_secs(&sim, 5).await;
+        assert_eq!(missing_ranges(&log).await, []);
     });
 }
 
@@ -140,26 +140,26 @@ fn a_hidden_hole_is_filled_soon_after_it_becomes_visible_and_without_errors() {
     let (sim, committed) = (Sim::new(1), Arc::new(std::sync::OnceLock::new()));
     sim.run(async {
         let (log, known) =
-            (expect(&open_replica(&sim).await.0, 0, 4).await, Arc::clone(&committed));
-        let peer = Peer(move |_| known.get().is_none().then_some(SourceError::Behind));
+            (widen_log(&open_replica(&sim).await.0, 0, 4).await, Arc::clone(&committed));
+        let peer = FakePeer(move |_| known.get().is_none().then_some(SourceError::Behind));
         log.set_repair_source(Some(Arc::new(peer)));
-        wait(&sim, 100).await;
+        sleep_secs(&sim, 100).await;
         log.set_visible(4);
-        wait(&sim, 1).await;
+        sleep_secs(&sim, 1).await;
         committed.set(()).unwrap();
-        wait(&sim, 2).await;
+        sleep_secs(&sim, 2).await;
         assert_eq!((log.stats().repaired_segments, log.stats().repair_errors), (1, 0));
     });
 }
 
 #[test]
-fn a_replica_is_refilling_while_another_may_hold_what_it_lacks() {
+fn a_replica_stays_refilling_while_a_peer_may_have_its_missing_messages() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = expect(&open_replica(&sim).await.0, 0, 30).await;
+        let log = widen_log(&open_replica(&sim).await.0, 0, 30).await;
         let state = || (log.condition(), log.stats().missing_messages);
         let refuse_from = |first, why: SourceError| {
-            let peer = Peer(move |offset| match offset {
+            let peer = FakePeer(move |offset| match offset {
                 0..4 => Some(SourceError::Deleted),
                 _ => (offset >= first).then(|| why.clone()),
             });
@@ -169,23 +169,23 @@ fn a_replica_is_refilling_while_another_may_hold_what_it_lacks() {
         log.set_start(4);
         refuse_from(20, SourceError::Unavailable("down".to_owned()));
         assert_eq!(state(), (Condition::Refilling, 26));
-        wait(&sim, 60).await;
+        sleep_secs(&sim, 60).await;
         assert_eq!(state(), (Condition::Refilling, 10));
-        extend(&log, 0, 32).await;
+        append_up_to(&log, 0, 32).await;
         refuse_from(26, SourceError::Damaged);
-        wait(&sim, 10).await;
+        sleep_secs(&sim, 10).await;
         assert_eq!(state(), (Condition::Serving, 0));
-        assert_eq!(holes(&log).await.last(), Some(&(26, 30)));
+        assert_eq!(missing_ranges(&log).await.last(), Some(&(26, 30)));
     });
 }
 
 #[test]
-fn a_more_severe_condition_does_not_hide_a_stricter_verdict() {
+fn the_strictest_verdict_applies_even_under_a_more_severe_condition() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = expect(&open_replica(&sim).await.0, 0, 30).await;
+        let log = widen_log(&open_replica(&sim).await.0, 0, 30).await;
         log.set_visible(30);
-        log.set_repair_source(Some(Arc::new(Peer(|_| Some(SourceError::Behind)))));
+        log.set_repair_source(Some(Arc::new(FakePeer(|_| Some(SourceError::Behind)))));
         log.end_waits();
         let stats = log.stats();
         assert_eq!(stats.condition, Condition::Stopping);

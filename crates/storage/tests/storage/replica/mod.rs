@@ -15,21 +15,26 @@ use corelog_storage::{
 use crate::common::*;
 
 /// Messages in each batch.
-const EACH: u64 = 2;
+const MESSAGES_PER_BATCH: u64 = 2;
 
 async fn open_replica(sim: &Sim) -> (Log, OpenReport) {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     shared.open_as_replicas();
-    Log::open(shared, place(), small_segments()).await.unwrap()
+    Log::open(shared, default_place(), small_segments()).await.unwrap()
 }
 
 /// The batch that leader `term` has at `offset`. Four fill a segment; later terms have earlier times.
-fn stamped(term: u64, offset: u64) -> Bytes {
+fn leader_batch(term: u64, offset: u64) -> Bytes {
     let time = 1_000 * (offset + 1) - term;
-    as_stored(&batch(term << 32 | offset, &[150_000; EACH as usize]), PARTITION, offset, time)
+    as_stored(
+        &batch(term << 32 | offset, &[150_000; MESSAGES_PER_BATCH as usize]),
+        PARTITION,
+        offset,
+        time,
+    )
 }
 
-pub(crate) async fn put(log: &Log, bytes: &Bytes) -> Result<Appended, AppendError> {
+pub(crate) async fn append_stamped(log: &Log, bytes: &Bytes) -> Result<Appended, AppendError> {
     let reply = Reply::default();
     let batch = AdmittedBatch::admit(bytes.clone()).unwrap().already_stamped();
     log.append(batch, Ack::Durable, reply.clone());
@@ -38,18 +43,18 @@ pub(crate) async fn put(log: &Log, bytes: &Bytes) -> Result<Appended, AppendErro
 }
 
 /// Appends the batches of `term` up to `end`, and returns their bytes.
-pub(crate) async fn extend(log: &Log, term: u64, end: u64) -> Vec<u8> {
+pub(crate) async fn append_up_to(log: &Log, term: u64, end: u64) -> Vec<u8> {
     let mut all = Vec::new();
-    for offset in (log.bounds().end..end).step_by(EACH as usize) {
-        let bytes = stamped(term, offset);
-        put(log, &bytes).await.unwrap();
+    for offset in (log.bounds().end..end).step_by(MESSAGES_PER_BATCH as usize) {
+        let bytes = leader_batch(term, offset);
+        append_stamped(log, &bytes).await.unwrap();
         all.extend_from_slice(&bytes);
     }
     all
 }
 
 /// Every batch of the log, visible or not.
-pub(crate) async fn contents(log: &Log) -> Vec<u8> {
+pub(crate) async fn read_whole_log(log: &Log) -> Vec<u8> {
     let (mut all, mut next) = (Vec::new(), log.bounds().start);
     while next < log.bounds().end {
         let read = log.read_batches(query(From::Offset(next), u32::MAX, 1 << 20)).await.unwrap();
@@ -59,7 +64,7 @@ pub(crate) async fn contents(log: &Log) -> Vec<u8> {
     all
 }
 
-async fn cut(log: &Log, cut: Cut) -> Log {
+async fn apply_cut(log: &Log, cut: Cut) -> Log {
     let (log, report) = log.cut(log.plan_cut(cut).await.unwrap()).await.unwrap();
     assert_eq!((report.row, report.recovered_batches, report.cut_bytes), ("whole", 0, 0));
     log

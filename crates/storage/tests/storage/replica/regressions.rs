@@ -15,21 +15,21 @@ fn a_truncation_that_is_interrupted_twice_becomes_durable() {
     // The seed decides whether an operation in flight takes effect.
     for seed in 0..8 {
         let sim = Sim::new(seed);
-        let (disk, kept) = (sim.disk(), stamped(0, 0));
+        let (disk, kept) = (sim.disk(), leader_batch(0, 0));
         let log = sim.run(async {
             let (log, _) = open_replica(&sim).await;
-            extend(&log, 0, 6).await;
+            append_up_to(&log, 0, 6).await;
             log.close().await.unwrap();
             open_replica(&sim).await.0
         });
         disk.inject(Fault::halt().of(IoOp::Sync).on(".log"));
-        assert!(sim.run_until_halt(1 << 24, cut(&log, Cut::Truncate(2))).is_none());
+        assert!(sim.run_until_halt(1 << 24, apply_cut(&log, Cut::Truncate(2))).is_none());
         disk.process_kill(seed);
         drop(log);
-        disk.inject(Fault::halt().of(IoOp::Remove).on(name(&index_file(2))));
+        disk.inject(Fault::halt().of(IoOp::Remove).on(file_name(&index_file(2))));
         assert!(sim.run_until_halt(1 << 24, open_replica(&sim)).is_none());
         disk.process_kill(seed);
-        assert_eq!(logs(&sim), [0, 2]);
+        assert_eq!(segment_offsets(&sim), [0, 2]);
         let is_durable = || disk.durable_contents(log_file(0)).unwrap() == kept;
         unsynced += u32::from(!is_durable());
 
@@ -46,11 +46,11 @@ fn a_roll_does_not_continue_after_a_trim_has_failed_to_sync_the_directory() {
     let (disk, pause) = (sim.disk(), || sim.clock().sleep(Duration::from_secs(1)));
     let stored = sim.run(async {
         let (log, _) = open_replica(&sim).await;
-        extend(&log, 0, 14).await;
+        append_up_to(&log, 0, 14).await;
         log.set_visible(8);
-        let roll = disk.inject(Fault::stall().of(IoOp::Sync).on(name(&log_file(16))));
+        let roll = disk.inject(Fault::stall().of(IoOp::Sync).on(file_name(&log_file(16))));
         for offset in [14, 16] {
-            let batch = AdmittedBatch::admit(stamped(0, offset)).unwrap().already_stamped();
+            let batch = AdmittedBatch::admit(leader_batch(0, offset)).unwrap().already_stamped();
             log.append(batch, Ack::Durable, Reply::default());
         }
         pause().await;
@@ -61,12 +61,12 @@ fn a_roll_does_not_continue_after_a_trim_has_failed_to_sync_the_directory() {
         pause().await;
         assert_eq!(log.stats().sealed_segments, 1, "the second roll has stopped");
         let (log, _) = log.reopen().await.unwrap();
-        extend(&log, 0, 20).await;
-        contents(&log).await
+        append_up_to(&log, 0, 20).await;
+        read_whole_log(&log).await
     });
     for seed in 0..8 {
         let sim = Sim::from_image(seed, &disk.image_of_power_cut(seed));
         let (log, report) = sim.run(open_replica(&sim));
-        assert!(report.damage.is_empty() && sim.run(contents(&log)) == stored, "{report:?}");
+        assert!(report.damage.is_empty() && sim.run(read_whole_log(&log)) == stored, "{report:?}");
     }
 }

@@ -11,26 +11,26 @@ use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, PollError, RepairSource, SourceError};
 
 use crate::common::{
-    Model, PARTITION, as_stored, consumer, filled, log_file, logs, open, place, poll, scrub,
-    small_segments,
+    Model, PARTITION, as_stored, consumer, default_place, fill_and_close, log_file, open, poll,
+    scrub, segment_offsets, small_segments,
 };
 
 /// Batches, and the offsets at which they end.
-struct Peer(Vec<(u64, Bytes)>);
+struct ModelPeer(Vec<(u64, Bytes)>);
 
-impl Peer {
+impl ModelPeer {
     /// Its timestamps from offset `fork` on are `shift_us` later.
-    fn of(model: &Model, fork: u64, shift_us: u64) -> Peer {
+    fn from_model(model: &Model, fork: u64, shift_us: u64) -> ModelPeer {
         let ends = model.batches.iter().skip(1).map(|(_, at)| at.base_offset).chain([model.end()]);
         let stored = model.batches.iter().map(|(bytes, at)| {
             let shift_us = if at.base_offset >= fork { shift_us } else { 0 };
             as_stored(bytes, PARTITION, at.base_offset, at.base_timestamp + shift_us)
         });
-        Peer(ends.zip(stored).collect())
+        ModelPeer(ends.zip(stored).collect())
     }
 }
 
-impl RepairSource for Peer {
+impl RepairSource for ModelPeer {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
         let batch = self.0.iter().find(|(end, _)| *end > offset).map(|(_, batch)| batch.clone());
         Box::pin(std::future::ready(batch.ok_or(SourceError::Behind)))
@@ -41,39 +41,39 @@ impl RepairSource for Peer {
 fn missing_files_and_the_active_segment_are_repaired_from_a_peer() {
     let sim = Sim::new(1);
     sim.run(async {
-        let model = filled(sim.platform(), small_segments(), &[300_000; 18]).await;
-        let before = logs(&sim);
+        let model = fill_and_close(sim.platform(), small_segments(), &[300_000; 18]).await;
+        let before = segment_offsets(&sim);
         before[1..3].iter().for_each(|log| sim.disk().delete(log_file(*log)).unwrap());
         let log = open(sim.platform(), small_segments()).await;
         sim.disk().flip_bit(log_file(*before.last().unwrap()), 1_000, 0).unwrap();
         assert_eq!(scrub(&log, u64::MAX).await, (2, 0));
-        log.set_repair_source(Some(Arc::new(Peer::of(&model, 0, 0))));
+        log.set_repair_source(Some(Arc::new(ModelPeer::from_model(&model, 0, 0))));
         model.check_all(&log, &mut Rng::new(1)).await;
         sim.clock().sleep(Duration::from_secs(5)).await;
         log.set_repair_source(None);
         model.check_all(&log, &mut Rng::new(2)).await;
-        assert_eq!(logs(&sim), [&before[..], &[model.end()]].concat());
+        assert_eq!(segment_offsets(&sim), [&before[..], &[model.end()]].concat());
     });
 }
 
 #[test]
-fn a_source_that_may_have_another_history_or_is_damaged_is_not_used() {
+fn a_damaged_or_possibly_diverged_repair_source_is_not_used() {
     for case in ["sound", "other next batch", "recorded fork", "too late", "damaged"] {
         let sim = Sim::new(1);
         sim.run(async {
-            let model = filled(sim.platform(), small_segments(), &[300_000; 6]).await;
+            let model = fill_and_close(sim.platform(), small_segments(), &[300_000; 6]).await;
             let offset = model.batches[1].1.base_offset;
             sim.disk().flip_bit(log_file(0), model.batches[0].0.len() as u64 + 1_000, 0).unwrap();
             let mut peer = match case {
-                "other next batch" => Peer::of(&model, offset, 1),
-                "too late" => Peer::of(&model, offset, 60_000_000),
-                _ => Peer::of(&model, 0, 0),
+                "other next batch" => ModelPeer::from_model(&model, offset, 1),
+                "too late" => ModelPeer::from_model(&model, offset, 60_000_000),
+                _ => ModelPeer::from_model(&model, 0, 0),
             };
             peer.0.truncate(if case == "other next batch" { 3 } else { 2 });
             match case {
                 "recorded fork" => sim
                     .disk()
-                    .put(place().dir.join(Fork { offset, epoch: 1 }.file_name()), &[])
+                    .put(default_place().dir.join(Fork { offset, epoch: 1 }.file_name()), &[])
                     .unwrap(),
                 "damaged" => peer.0[1].1.truncate(9_000),
                 _ => {}
@@ -89,10 +89,10 @@ fn a_source_that_may_have_another_history_or_is_damaged_is_not_used() {
 }
 
 #[test]
-fn a_scrub_keeps_its_rate_and_replaces_a_lost_manifest() {
-    let (sim, manifest) = (Sim::new(1), place().dir.join("manifest"));
+fn a_scrub_respects_its_rate_limit_and_replaces_a_lost_manifest() {
+    let (sim, manifest) = (Sim::new(1), default_place().dir.join("manifest"));
     sim.run(async {
-        let model = filled(sim.platform(), small_segments(), &[300_000; 10]).await;
+        let model = fill_and_close(sim.platform(), small_segments(), &[300_000; 10]).await;
         let bytes: usize = model.batches.iter().map(|(bytes, _)| bytes.len()).sum();
         let (log, began_us) = (open(sim.platform(), small_segments()).await, sim.clock().now_us());
         sim.disk().delete(&manifest).unwrap();
@@ -104,9 +104,9 @@ fn a_scrub_keeps_its_rate_and_replaces_a_lost_manifest() {
 
 #[test]
 fn a_scrub_rewrites_damaged_consumer_offsets() {
-    let (sim, file) = (Sim::new(1), place().dir.join("consumer_offsets"));
+    let (sim, file) = (Sim::new(1), default_place().dir.join("consumer_offsets"));
     sim.run(async {
-        filled(sim.platform(), small_segments(), &[1_000; 3]).await;
+        fill_and_close(sim.platform(), small_segments(), &[1_000; 3]).await;
         let log = open(sim.platform(), small_segments()).await;
         for offset in [0, 1] {
             log.store_offset(consumer(1), offset, Ack::Durable).await.unwrap();

@@ -12,7 +12,7 @@ fn only_a_stamped_batch_that_continues_the_log_is_stored() {
     let sim = Sim::new(1);
     let stored = sim.run(async {
         let (log, _) = open_replica(&sim).await;
-        let stored = extend(&log, 0, 2).await;
+        let stored = append_up_to(&log, 0, 2).await;
         let plain = batch(1, &[10]);
         for (partition, offset, time, expected) in [
             (PARTITION + 1, 2, 5_000, "WrongPartition { expected: 7, found: 8 }"),
@@ -21,7 +21,9 @@ fn only_a_stamped_batch_that_continues_the_log_is_stored() {
             (PARTITION, 2, 1_000, "WrongTimestamp { last: 1000, found: 1000 }"),
             (PARTITION, 2, 1 << 63, "WrongTimestamp { last: 1000, found: 9223372036854775808 }"),
         ] {
-            let error = put(&log, &as_stored(&plain, partition, offset, time)).await.unwrap_err();
+            let error = append_stamped(&log, &as_stored(&plain, partition, offset, time))
+                .await
+                .unwrap_err();
             assert_eq!(format!("{error:?}"), expected);
         }
         let refused = append(&log, &plain, Ack::Appended);
@@ -33,23 +35,23 @@ fn only_a_stamped_batch_that_continues_the_log_is_stored() {
 }
 
 #[test]
-fn own_timestamps_continue_above_a_stamped_batch_from_the_future() {
+fn local_timestamps_continue_above_a_stamped_batch_from_the_future() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
         let future = sim.clock().now_us() + 5_000_000;
-        put(&log, &as_stored(&batch(1, &[10]), PARTITION, 0, future)).await.unwrap();
+        append_stamped(&log, &as_stored(&batch(1, &[10]), PARTITION, 0, future)).await.unwrap();
         let own = append_wait(&log, &batch(2, &[10]), Ack::Durable).await;
         assert_eq!((own.base_offset, own.base_timestamp), (1, future + 1));
     });
 }
 
 #[test]
-fn polls_offsets_and_trims_end_at_the_visible_end() {
+fn polls_consumer_offsets_and_trims_are_limited_to_the_visible_end() {
     let sim = Sim::new(1);
     sim.run(async {
         let (log, _) = open_replica(&sim).await;
-        extend(&log, 0, 20).await;
+        append_up_to(&log, 0, 20).await;
         let served = async |from| {
             poll(&log, from, u32::MAX, 8 << 20).await.map(|got| (got.messages, got.next))
         };
@@ -76,7 +78,7 @@ fn a_long_poll_ends_when_the_visible_end_moves() {
     let sim = Sim::new(1);
     sim.run(async {
         let (log, _) = open_replica(&sim).await;
-        extend(&log, 0, 2).await;
+        append_up_to(&log, 0, 2).await;
         let (leader, second) = (log.clone(), sim.clock().sleep(Duration::from_secs(1)));
         sim.platform().spawn().spawn(async move {
             second.await;
@@ -94,22 +96,22 @@ fn batches_are_read_whole_from_memory_and_from_disk() {
     let sim = Sim::new(1);
     sim.run(async {
         let (log, _) = open_replica(&sim).await;
-        extend(&log, 0, 12).await;
+        append_up_to(&log, 0, 12).await;
         for offset in [1, 11] {
             let read = log.read_batches(query(From::Offset(offset), 1, 8 << 20)).await.unwrap();
             let pieces: Vec<&[u8]> = read.pieces.iter().map(AsRef::as_ref).collect();
-            assert!(pieces.concat() == stamped(0, offset - 1), "{offset}");
+            assert!(pieces.concat() == leader_batch(0, offset - 1), "{offset}");
             assert_eq!((read.first_offset, read.next_offset), (Some(offset - 1), offset + 1));
         }
     });
 }
 
 #[test]
-fn a_refused_cut_changes_nothing() {
+fn a_refused_truncation_or_reset_changes_nothing() {
     let sim = Sim::new(1);
     sim.run(async {
         let (log, _) = open_replica(&sim).await;
-        let stored = extend(&log, 0, 12).await;
+        let stored = append_up_to(&log, 0, 12).await;
         log.set_visible(4);
         for (cut, expected) in [
             (Cut::Truncate(2), "Visible { offset: 2, visible: 4 }"),
@@ -124,17 +126,17 @@ fn a_refused_cut_changes_nothing() {
         let snapshot = log.snapshot().await.unwrap();
         assert!(matches!(log.plan_cut(Cut::Truncate(10)).await, Err(LogError::BackupRunning)));
         assert!(matches!(log.trim(8).await, Err(TrimError::BackupRunning)));
-        assert!(contents(&log).await == stored);
+        assert!(read_whole_log(&log).await == stored);
         drop(snapshot);
         assert_eq!(log.trim(8).await.unwrap().start, 8);
-        assert_eq!(cut(&log, Cut::Truncate(10)).await.bounds().visible, 8);
+        assert_eq!(apply_cut(&log, Cut::Truncate(10)).await.bounds().visible, 8);
     });
 }
 
 #[test]
-fn a_truncated_log_grows_into_the_files_of_one_that_never_diverged() {
+fn a_truncated_follower_ends_up_with_the_same_files_as_its_leader() {
     let files = |sim: &Sim| {
-        let paths = sim.disk().files().into_iter().filter(|path| name(path) != "manifest");
+        let paths = sim.disk().files().into_iter().filter(|path| file_name(path) != "manifest");
         paths.map(|path| (sim.disk().contents(&path).unwrap(), path)).collect::<Vec<_>>()
     };
     for end in (0..=20).step_by(2) {
@@ -142,12 +144,12 @@ fn a_truncated_log_grows_into_the_files_of_one_that_never_diverged() {
         for (sim, diverges_to) in [(&leader, end), (&follower, 20)] {
             sim.run(async {
                 let (mut log, _) = open_replica(sim).await;
-                extend(&log, 0, diverges_to).await;
+                append_up_to(&log, 0, diverges_to).await;
                 if diverges_to > end {
-                    log = cut(&log, Cut::Truncate(end)).await;
+                    log = apply_cut(&log, Cut::Truncate(end)).await;
                 }
                 assert_eq!(log.bounds().last_timestamp, 1_000 * end.saturating_sub(1));
-                extend(&log, 1, 22).await;
+                append_up_to(&log, 1, 22).await;
                 log.close().await.unwrap();
             });
         }

@@ -1,6 +1,6 @@
 //! Retention and prefix truncation.
 
-mod figures;
 mod policy;
 mod retention;
+mod statistics;
 mod trim;

@@ -9,32 +9,32 @@ use corelog_storage::{Ack, From, Place, Policy, Retention, Shared, SharedLimits}
 use crate::common::*;
 
 const HOUR: Duration = Duration::from_secs(3_600);
-const EXPIRY: Retention = Retention { expiry: Some(HOUR), sealed_bytes: None };
+const ONE_HOUR_EXPIRY: Retention = Retention { expiry: Some(HOUR), sealed_bytes: None };
 
-fn set(log: &Log, change: impl FnOnce(&mut Policy)) {
+fn set_policy_with(log: &Log, change: impl FnOnce(&mut Policy)) {
     let mut policy = Policy::default();
     change(&mut policy);
     log.set_policy(policy);
 }
 
-async fn passes(sim: &Sim, log: &Log) {
+async fn run_retention_passes(sim: &Sim, log: &Log) {
     for _ in 0..3 {
-        log.retain(EXPIRY).await.unwrap();
+        log.retain(ONE_HOUR_EXPIRY).await.unwrap();
         sim.clock().sleep(Duration::from_secs(1)).await;
     }
 }
 
 #[test]
-fn a_quiet_log_expires_and_keeps_its_offsets() {
+fn an_idle_log_expires_completely_and_keeps_its_next_offset() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = log_of(&sim, 5).await;
-        set(&log, |policy| policy.roll_by_age = true);
-        passes(&sim, &log).await;
-        assert_eq!(logs(&sim), [0]);
+        let log = log_with_messages(&sim, 5).await;
+        set_policy_with(&log, |policy| policy.roll_by_age = true);
+        run_retention_passes(&sim, &log).await;
+        assert_eq!(segment_offsets(&sim), [0]);
         sim.clock().sleep(HOUR).await;
-        log.retain(EXPIRY).await.unwrap();
-        assert_eq!(logs(&sim), [5]);
+        log.retain(ONE_HOUR_EXPIRY).await.unwrap();
+        assert_eq!(segment_offsets(&sim), [5]);
         assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().messages, 0);
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segments()).await;
@@ -43,37 +43,37 @@ fn a_quiet_log_expires_and_keeps_its_offsets() {
 }
 
 #[test]
-fn a_size_limit_holds_between_passes_and_spares_the_newest_sealed_segment() {
+fn the_size_limit_applies_without_a_retention_pass_and_keeps_the_newest_sealed_segment() {
     for (limit_mib, kept) in [(0, 2), (4, 4)] {
         let sim = Sim::new(2);
         sim.run(async {
             let log = open(sim.platform(), small_segments()).await;
-            set(&log, |policy| policy.sealed_bytes = Some(limit_mib << 20));
+            set_policy_with(&log, |policy| policy.sealed_bytes = Some(limit_mib << 20));
             for tag in 0..200 {
                 append_wait(&log, &batch(tag, &[100_000]), Ack::Appended).await;
-                assert!(logs(&sim).len() <= kept + 1, "{:?}", logs(&sim));
+                assert!(segment_offsets(&sim).len() <= kept + 1, "{:?}", segment_offsets(&sim));
             }
             log.close().await.unwrap();
-            assert_eq!(logs(&sim).len(), kept);
+            assert_eq!(segment_offsets(&sim).len(), kept);
         });
     }
 }
 
 #[test]
-fn a_consumer_holds_retention_until_it_is_ignored() {
+fn a_lagging_consumer_blocks_retention_until_consumers_are_ignored() {
     let sim = Sim::new(3);
     sim.run(async {
-        let log = log_of(&sim, 5).await;
+        let log = log_with_messages(&sim, 5).await;
         log.store_offset(consumer(8), 4, Ack::Durable).await.unwrap();
         log.store_offset(consumer(9), 1, Ack::Durable).await.unwrap();
-        set(&log, |policy| policy.roll_by_age = true);
+        set_policy_with(&log, |policy| policy.roll_by_age = true);
         sim.clock().sleep(HOUR).await;
-        passes(&sim, &log).await;
+        run_retention_passes(&sim, &log).await;
         let hold = log.stats().retention_hold.unwrap();
         assert_eq!((hold.consumer, hold.offset, hold.bytes), (consumer(9), 1, log.stats().bytes));
-        set(&log, |policy| policy.ignore_consumers = true);
-        passes(&sim, &log).await;
-        assert_eq!((logs(&sim), log.stats().retention_hold), (vec![5], None));
+        set_policy_with(&log, |policy| policy.ignore_consumers = true);
+        run_retention_passes(&sim, &log).await;
+        assert_eq!((segment_offsets(&sim), log.stats().retention_hold), (vec![5], None));
     });
 }
 
@@ -81,15 +81,15 @@ fn a_consumer_holds_retention_until_it_is_ignored() {
 fn durable_offsets_are_on_the_disk_when_acknowledged() {
     let sim = Sim::new(4);
     sim.run(async {
-        let log = log_of(&sim, 5).await;
-        set(&log, |policy| policy.durable_offsets = true);
+        let log = log_with_messages(&sim, 5).await;
+        set_policy_with(&log, |policy| policy.durable_offsets = true);
         log.store_offset(consumer(1), 3, Ack::Appended).await.unwrap();
-        assert!(sim.disk().exists(place().dir.join("consumer_offsets")));
+        assert!(sim.disk().exists(default_place().dir.join("consumer_offsets")));
     });
 }
 
 #[test]
-fn a_clock_jump_stays_in_the_partition_that_was_written() {
+fn a_clock_jump_affects_only_the_partition_written_during_it() {
     const YEAR_US: i64 = 365 * 86_400_000_000;
     let sim = Sim::new(5);
     sim.run(async {
@@ -101,9 +101,11 @@ fn a_clock_jump_stays_in_the_partition_that_was_written() {
             appended.base_timestamp
         };
         sim.clock().step(YEAR_US);
-        let ahead = stamp(place()).await;
+        let ahead = stamp(default_place()).await;
         sim.clock().step(-YEAR_US);
-        assert!(stamp(Place { dir: "/other".into(), ..place() }).await <= sim.clock().now_us());
-        assert!(stamp(place()).await > ahead);
+        assert!(
+            stamp(Place { dir: "/other".into(), ..default_place() }).await <= sim.clock().now_us()
+        );
+        assert!(stamp(default_place()).await > ahead);
     });
 }

@@ -20,7 +20,7 @@ fn older_than(expiry: Duration) -> Retention {
 }
 
 /// Appends `count` batches, of which 18 fill a segment.
-async fn fill(log: &Log, model: &mut Model, count: u64) {
+async fn append_batches(log: &Log, model: &mut Model, count: u64) {
     for _ in 0..count {
         let bytes = batch(model.end(), &[60_000]);
         model.push(bytes.clone(), append_wait(log, &bytes, Ack::Durable).await);
@@ -28,7 +28,7 @@ async fn fill(log: &Log, model: &mut Model, count: u64) {
 }
 
 /// All of it, as passes of a shard's cleaner do it.
-async fn retain_all(log: &Log, rule: Retention) -> usize {
+async fn run_retention_to_completion(log: &Log, rule: Retention) -> usize {
     let mut dropped = 0;
     loop {
         match log.retain(rule).await.unwrap().segments {
@@ -39,13 +39,13 @@ async fn retain_all(log: &Log, rule: Retention) -> usize {
 }
 
 #[test]
-fn segments_begun_at_run_time_expire_like_others() {
+fn segments_created_since_opening_expire_by_age() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
         let mut model = Model::default();
-        fill(&log, &mut model, 100).await;
-        let segments = logs(&sim);
+        append_batches(&log, &mut model, 100).await;
+        let segments = segment_offsets(&sim);
         assert_eq!(segments.len(), 6);
         // What was sealed in this life is known: no time passes while a pass looks at it.
         let first = log.sealed_segments().await[0];
@@ -55,20 +55,20 @@ fn segments_begun_at_run_time_expire_like_others() {
         assert_eq!(log.retain(older_than(age + tick)).await.unwrap().segments, 0, "not yet");
         assert_eq!(log.retain(older_than(age)).await.unwrap().segments, 1, "at the limit");
         // Another limit from now on.
-        assert_eq!(retain_all(&log, older_than(HOUR)).await, 0);
-        assert_eq!(retain_all(&log, older_than(Duration::from_secs(50))).await, 4);
-        assert_eq!(logs(&sim), segments[5..], "the active one stays");
+        assert_eq!(run_retention_to_completion(&log, older_than(HOUR)).await, 0);
+        assert_eq!(run_retention_to_completion(&log, older_than(Duration::from_secs(50))).await, 4);
+        assert_eq!(segment_offsets(&sim), segments[5..], "the active one stays");
         // And those that are begun behind it.
-        fill(&log, &mut model, 40).await;
-        assert_eq!(retain_all(&log, older_than(Duration::from_secs(50))).await, 0);
+        append_batches(&log, &mut model, 40).await;
+        assert_eq!(run_retention_to_completion(&log, older_than(Duration::from_secs(50))).await, 0);
         sim.clock().sleep(Duration::from_secs(51)).await;
-        assert_eq!(retain_all(&log, older_than(Duration::from_secs(50))).await, 2);
-        assert_eq!(logs(&sim).len(), 1);
+        assert_eq!(run_retention_to_completion(&log, older_than(Duration::from_secs(50))).await, 2);
+        assert_eq!(segment_offsets(&sim).len(), 1);
     });
 }
 
 #[test]
-fn what_is_active_stays_and_goes_when_it_was_sealed() {
+fn the_active_segment_is_deleted_only_after_it_is_sealed() {
     let sim = Sim::new(2);
     let rule = Retention { sealed_bytes: Some(0), ..older_than(Duration::from_secs(1)) };
     sim.run(async {
@@ -76,14 +76,18 @@ fn what_is_active_stays_and_goes_when_it_was_sealed() {
         let first = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
         for _ in 0..3 {
             sim.clock().sleep(HOUR).await;
-            assert_eq!(retain_all(&log, rule).await, 0);
+            assert_eq!(run_retention_to_completion(&log, rule).await, 0);
             let got = poll(&log, From::First, 1, 1).await.unwrap();
             assert_eq!(got.batches()[0].header().base_timestamp, first.base_timestamp);
         }
         append_wait(&log, &batch(2, &[1 << 20]), Ack::Durable).await;
         append_wait(&log, &batch(3, &[10]), Ack::Durable).await;
         sim.clock().sleep(HOUR).await;
-        assert_eq!(retain_all(&log, rule).await, 1, "it was sealed, and with it the first message");
+        assert_eq!(
+            run_retention_to_completion(&log, rule).await,
+            1,
+            "it was sealed, and with it the first message"
+        );
         assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().next, 3);
         log.close().await.unwrap();
     });
@@ -91,7 +95,7 @@ fn what_is_active_stays_and_goes_when_it_was_sealed() {
 
 /// One pass of a shard's cleaner holds up its other partitions for sixteen segments and no longer.
 #[test]
-fn a_pass_drops_sixteen_segments_at_most() {
+fn a_retention_pass_deletes_at_most_sixteen_segments() {
     let by_size = Retention { sealed_bytes: Some(3 << 20), ..Retention::default() };
     for (rule, left) in [(older_than(HOUR), 0), (by_size, 2)] {
         let sim = Sim::new(9);
@@ -101,11 +105,11 @@ fn a_pass_drops_sixteen_segments_at_most() {
                 append_wait(&log, &batch(tag, &[1 << 20]), Ack::Durable).await;
             }
             sim.clock().sleep(HOUR).await;
-            assert_eq!(logs(&sim).len(), 41, "each batch has a segment");
+            assert_eq!(segment_offsets(&sim).len(), 41, "each batch has a segment");
             for dropped in [16, 16, 8 - left, 0] {
                 assert_eq!(log.retain(rule).await.unwrap().segments, dropped, "{rule:?}");
             }
-            assert_eq!(logs(&sim).len(), 1 + left);
+            assert_eq!(segment_offsets(&sim).len(), 1 + left);
             log.close().await.unwrap();
         });
     }
@@ -114,7 +118,7 @@ fn a_pass_drops_sixteen_segments_at_most() {
 /// A producer dates its messages in ten years, in seconds, in milliseconds, at 0: they are as old
 /// as they are here.
 #[test]
-fn the_producers_times_neither_keep_nor_delete() {
+fn producer_timestamps_do_not_affect_retention() {
     let sim = Sim::new(3);
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
@@ -128,25 +132,33 @@ fn the_producers_times_neither_keep_nor_delete() {
             let bytes: Bytes = builder.finish().unwrap().into();
             append_wait(&log, &bytes, Ack::Durable).await;
         }
-        let sealed = logs(&sim).len() - 1;
+        let sealed = segment_offsets(&sim).len() - 1;
         assert!(sealed >= 4);
         sim.clock().sleep(HOUR - Duration::from_secs(60)).await;
-        assert_eq!(retain_all(&log, older_than(HOUR)).await, 0, "a minute is left");
+        assert_eq!(
+            run_retention_to_completion(&log, older_than(HOUR)).await,
+            0,
+            "a minute is left"
+        );
         log.close().await.unwrap();
         let log = open(sim.platform(), small_segments()).await;
-        assert_eq!(retain_all(&log, older_than(HOUR)).await, 0, "read from the files, too");
+        assert_eq!(
+            run_retention_to_completion(&log, older_than(HOUR)).await,
+            0,
+            "read from the files, too"
+        );
         sim.clock().sleep(Duration::from_secs(61)).await;
-        assert_eq!(retain_all(&log, older_than(HOUR)).await, sealed);
+        assert_eq!(run_retention_to_completion(&log, older_than(HOUR)).await, sealed);
     });
 }
 
 #[test]
-fn zeros_in_an_index_delete_nothing() {
+fn zeros_in_an_index_do_not_make_segments_expire_early() {
     for entries in [1, 2, 170, 171, 1_000] {
         for keeps in [true, false] {
             let sim = Sim::new(4);
-            let model = sim.run(filled(sim.platform(), small_segments(), &[60_000; 80]));
-            for first in logs(&sim) {
+            let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 80]));
+            for first in segment_offsets(&sim) {
                 let mut bytes = sim.disk().contents(index_file(first)).unwrap();
                 bytes.truncate(if keeps { bytes.len() } else { 0 });
                 bytes.resize(bytes.len() + 24 * entries, 0);
@@ -156,10 +168,18 @@ fn zeros_in_an_index_delete_nothing() {
                 let log = open(sim.platform(), small_segments()).await;
                 sim.clock().sleep(HOUR).await;
                 let day = older_than(24 * HOUR);
-                assert_eq!(retain_all(&log, day).await, 0, "{entries} zeros, {keeps}");
+                assert_eq!(
+                    run_retention_to_completion(&log, day).await,
+                    0,
+                    "{entries} zeros, {keeps}"
+                );
                 model.check_all(&log, &mut Rng::new(4)).await;
                 sim.clock().sleep(24 * HOUR).await;
-                assert_eq!(retain_all(&log, day).await, 4, "{entries} zeros, {keeps}: a day later");
+                assert_eq!(
+                    run_retention_to_completion(&log, day).await,
+                    4,
+                    "{entries} zeros, {keeps}: a day later"
+                );
             });
         }
     }
@@ -168,24 +188,24 @@ fn zeros_in_an_index_delete_nothing() {
 /// An empty segment, a cut one and one that cannot be opened, in the middle of a log that has to
 /// become smaller.
 #[test]
-fn odd_files_hold_up_no_other() {
+fn damaged_or_unreadable_segments_do_not_block_retention() {
     for by_age in [false, true] {
         let sim = Sim::new(5);
-        let model = sim.run(filled(sim.platform(), small_segments(), &[60_000; 200]));
-        let segments = logs(&sim);
+        let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 200]));
+        let segments = segment_offsets(&sim);
         assert!(segments.len() > 8);
         sim.disk().truncate(log_file(segments[2]), 0).unwrap();
         sim.disk().truncate(log_file(segments[3]), 100).unwrap();
-        let unreadable = name(&log_file(segments[5]));
+        let unreadable = file_name(&log_file(segments[5]));
         let fault = Fault::fail(errno::EACCES).of(IoOp::Open).on(&unreadable);
         sim.disk().inject(fault.for_ever());
         sim.run(async {
             let (log, _) = try_open(sim.platform(), small_segments()).await.unwrap();
             // They are told by whoever reads there.
-            for odd in [2, 3] {
-                let got = poll(&log, From::Offset(segments[odd]), 1, 1).await;
+            for damaged in [2, 3] {
+                let got = poll(&log, From::Offset(segments[damaged]), 1, 1).await;
                 let Err(PollError::Corrupt { segment, .. }) = got else { panic!("{got:?}") };
-                assert_eq!(segment, segments[odd]);
+                assert_eq!(segment, segments[damaged]);
             }
             let error = poll(&log, From::Offset(segments[5]), 1, 1).await.unwrap_err();
             assert!(error.to_string().contains(&unreadable), "{error}");
@@ -195,11 +215,11 @@ fn odd_files_hold_up_no_other() {
                 false => Retention { sealed_bytes: Some(2_500_000), ..Retention::default() },
             };
             if by_age {
-                assert_eq!(retain_all(&log, rule).await, 0, "nothing is old");
+                assert_eq!(run_retention_to_completion(&log, rule).await, 0, "nothing is old");
                 sim.clock().sleep(HOUR).await;
             }
-            let dropped = retain_all(&log, rule).await;
-            let left = logs(&sim);
+            let dropped = run_retention_to_completion(&log, rule).await;
+            let left = segment_offsets(&sim);
             assert_eq!(left, segments[dropped..], "the oldest ones, without a hole");
             let bytes: u64 = log.sealed_segments().await.iter().filter_map(|one| one.bytes).sum();
             match by_age {
@@ -218,15 +238,15 @@ fn odd_files_hold_up_no_other() {
 /// Everything that may go has gone, the active segment is empty or holds one message; and then the
 /// files go that could tell where the log stands.
 #[test]
-fn an_expired_log_goes_on_at_its_offset_with_and_without_its_derived_files() {
+fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
     for empty in [false, true] {
         for lost in [&[][..], &["index"], &["manifest"], &["index", "manifest"]] {
             let sim = Sim::new(6);
             let mut next = sim.run(async {
                 let log = open(sim.platform(), small_segments()).await;
                 let mut model = Model::default();
-                while logs(&sim).len() < 4 {
-                    fill(&log, &mut model, 1).await;
+                while segment_offsets(&sim).len() < 4 {
+                    append_batches(&log, &mut model, 1).await;
                 }
                 if empty {
                     append_wait(&log, &batch(9, &[1 << 20]), Ack::Durable).await;
@@ -237,42 +257,42 @@ fn an_expired_log_goes_on_at_its_offset_with_and_without_its_derived_files() {
                     sim.disk().set_capacity(u64::MAX);
                 }
                 sim.clock().sleep(HOUR).await;
-                retain_all(&log, older_than(Duration::from_secs(1))).await;
+                run_retention_to_completion(&log, older_than(Duration::from_secs(1))).await;
                 let marks = log.watermarks();
                 assert_eq!(marks.appended() - marks.start(), u64::from(!empty));
-                assert_eq!(logs(&sim), [marks.start()]);
+                assert_eq!(segment_offsets(&sim), [marks.start()]);
                 marks.appended()
             });
-            for (round, power) in [false, true, false].into_iter().enumerate() {
-                match power {
+            for (round, is_power_cut) in [false, true, false].into_iter().enumerate() {
+                match is_power_cut {
                     true => sim.disk().power_cut(round as u64),
                     false => sim.disk().process_kill(round as u64),
                 }
                 for path in sim.disk().files() {
-                    let is_lost = |part: &&str| name(&path).contains(part);
+                    let is_lost = |part: &&str| file_name(&path).contains(part);
                     if lost.iter().any(is_lost) {
                         sim.disk().delete(&path).unwrap();
                     }
                 }
                 sim.run(async {
                     let log = open(sim.platform(), small_segments()).await;
-                    let what = format!("empty {empty}, without {lost:?}, round {round}");
-                    assert_eq!(log.watermarks().appended(), next, "{what}");
+                    let context = format!("empty {empty}, without {lost:?}, round {round}");
+                    assert_eq!(log.watermarks().appended(), next, "{context}");
                     let appended = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
-                    assert_eq!(appended.base_offset, next, "{what}");
+                    assert_eq!(appended.base_offset, next, "{context}");
                     next += 1;
                     if round == 1 {
                         log.close().await.unwrap();
                     }
                 });
             }
-            assert!(sim.disk().exists(place().dir.join(MANIFEST_FILE)));
+            assert!(sim.disk().exists(default_place().dir.join(MANIFEST_FILE)));
         }
     }
 }
 
 #[test]
-fn what_is_reserved_stays_within_the_segment() {
+fn preallocation_is_bounded_by_the_segment_size() {
     const BATCH_MAX: u64 = 200_000;
     for (enforce_fsync, preallocate_segments) in
         [(false, false), (false, true), (true, false), (true, true)]
@@ -284,7 +304,7 @@ fn what_is_reserved_stays_within_the_segment() {
             let mut rng = Rng::new(7);
             for _ in 0..120 {
                 append_wait(&log, &random_batch(&mut rng, BATCH_MAX), Ack::Written).await;
-                let firsts = logs(&sim);
+                let firsts = segment_offsets(&sim);
                 let (active, sealed) = firsts.split_last().unwrap();
                 let len = sim.disk().contents(log_file(*active)).unwrap().len() as u64;
                 let most = config.segment_bytes + align_up(BATCH_MAX + 8 * 48 + 256);
@@ -292,18 +312,18 @@ fn what_is_reserved_stays_within_the_segment() {
                 assert!(!preallocate_segments || len >= config.segment_bytes, "{len} bytes");
                 for first in sealed {
                     let file = sim.disk().contents(log_file(*first)).unwrap();
-                    let rest = file.len() as u64 - ends_at(&file);
+                    let rest = file.len() as u64 - end_of_last_batch(&file);
                     assert_eq!(rest, 0, "a sealed file holds its batches and nothing else");
                 }
             }
-            assert!(logs(&sim).len() > 5);
+            assert!(segment_offsets(&sim).len() > 5);
             log.close().await.unwrap();
         });
     }
-    a_thousand_idle_ones();
+    check_disk_usage_of_idle_partitions();
 }
 
-fn ends_at(file: &[u8]) -> u64 {
+fn end_of_last_batch(file: &[u8]) -> u64 {
     let lens = corelog_format::scan(file, 0, corelog_format::Expect::default());
     let end = lens.filter_map(|step| match step {
         corelog_format::Step::Batch { at, batch, .. } => Some(at + batch.bytes().len() as u64),
@@ -313,14 +333,14 @@ fn ends_at(file: &[u8]) -> u64 {
 }
 
 /// New partitions take their manifest; one that wrote a little, the first step.
-fn a_thousand_idle_ones() {
+fn check_disk_usage_of_idle_partitions() {
     let sim = Sim::new(8);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
         let mut all = Vec::new();
         for partition in 0..1_000_u32 {
-            let dir = place().dir.with_file_name(partition.to_string());
-            let place = Place { dir, partition_id: partition, ..place() };
+            let dir = default_place().dir.with_file_name(partition.to_string());
+            let place = Place { dir, partition_id: partition, ..default_place() };
             let opened = Partition::open(shared.clone(), place, LogConfig::default()).await;
             let (log, _): (Log, _) = opened.unwrap();
             all.push(log);
@@ -342,14 +362,14 @@ fn a_thousand_idle_ones() {
 }
 
 #[test]
-fn retention_drops_what_is_old_or_too_much_and_was_read() {
+fn retention_deletes_old_or_excess_segments_only_after_they_are_consumed() {
     let sim = Sim::new(12);
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
         for tag in 0..100 {
             append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
         }
-        let segments = logs(&sim);
+        let segments = segment_offsets(&sim);
         assert!(segments.len() >= 5, "{segments:?}");
         let by_size = Retention { sealed_bytes: Some(3 << 20), ..Retention::default() };
         log.store_offset(consumer(1), segments[1] - 2, Ack::Durable).await.unwrap();
@@ -357,7 +377,7 @@ fn retention_drops_what_is_old_or_too_much_and_was_read() {
         assert_eq!(log.delete_segments(9).await.unwrap().segments, 0);
         log.store_offset(consumer(1), segments[1] - 1, Ack::Durable).await.unwrap();
         assert_eq!(log.delete_segments(1).await.unwrap().segments, 1);
-        assert_eq!(logs(&sim), segments[1..]);
+        assert_eq!(segment_offsets(&sim), segments[1..]);
         log.store_offset(consumer(1), 99, Ack::Durable).await.unwrap();
         let trimmed = log.retain(by_size).await.unwrap();
         let left: u64 = log.sealed_segments().await.iter().filter_map(|s| s.bytes).sum();
@@ -369,7 +389,7 @@ fn retention_drops_what_is_old_or_too_much_and_was_read() {
         assert_eq!(log.retain(by_age).await.unwrap().segments, 0);
         sim.clock().sleep(Duration::from_secs(11)).await;
         assert!(log.retain(by_age).await.unwrap().segments > 0);
-        assert_eq!(logs(&sim).len(), 1, "the active one always stays");
+        assert_eq!(segment_offsets(&sim).len(), 1, "the active one always stays");
         assert_eq!(log.retain(Retention::default()).await.unwrap().segments, 0);
         assert_eq!(append_wait(&log, &batch(1, &[10]), Ack::Durable).await.base_offset, 100);
         log.close().await.unwrap();

@@ -24,7 +24,7 @@ use crate::common::*;
 const IOPS: u64 = 1_500;
 const BANDWIDTH: u64 = 64_000_000;
 
-struct Shard {
+struct TestShard {
     sim: Rc<Sim>,
     shared: Shared<SimPlatform>,
     journal: Journal<SimPlatform>,
@@ -35,15 +35,19 @@ struct Shard {
 /// The latencies of a client's requests, in milliseconds.
 type Latencies = Rc<RefCell<Vec<u128>>>;
 
-impl Shard {
-    fn new(partitions: u64, iops: u64) -> Shard {
-        let shard = Shard::on(Rc::new(Sim::new(partitions)), &Devices::default(), 0..partitions);
+impl TestShard {
+    fn new(partitions: u64, iops: u64) -> TestShard {
+        let shard = TestShard::with_devices(
+            Rc::new(Sim::new(partitions)),
+            &Devices::default(),
+            0..partitions,
+        );
         shard.sim.disk().set_throughput(iops, BANDWIDTH);
         shard
     }
 
     /// A shard whose partitions are in `/p<number>`.
-    fn on(sim: Rc<Sim>, devices: &Devices, partitions: Range<u64>) -> Shard {
+    fn with_devices(sim: Rc<Sim>, devices: &Devices, partitions: Range<u64>) -> TestShard {
         let shared = Shared::with_devices(
             sim.platform().clone(),
             SharedLimits { cache_bytes: 8 << 20, ..SharedLimits::default() },
@@ -51,17 +55,18 @@ impl Shard {
         );
         let journal = Journal::new(shared.clone(), |notice| panic!("{notice:?}"));
         let open = |incarnation| {
-            let place = Place { dir: format!("/p{incarnation}").into(), incarnation, ..place() };
+            let place =
+                Place { dir: format!("/p{incarnation}").into(), incarnation, ..default_place() };
             let opening =
                 Log::open_journaled(shared.clone(), journal.clone(), place, LogConfig::default());
             sim.run(opening).unwrap().0
         };
         let logs = partitions.map(open).collect();
-        Shard { sim, shared, journal, logs, is_stopped: Rc::default() }
+        TestShard { sim, shared, journal, logs, is_stopped: Rc::default() }
     }
 
     /// Creates the journal on first need, as the engine does.
-    fn automatic(self) -> Shard {
+    fn with_automatic_journal(self) -> TestShard {
         let (journal, spawn) = (self.journal.clone(), self.sim.platform().spawn().clone());
         self.journal.automate(move || {
             spawn.spawn(async move {
@@ -75,7 +80,7 @@ impl Shard {
     }
 
     /// Repeats `request` until the shard is stopped.
-    fn repeat(&self, mut request: impl AsyncFnMut() + 'static) -> Latencies {
+    fn spawn_request_loop(&self, mut request: impl AsyncFnMut() + 'static) -> Latencies {
         let (latencies, clock) = (Latencies::default(), self.sim.clock().clone());
         let (seen, is_stopped) = (Rc::clone(&latencies), Rc::clone(&self.is_stopped));
         self.sim.platform().spawn().spawn(async move {
@@ -89,7 +94,7 @@ impl Shard {
     }
 
     /// A producer that sends to `partitions` in turn, at most once per `pause_us`.
-    fn produce(
+    fn spawn_producer(
         &self,
         partitions: Range<usize>,
         bytes: usize,
@@ -98,7 +103,7 @@ impl Shard {
     ) -> Latencies {
         let (clock, bytes) = (self.sim.clock().clone(), batch(1, &[bytes]));
         let (logs, mut sent) = (self.logs[partitions].to_vec(), 0);
-        self.repeat(async move || {
+        self.spawn_request_loop(async move || {
             let reply = append(&logs[sent % logs.len()], &bytes, ack);
             sent += 1;
             clock.sleep(Duration::from_micros(pause_us)).await;
@@ -109,7 +114,7 @@ impl Shard {
     }
 
     /// Runs for `millis`, and returns the device's writes and the bytes appended, per second.
-    fn run(&self, millis: u64) -> (u64, u64) {
+    fn run_for_ms(&self, millis: u64) -> (u64, u64) {
         let counts = || (self.sim.disk().count(IoOp::Write), self.shared.counts().bytes);
         let before = counts();
         self.sim.run(async { self.sim.clock().sleep(Duration::from_millis(millis)).await });
@@ -117,7 +122,7 @@ impl Shard {
         ((counts().0 - before.0) * 1000 / millis, (counts().1 - before.1) * 1000 / millis)
     }
 
-    fn queue(&self, class: IoClass) -> IoQueueStats {
+    fn queue_stats(&self, class: IoClass) -> IoQueueStats {
         self.shared.io_queues().into_iter().find(|queue| queue.0 == class).unwrap().1
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn no_append_waits_until_a_whole_segment_is_flushed() {
+fn a_roll_does_not_stall_appends_for_a_whole_segment_flush() {
     let sim = Sim::new(1);
     sim.disk().set_throughput(100_000, 2_000_000_000);
     sim.disk().set_flush_rate(500_000_000);

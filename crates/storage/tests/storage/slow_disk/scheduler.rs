@@ -5,21 +5,21 @@ use corelog_storage::From;
 
 use super::*;
 
-fn slowest(latencies: &Latencies) -> u128 {
+fn take_max_latency(latencies: &Latencies) -> u128 {
     latencies.take().into_iter().max().expect("no request has completed")
 }
 
 /// Four bulk producers have saturated the disk. Partition 4 holds 24 MB that are not cached.
-fn saturated(iops: u64) -> (Shard, Vec<Latencies>) {
-    let shard = Shard::new(6, iops);
+fn saturated_shard(iops: u64) -> (TestShard, Vec<Latencies>) {
+    let shard = TestShard::new(6, iops);
     let bytes = batch(1, &[60_000]);
     shard.sim.run(async {
         (0..400).for_each(|_| _ = append(&shard.logs[4], &bytes, Ack::Appended));
         shard.logs[4].flush(Ack::Durable).await.unwrap();
     });
     let bulk: Vec<_> =
-        (0..4).map(|at| shard.produce(at..at + 1, 100_000, Ack::Appended, 200)).collect();
-    shard.run(600);
+        (0..4).map(|at| shard.spawn_producer(at..at + 1, 100_000, Ack::Appended, 200)).collect();
+    shard.run_for_ms(600);
     bulk.iter().for_each(|latencies| latencies.borrow_mut().clear());
     (shard, bulk)
 }
@@ -27,15 +27,15 @@ fn saturated(iops: u64) -> (Shard, Vec<Latencies>) {
 #[test]
 fn bulk_producers_get_the_bandwidth_with_smooth_backpressure() {
     for iops in [250, IOPS] {
-        let (shard, bulk) = saturated(iops);
-        let (_, rate) = shard.run(500);
+        let (shard, bulk) = saturated_shard(iops);
+        let (_, rate) = shard.run_for_ms(500);
         assert!(rate > BANDWIDTH * 9 / 10, "{rate}");
-        let slowest = bulk.iter().map(slowest).max().unwrap();
+        let slowest = bulk.iter().map(take_max_latency).max().unwrap();
         assert!(slowest <= 30, "{slowest} ms");
         assert!(shard.shared.bytes_in_flight() <= 1 << 20);
-        assert!(shard.queue(IoClass::Buffered).delay_us > 0);
+        assert!(shard.queue_stats(IoClass::Buffered).delay_us > 0);
         shard.is_stopped.set(true);
-        shard.run(120);
+        shard.run_for_ms(120);
         assert!(
             shard.logs.iter().all(|log| log.watermarks().written() == log.watermarks().appended())
         );
@@ -44,60 +44,61 @@ fn bulk_producers_get_the_bandwidth_with_smooth_backpressure() {
 
 #[test]
 fn a_durable_append_and_a_cold_poll_overtake_bulk_writes() {
-    let (shard, _) = saturated(IOPS);
-    let durable = shard.produce(5..6, 100, Ack::Durable, 200);
+    let (shard, _) = saturated_shard(IOPS);
+    let durable = shard.spawn_producer(5..6, 100, Ack::Durable, 200);
     let (log, mut offset) = (shard.logs[4].clone(), 300);
-    let polls = shard.repeat(async move || {
+    let polls = shard.spawn_request_loop(async move || {
         offset = (offset + 293) % 300;
         assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().messages, 1);
     });
-    shard.run(500);
-    let slowest = [&durable, &polls].map(slowest);
+    shard.run_for_ms(500);
+    let slowest = [&durable, &polls].map(take_max_latency);
     assert!(slowest.iter().all(|millis| *millis <= 50), "{slowest:?}");
 }
 
 #[test]
-fn classes_share_the_device_and_none_starves() {
-    let (shard, _) = saturated(IOPS);
-    (0..4).for_each(|_| _ = shard.produce(5..6, 500_000, Ack::Written, 200));
+fn io_classes_share_the_device_and_none_starves() {
+    let (shard, _) = saturated_shard(IOPS);
+    (0..4).for_each(|_| _ = shard.spawn_producer(5..6, 500_000, Ack::Written, 200));
     let log = shard.logs[4].clone();
-    shard.repeat(async move || _ = scrub(&log, 1 << 30).await);
+    shard.spawn_request_loop(async move || _ = scrub(&log, 1 << 30).await);
     let bytes = || {
-        [IoClass::Awaited, IoClass::Buffered, IoClass::Scrub].map(|class| shard.queue(class).bytes)
+        [IoClass::Awaited, IoClass::Buffered, IoClass::Scrub]
+            .map(|class| shard.queue_stats(class).bytes)
     };
     let before = bytes();
-    shard.run(1_000);
+    shard.run_for_ms(1_000);
     let percent = [0, 1, 2].map(|at| (bytes()[at] - before[at]) * 100 / BANDWIDTH);
     assert!(matches!(percent, [50..=65, 25..=35, 5..=11]), "{percent:?}");
 }
 
 #[test]
-fn writes_grow_while_they_wait() {
-    let shard = Shard::new(100, IOPS);
-    shard.produce(0..100, 1_000, Ack::Appended, 50);
-    shard.run(500);
-    let (_, rate) = shard.run(500);
+fn queued_appends_are_merged_into_larger_writes() {
+    let shard = TestShard::new(100, IOPS);
+    shard.spawn_producer(0..100, 1_000, Ack::Appended, 50);
+    shard.run_for_ms(500);
+    let (_, rate) = shard.run_for_ms(500);
     assert!(rate > 25_000_000, "{rate}");
     shard.is_stopped.set(true);
-    shard.run(150);
+    shard.run_for_ms(150);
     for (number, log) in shard.logs.iter().enumerate() {
         let file = shard.sim.disk().contents(format!("/p{number}/{:020}.log", 0)).unwrap();
-        assert_eq!(file_batches(&file).len() as u64, log.watermarks().appended());
+        assert_eq!(batch_offsets_in(&file).len() as u64, log.watermarks().appended());
     }
 }
 
 #[test]
 fn a_hung_file_takes_no_bandwidth_from_the_others() {
-    let (shard, bulk) = saturated(IOPS);
+    let (shard, bulk) = saturated_shard(IOPS);
     shard.sim.disk().inject(Fault::stall().of(IoOp::Write).on("/p0/").for_ever());
-    shard.run(1_200);
+    shard.run_for_ms(1_200);
     bulk[0].borrow_mut().clear();
-    let (_, rate) = shard.run(300);
+    let (_, rate) = shard.run_for_ms(300);
     assert!(rate > BANDWIDTH * 8 / 10 && bulk[0].borrow().is_empty(), "{rate}");
 }
 
 #[test]
-fn a_distant_device_keeps_a_deep_queue() {
+fn a_high_latency_device_gets_a_deep_queue() {
     let sim = Sim::new(1);
     sim.disk().inject(Fault::delay(Duration::from_millis(15)).of(IoOp::Write).for_ever());
     sim.run(async {

@@ -5,31 +5,32 @@ use corelog_io::sim::Fault;
 use super::*;
 
 /// A default cloud volume.
-const VOLUME: (u64, u64) = (3_000, 125 << 20);
+const VOLUME_LIMITS: (u64, u64) = (3_000, 125 << 20);
 
 struct Server {
     sim: Rc<Sim>,
-    shards: Vec<Shard>,
+    shards: Vec<TestShard>,
     /// Partitions per shard for the load. One more is for the durable producer.
-    each: usize,
+    partitions_per_shard: usize,
 }
 
 impl Server {
     fn new(shards: usize, partitions: usize) -> Server {
         let (sim, devices) = (Rc::new(Sim::new(shards as u64)), Devices::default());
-        let each = partitions.div_ceil(shards);
-        let first = |shard: usize| (shard * (each + 1)) as u64;
+        let partitions_per_shard = partitions.div_ceil(shards);
+        let first = |shard: usize| (shard * (partitions_per_shard + 1)) as u64;
         let shards = (0..shards)
-            .map(|at| Shard::on(Rc::clone(&sim), &devices, first(at)..first(at + 1)))
+            .map(|at| TestShard::with_devices(Rc::clone(&sim), &devices, first(at)..first(at + 1)))
             .collect();
-        sim.disk().set_throughput(VOLUME.0, VOLUME.1);
-        Server { sim, shards, each }
+        sim.disk().set_throughput(VOLUME_LIMITS.0, VOLUME_LIMITS.1);
+        Server { sim, shards, partitions_per_shard }
     }
 
     /// One producer of 500 KB batches per partition.
-    fn bulk(&self, ack: Ack) {
+    fn spawn_bulk_producers(&self, ack: Ack) {
         for shard in &self.shards {
-            (0..self.each).for_each(|at| _ = shard.produce(at..at + 1, 500_000, ack, 200));
+            (0..self.partitions_per_shard)
+                .for_each(|at| _ = shard.spawn_producer(at..at + 1, 500_000, ack, 200));
         }
     }
 
@@ -37,29 +38,34 @@ impl Server {
     fn measure(&self, millis: u64) -> (u128, Vec<u64>) {
         let written = || self.shards.iter().map(|shard| shard.shared.counts().bytes_written);
         let before: Vec<_> = written().collect();
-        let durable = self.shards[0].produce(self.each..self.each + 1, 100, Ack::Durable, 200);
-        self.shards[0].run(millis);
+        let durable = self.shards[0].spawn_producer(
+            self.partitions_per_shard..self.partitions_per_shard + 1,
+            100,
+            Ack::Durable,
+            200,
+        );
+        self.shards[0].run_for_ms(millis);
         let mut latencies = durable.take();
         latencies.sort_unstable();
         let median = latencies.get(latencies.len() / 2).copied().unwrap_or(u128::MAX);
         (median, written().zip(before).map(|(after, before)| after - before).collect())
     }
 
-    fn in_flight(&self) -> usize {
+    fn bytes_in_flight(&self) -> usize {
         self.shards.iter().map(|shard| shard.shared.bytes_in_flight()).sum()
     }
 }
 
 #[test]
-fn bulk_producers_fill_the_device_without_delaying_a_small_append() {
+fn bulk_producers_saturate_the_device_without_delaying_a_small_append() {
     for (shards, ack) in
         [(1, Ack::Written), (8, Ack::Appended), (24, Ack::Written), (64, Ack::Appended)]
     {
         let server = Server::new(shards, 32);
-        server.bulk(ack);
-        server.shards[0].run(600);
+        server.spawn_bulk_producers(ack);
+        server.shards[0].run_for_ms(600);
         let (median, written) = server.measure(500);
-        let percent = 200 * written.iter().sum::<u64>() / VOLUME.1;
+        let percent = 200 * written.iter().sum::<u64>() / VOLUME_LIMITS.1;
         assert!(median <= 60 && percent >= 90, "{shards} shards: {median} ms, {percent} %");
     }
 }
@@ -68,11 +74,11 @@ fn bulk_producers_fill_the_device_without_delaying_a_small_append() {
 fn a_second_shard_does_not_lengthen_the_queue_of_a_slow_device() {
     let in_flight = [1, 2].map(|shards| {
         let server = Server::new(shards, 8);
-        server.bulk(Ack::Appended);
-        server.shards[0].run(600);
+        server.spawn_bulk_producers(Ack::Appended);
+        server.shards[0].run_for_ms(600);
         let sample = |_| {
-            server.shards[0].run(10);
-            server.in_flight()
+            server.shards[0].run_for_ms(10);
+            server.bytes_in_flight()
         };
         (0..30).map(sample).sum::<usize>()
     });
@@ -83,14 +89,19 @@ fn a_second_shard_does_not_lengthen_the_queue_of_a_slow_device() {
 fn scattered_single_appends_keep_their_rate_and_a_short_queue() {
     for shards in [8, 64] {
         let server = Server::new(shards, 256);
-        let produce = |shard: &Shard| {
-            shard.run(1);
-            shard.produce(0..server.each, 1_000, Ack::Appended, 250 * shards as u64)
+        let produce = |shard: &TestShard| {
+            shard.run_for_ms(1);
+            shard.spawn_producer(
+                0..server.partitions_per_shard,
+                1_000,
+                Ack::Appended,
+                250 * shards as u64,
+            )
         };
         let sends: Vec<_> = server.shards.iter().map(produce).collect();
         let sent = || sends.iter().map(|latencies| latencies.take().len()).sum::<usize>();
-        server.shards[0].run(1_000);
-        let (writes, _) = server.shards[0].run(1_000);
+        server.shards[0].run_for_ms(1_000);
+        let (writes, _) = server.shards[0].run_for_ms(1_000);
         assert!(writes <= 1_000, "{shards} shards: {writes} writes per second");
         sent();
         let (median, _) = server.measure(1_000);
@@ -107,14 +118,14 @@ fn only_the_first_flush_of_a_sustained_load_stalls_appends() {
     disk.set_throughput(100_000, 2_000_000_000);
     disk.set_flush_rate(300_000_000);
     disk.block_during_flushes();
-    let produce = |shard: &Shard| shard.produce(0..2, 100_000, Ack::Written, 10_000);
+    let produce = |shard: &TestShard| shard.spawn_producer(0..2, 100_000, Ack::Written, 10_000);
     let latencies: Vec<_> = server.shards.iter().map(produce).collect();
-    first.run(3_000);
+    first.run_for_ms(3_000);
     assert_eq!(first.shared.counts().syncs, 0, "a burst is not synced");
-    first.run(5_000);
+    first.run_for_ms(5_000);
     // This finds whatever is left in the device's cache.
     append(&first.logs[2], &batch(1, &[1]), Ack::Durable);
-    first.run(700);
+    first.run_for_ms(700);
     for latencies in latencies {
         let stalls: Vec<_> = latencies.take().into_iter().filter(|millis| *millis > 30).collect();
         assert!(stalls.len() > 3 && stalls[1..].iter().all(|millis| *millis <= 100), "{stalls:?}");
@@ -125,51 +136,56 @@ fn only_the_first_flush_of_a_sustained_load_stalls_appends() {
 fn latency_settles_after_the_device_gets_ten_times_slower() {
     for shards in [1, 64] {
         let server = Server::new(shards, 8);
-        server.bulk(Ack::Appended);
-        server.shards[0].run(600);
-        server.sim.disk().set_throughput(VOLUME.0 / 10, VOLUME.1 / 10);
-        server.shards[0].run(2_000);
+        server.spawn_bulk_producers(Ack::Appended);
+        server.shards[0].run_for_ms(600);
+        server.sim.disk().set_throughput(VOLUME_LIMITS.0 / 10, VOLUME_LIMITS.1 / 10);
+        server.shards[0].run_for_ms(2_000);
         let (median, _) = server.measure(1_000);
         // One bulk write takes 40 ms now.
         assert!(median <= 130, "{shards} shards: {median} ms");
-        assert!(server.in_flight() <= 1 << 20, "{shards} shards: {}", server.in_flight());
+        assert!(
+            server.bytes_in_flight() <= 1 << 20,
+            "{shards} shards: {}",
+            server.bytes_in_flight()
+        );
     }
 }
 
 #[test]
-fn a_very_slow_device_is_not_taken_for_a_hung_one() {
+fn a_very_slow_device_is_not_mistaken_for_a_hung_one() {
     let server = Server::new(32, 32);
     server.sim.disk().set_throughput(100, 4 << 20);
-    server.bulk(Ack::Written);
-    server.shards[0].run(4_000);
+    server.spawn_bulk_producers(Ack::Written);
+    server.shards[0].run_for_ms(4_000);
     for _ in 0..10 {
-        server.shards[0].run(100);
-        assert!(server.in_flight() <= 2 << 20, "{}", server.in_flight());
+        server.shards[0].run_for_ms(100);
+        assert!(server.bytes_in_flight() <= 2 << 20, "{}", server.bytes_in_flight());
     }
 }
 
 #[test]
-fn shards_get_equal_shares_whatever_their_load() {
+fn shards_get_equal_bandwidth_whatever_their_load() {
     let server = Server::new(8, 64);
     for (number, shard) in server.shards.iter().enumerate() {
-        (0..=number).for_each(|at| _ = shard.produce(at..at + 1, 300_000, Ack::Appended, 200));
+        (0..=number)
+            .for_each(|at| _ = shard.spawn_producer(at..at + 1, 300_000, Ack::Appended, 200));
     }
-    server.shards[0].run(500);
+    server.shards[0].run_for_ms(500);
     let (_, written) = server.measure(1_000);
     let (least, most) = (written.iter().min().unwrap(), written.iter().max().unwrap());
     assert!(10 * least >= 8 * most, "{written:?}");
 }
 
 #[test]
-fn a_hung_file_of_an_idle_shard_does_not_keep_the_budget() {
+fn a_hung_file_of_an_idle_shard_does_not_hold_the_io_budget() {
     let server = Server::new(2, 2);
     server.sim.disk().inject(Fault::stall().of(IoOp::Write).on("/p2/").for_ever());
     append(&server.shards[1].logs[0], &batch(1, &[4_000_000]), Ack::Written);
-    server.shards[0].run(100);
-    server.shards[0].produce(0..1, 500_000, Ack::Appended, 200);
-    server.shards[0].run(500);
-    let (_, rate) = server.shards[0].run(300);
-    assert!(rate > VOLUME.1 * 8 / 10, "{rate}");
+    server.shards[0].run_for_ms(100);
+    server.shards[0].spawn_producer(0..1, 500_000, Ack::Appended, 200);
+    server.shards[0].run_for_ms(500);
+    let (_, rate) = server.shards[0].run_for_ms(300);
+    assert!(rate > VOLUME_LIMITS.1 * 8 / 10, "{rate}");
 }
 
 #[test]
@@ -178,8 +194,8 @@ fn a_slow_or_hung_second_device_does_not_delay_the_first() {
         let sim = Rc::new(Sim::new(2));
         sim.disk().buffers().set_limit(48 << 20);
         sim.disk().add_device("/", 100, 4 << 20);
-        sim.disk().add_device("/p0", VOLUME.0, VOLUME.1);
-        let shard = Shard::on(sim, &Devices::default(), 0..9);
+        sim.disk().add_device("/p0", VOLUME_LIMITS.0, VOLUME_LIMITS.1);
+        let shard = TestShard::with_devices(sim, &Devices::default(), 0..9);
         for number in 1..9 {
             if is_hung {
                 shard
@@ -187,11 +203,11 @@ fn a_slow_or_hung_second_device_does_not_delay_the_first() {
                     .disk()
                     .inject(Fault::stall().of(IoOp::Write).on(format!("/p{number}/")).for_ever());
             }
-            shard.produce(number..number + 1, 8_000_000, Ack::Written, 200);
+            shard.spawn_producer(number..number + 1, 8_000_000, Ack::Written, 200);
         }
-        shard.run(3_000);
-        let latencies = shard.produce(0..1, 100_000, Ack::Durable, 200);
-        shard.run(300);
+        shard.run_for_ms(3_000);
+        let latencies = shard.spawn_producer(0..1, 100_000, Ack::Durable, 200);
+        shard.run_for_ms(300);
         let latencies = latencies.take();
         assert!(
             latencies.len() > 80 && latencies.iter().all(|millis| *millis <= 10),

@@ -6,11 +6,11 @@ use corelog_format::FileKind;
 use corelog_io::{Clock, Platform, Spawn};
 use corelog_storage::LossQuery;
 
-use super::{Node, World};
+use super::{Node, TestWorld};
 use crate::common::scrub;
 
 /// Runs `change` in the background, after `delay_ms`.
-fn after(world: &World, delay_ms: u64, change: impl Future<Output = ()> + 'static) {
+fn spawn_after_delay(world: &TestWorld, delay_ms: u64, change: impl Future<Output = ()> + 'static) {
     let sim = world.sim.platform().clone();
     world.sim.platform().spawn().spawn(async move {
         sim.clock().sleep(Duration::from_millis(delay_ms)).await;
@@ -19,7 +19,7 @@ fn after(world: &World, delay_ms: u64, change: impl Future<Output = ()> + 'stati
 }
 
 /// Scrubs the log, and returns the numbers of damaged and of unchecked items.
-async fn findings(node: &Node) -> (u64, u64) {
+async fn scrub_findings(node: &Node) -> (u64, u64) {
     let (mut next, mut found) = (Some(0), (0, 0));
     while let Some(offset) = next {
         let step = node.log.scrub(offset, u64::MAX).await.unwrap();
@@ -29,25 +29,23 @@ async fn findings(node: &Node) -> (u64, u64) {
 }
 
 #[test]
-fn segments_that_are_trimmed_during_a_check_are_not_lost() {
+fn segments_trimmed_during_a_check_are_not_reported_as_lost() {
     for (delay_ms, scrubs) in (0..20).flat_map(|step| [(step * step, false), (step * step, true)]) {
-        let mut world = World::new();
+        let mut world = TestWorld::new();
         world.config.delete_after = Duration::ZERO;
         world.sim.run(async {
-            let (node, _) = world.with_segments(3).await;
+            let (node, _) = world.start_with_evicted_segments(3).await;
             let log = node.log.clone();
-            after(
-                &world,
-                delay_ms,
-                async move { assert_eq!(log.trim(20).await.unwrap().start, 20) },
-            );
+            spawn_after_delay(&world, delay_ms, async move {
+                assert_eq!(log.trim(20).await.unwrap().start, 20)
+            });
             match scrubs {
-                true => assert_eq!(findings(&node).await, (0, 0), "{delay_ms}"),
+                true => assert_eq!(scrub_findings(&node).await, (0, 0), "{delay_ms}"),
                 false => {
                     assert_eq!(node.log.losses(LossQuery::All).await.unwrap(), [], "{delay_ms}")
                 }
             }
-            world.sleep(2).await;
+            world.sleep_secs(2).await;
             assert_eq!(node.stats().damaged_objects, 0, "{delay_ms}");
         });
     }
@@ -55,46 +53,50 @@ fn segments_that_are_trimmed_during_a_check_are_not_lost() {
 
 #[test]
 fn a_store_that_reports_everything_as_missing_leaves_objects_unchecked() {
-    for world in [World::new(), World::keeping()] {
+    for world in [TestWorld::new(), TestWorld::without_eviction()] {
         world.sim.run(async {
-            let (node, model) = world.with_published().await;
+            let (node, model) = world.start_with_published_segments().await;
             let objects = world.store.with(std::mem::take);
-            assert_eq!(findings(&node).await, (0, 4));
-            world.sleep(30).await;
+            assert_eq!(scrub_findings(&node).await, (0, 4));
+            world.sleep_secs(30).await;
             assert_eq!(node.stats().damaged_objects, 0);
             world.store.with(|stored| *stored = objects);
-            world.sleep(30).await;
-            assert_eq!((node.stats().damaged_objects, findings(&node).await), (0, (0, 0)));
-            node.check(&model).await;
+            world.sleep_secs(30).await;
+            assert_eq!((node.stats().damaged_objects, scrub_findings(&node).await), (0, (0, 0)));
+            node.assert_serves(&model).await;
         });
     }
 }
 
 #[test]
-fn an_outage_that_ends_during_a_scrub_is_no_damage() {
+fn an_outage_that_ends_during_a_scrub_is_not_reported_as_damage() {
     for delay_ms in (0..20).map(|step| step * step) {
-        let world = World::new();
+        let world = TestWorld::new();
         world.sim.run(async {
-            let (node, _) = world.with_segments(2).await;
+            let (node, _) = world.start_with_evicted_segments(2).await;
             let (store, objects) = (world.store.clone(), world.store.with(std::mem::take));
-            after(&world, delay_ms, async move { store.with(|stored| *stored = objects) });
-            assert_eq!(findings(&node).await.0, 0, "{delay_ms}");
+            spawn_after_delay(
+                &world,
+                delay_ms,
+                async move { store.with(|stored| *stored = objects) },
+            );
+            assert_eq!(scrub_findings(&node).await.0, 0, "{delay_ms}");
         });
     }
 }
 
 #[test]
-fn a_lost_object_is_reported_only_until_it_returns() {
-    let world = World::new();
+fn a_lost_object_is_reported_only_until_it_is_restored() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, _) = world.with_segments(2).await;
-        let key = world.key(0, FileKind::Log);
-        let object = world.object(&key);
+        let (node, _) = world.start_with_evicted_segments(2).await;
+        let key = world.object_key(0, FileKind::Log);
+        let object = world.read_object(&key);
         let state = async || {
-            world.sleep(30).await;
+            world.sleep_secs(30).await;
             (node.stats().damaged_objects, node.log.snapshot().await.unwrap().missing().pop())
         };
-        world.remove(&key);
+        world.remove_object(&key);
         assert_eq!(scrub(&node.log, u64::MAX).await, (1, 0));
         assert_eq!(state().await, (1, Some(0..10)));
         world.store.with(|objects| objects.insert(key.clone(), object.into()));

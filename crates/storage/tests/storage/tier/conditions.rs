@@ -16,18 +16,18 @@ use super::*;
 use crate::common::{append, consumer, log_file, poll};
 
 /// The damaged batch, in a sealed segment that is not uploaded at first.
-const DAMAGED: u64 = 22;
+const DAMAGED_OFFSET: u64 = 22;
 const BATCH_BYTES: usize = 2_352;
 /// The byte of that segment whose bits are inverted.
 const DAMAGED_BYTE: usize = 3_000;
 
-type Files = Vec<(Vec<u8>, PathBuf)>;
+type DiskSnapshot = Vec<(Vec<u8>, PathBuf)>;
 
 /// A sound copy of the segment that holds [`DAMAGED`].
 #[derive(Debug)]
-struct SoundCopy(Bytes);
+struct IntactCopy(Bytes);
 
-impl RepairSource for SoundCopy {
+impl RepairSource for IntactCopy {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
         let batches = self.0.chunks(BATCH_BYTES).map(Bytes::copy_from_slice);
         let batch = (20..30).step_by(2).zip(batches).find(|it| it.0 == offset & !1);
@@ -35,52 +35,52 @@ impl RepairSource for SoundCopy {
     }
 }
 
-impl World {
-    fn files(&self) -> Files {
+impl TestWorld {
+    fn snapshot_disk(&self) -> DiskSnapshot {
         let disk = self.sim.disk();
         disk.files().into_iter().map(|file| (disk.contents(&file).unwrap(), file)).collect()
     }
 
-    fn put_back(&self, files: &Files) {
+    fn restore_disk(&self, files: &DiskSnapshot) {
         let disk = self.sim.disk();
         disk.files().iter().for_each(|file| disk.delete(file).unwrap());
         files.iter().for_each(|(bytes, file)| disk.put(file, bytes).unwrap());
     }
 
     /// A closed log with two evicted segments and a damaged local one.
-    async fn prepare(&self) {
-        let (node, mut model) = self.with_segments(2).await;
+    async fn create_damaged_log(&self) {
+        let (node, mut model) = self.start_with_evicted_segments(2).await;
         node.log.store_offset(consumer(1), 5, Ack::Durable).await.unwrap();
-        self.take_down(Duration::ZERO);
-        self.segment(&node, &mut model, 5, 1_000).await;
+        self.start_outage(Duration::ZERO);
+        self.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
-        self.bring_up();
-        self.sim.disk().put(log_file(20), &self.inverted()).unwrap();
+        self.clear_store_faults();
+        self.sim.disk().put(log_file(20), &self.segment_with_damage_toggled()).unwrap();
     }
 
     /// The segment that holds [`DAMAGED`], with the damage added or undone. Empty if it is missing.
-    fn inverted(&self) -> Vec<u8> {
+    fn segment_with_damage_toggled(&self) -> Vec<u8> {
         let mut bytes = self.sim.disk().contents(log_file(20)).unwrap_or_default();
         bytes.get_mut(DAMAGED_BYTE).into_iter().for_each(|byte| *byte = !*byte);
         bytes
     }
 
     /// Returns a node in `condition`, and the files that an operator would put back.
-    async fn enter(&self, condition: Condition) -> (Node, Files) {
-        let (older, config) = (self.files(), LogConfig::default());
+    async fn enter_condition(&self, condition: Condition) -> (Node, DiskSnapshot) {
+        let (older, config) = (self.snapshot_disk(), LogConfig::default());
         if let Condition::Reconciling | Condition::Starting = condition {
             let delay = Duration::from_secs((condition == Condition::Starting).into());
             self.store.set_rule(move |_, key| {
                 key.ends_with("manifest").then_some(StoreFault::Fail(delay))
             });
             let node = self.open().await;
-            self.sleep(1).await;
+            self.sleep_secs(1).await;
             return (node, older);
         }
-        let mut node = self.start().await;
-        self.segment(&node, &mut Model::default(), 1, 100).await;
+        let mut node = self.start_node().await;
+        self.append_segment(&node, &mut Model::default(), 1, 100).await;
         node.log.close().await.unwrap();
-        let (files, shared) = (self.files(), node.shared.clone());
+        let (files, shared) = (self.snapshot_disk(), node.shared.clone());
         let inject = |op, file| {
             self.sim.disk().inject(Fault::fail(errno::EMFILE).of(op).on(file).for_ever());
         };
@@ -88,35 +88,35 @@ impl World {
             Condition::Reconciling | Condition::Starting | Condition::Closed => {}
             Condition::Refilling => unreachable!("it needs a replica; `replica/holes.rs` has it"),
             Condition::FilesRemoved => unreachable!("the engine's `removed_files.rs` has it"),
-            Condition::Serving => node = self.start().await,
+            Condition::Serving => node = self.start_node().await,
             Condition::NoStore => node.log = crate::common::open(self.sim.platform(), config).await,
             Condition::Stopping => {
-                node = self.start().await;
+                node = self.start_node().await;
                 node.log.end_waits();
             }
             Condition::OffsetsUnread => {
                 inject(IoOp::Open, "consumer_offsets");
-                node = self.start().await;
+                node = self.start_node().await;
             }
             Condition::RestoredBackup => {
                 node.ownership.restrictions.set_backup();
-                node.log = Log::open(shared, place(), config).await.unwrap().0;
+                node.log = Log::open(shared, default_place(), config).await.unwrap().0;
             }
             Condition::BehindBucket => {
-                self.put_back(&older);
-                node = self.start().await;
+                self.restore_disk(&older);
+                node = self.start_node().await;
             }
             Condition::Diverged => {
-                self.put_back(&older);
-                self.take_down(Duration::ZERO);
+                self.restore_disk(&older);
+                self.start_outage(Duration::ZERO);
                 node = self.open().await;
-                self.segment(&node, &mut Model::default(), 3, 200).await;
-                self.bring_up();
-                self.claim(&node).await.unwrap();
+                self.append_segment(&node, &mut Model::default(), 3, 200).await;
+                self.clear_store_faults();
+                self.claim_bucket(&node).await.unwrap();
             }
             Condition::Poisoned => {
-                node = self.start().await;
-                self.sleep(1).await;
+                node = self.start_node().await;
+                self.sleep_secs(1).await;
                 inject(IoOp::Write, ".log");
                 append(&node.log, &batch(0, &[1]), Ack::Written);
             }
@@ -127,19 +127,21 @@ impl World {
                     "journal",
                     std::io::Error::other("see `corelog-broker losses`"),
                 );
-                journal.restore(place().incarnation, Replay::default().in_doubt(why.into()));
-                node.log = Log::open_journaled(shared, journal, place(), config).await.unwrap().0;
+                journal
+                    .restore(default_place().incarnation, Replay::default().in_doubt(why.into()));
+                node.log =
+                    Log::open_journaled(shared, journal, default_place(), config).await.unwrap().0;
             }
             Condition::DirectoryLost => {
-                self.put_back(&Files::new());
-                node.log = Log::open_lost(shared, place(), config).await.unwrap().0;
+                self.restore_disk(&DiskSnapshot::new());
+                node.log = Log::open_lost(shared, default_place(), config).await.unwrap().0;
             }
         }
-        self.sleep(10).await;
+        self.sleep_secs(10).await;
         (node, files)
     }
 
-    async fn run(&self, log: &Log, operation: Operation) -> Result<(), String> {
+    async fn run_operation(&self, log: &Log, operation: Operation) -> Result<(), String> {
         fn text<T>(result: Result<T, impl ToString>) -> Result<(), String> {
             result.map(drop).map_err(|error| error.to_string())
         }
@@ -152,12 +154,12 @@ impl World {
             Operation::Poll => text(poll(log, From::Offset(20), 1, 1).await),
             Operation::Fetch => text(poll(log, From::Offset(0), 1, 1).await),
             Operation::LongRead => text(log.scrub(0, u64::MAX).await),
-            Operation::ConfirmLoss => match poll(log, From::Offset(DAMAGED), 1, 1).await {
+            Operation::ConfirmLoss => match poll(log, From::Offset(DAMAGED_OFFSET), 1, 1).await {
                 Err(PollError::Corrupt { .. }) => Ok(()),
                 Ok(_) => panic!("damage was served"),
                 other => text(other),
             },
-            Operation::AcceptLoss => text(log.losses(LossQuery::Accept(DAMAGED..24)).await),
+            Operation::AcceptLoss => text(log.losses(LossQuery::Accept(DAMAGED_OFFSET..24)).await),
             Operation::Trim => text(log.trim(10).await),
             Operation::Retain => {
                 let trimmed = log.retain(Retention { expiry: None, sealed_bytes: Some(0) }).await;
@@ -165,8 +167,10 @@ impl World {
             }
             Operation::Backup => text(log.snapshot().await),
             Operation::Maintain => {
-                log.set_repair_source(Some(Arc::new(SoundCopy(self.inverted().into()))));
-                let _ = poll(log, From::Offset(DAMAGED), 1, 1).await;
+                log.set_repair_source(Some(Arc::new(IntactCopy(
+                    self.segment_with_damage_toggled().into(),
+                ))));
+                let _ = poll(log, From::Offset(DAMAGED_OFFSET), 1, 1).await;
                 self.sim.clock().sleep(Duration::from_millis(400)).await;
                 // A repair has no caller, so only the condition names the remedy.
                 text((log.stats().repaired_segments == 1).then_some(()).ok_or(log.condition()))
@@ -178,7 +182,7 @@ impl World {
     }
 
     /// The result of `work`, unless it takes half a second.
-    async fn at_once<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    async fn with_short_timeout<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let mut timeout = pin!(self.sim.clock().sleep(Duration::from_millis(500)));
         std::future::poll_fn(|cx| match work.as_mut().poll(cx).map(Some) {
@@ -190,12 +194,16 @@ impl World {
 }
 
 /// Returns what differs from the table.
-async fn check(world: &World, condition: Condition, operation: Operation) -> Result<(), String> {
-    let (node, files) = world.enter(condition).await;
+async fn check_verdict(
+    world: &TestWorld,
+    condition: Condition,
+    operation: Operation,
+) -> Result<(), String> {
+    let (node, files) = world.enter_condition(condition).await;
     assert_eq!(node.log.stats().condition, condition);
-    let mut call = pin!(world.run(&node.log, operation));
-    let outcome = world.at_once(call.as_mut()).await;
-    world.bring_up();
+    let mut call = pin!(world.run_operation(&node.log, operation));
+    let outcome = world.with_short_timeout(call.as_mut()).await;
+    world.clear_store_faults();
     world.sim.disk().lift_all();
     let verdict = match (operation, condition.verdict(Operation::ConfirmLoss)) {
         // A repair starts, but tries the bucket before the other copy.
@@ -205,7 +213,7 @@ async fn check(world: &World, condition: Condition, operation: Operation) -> Res
     let error = match (verdict, outcome) {
         (Verdict::Proceed, Some(Ok(()))) => return Ok(()),
         (Verdict::Wait(Event::BucketRead), None) => {
-            world.claim(&node).await.unwrap();
+            world.claim_bucket(&node).await.unwrap();
             return call.await;
         }
         (Verdict::Fail(_), Some(Err(error))) => error,
@@ -218,22 +226,22 @@ async fn check(world: &World, condition: Condition, operation: Operation) -> Res
         }
         remedy @ (Remedy::Reopen | Remedy::Operator) => {
             let _ = node.log.close().await;
-            world.put_back(&files);
+            world.restore_disk(&files);
             let advice = match (remedy, condition) {
                 (Remedy::Reopen, _) => "open it again",
                 (_, Condition::NoStore) => "restart with --tier",
                 _ => "`corelog-broker ",
             };
-            (advice, world.start().await.log)
+            (advice, world.start_node().await.log)
         }
     };
-    world.sleep(2).await;
+    world.sleep_secs(2).await;
     assert_eq!(log.condition(), Condition::Serving, "after {condition:?}");
-    if error.contains(advice) { world.run(&log, operation).await } else { Err(error) }
+    if error.contains(advice) { world.run_operation(&log, operation).await } else { Err(error) }
 }
 
 #[test]
-fn every_operation_follows_the_table_in_every_condition() {
+fn every_operation_follows_its_verdict_in_every_condition() {
     use Operation::*;
     let mut wrong = Vec::new();
     for (position, &condition) in Condition::ALL.iter().enumerate() {
@@ -244,10 +252,10 @@ fn every_operation_follows_the_table_in_every_condition() {
         for operation in
             [Append, Poll, Fetch, LongRead, ConfirmLoss, AcceptLoss, Trim, Maintain, Backup]
         {
-            let mut world = World::new();
-            world.sim.run(world.prepare());
+            let mut world = TestWorld::new();
+            world.sim.run(world.create_damaged_log());
             world.config.local_bytes = u64::MAX;
-            let result = world.sim.run(check(&world, condition, operation));
+            let result = world.sim.run(check_verdict(&world, condition, operation));
             wrong.extend(result.err().map(|why| format!("{condition:?}, {operation:?}: {why}")));
         }
     }
@@ -255,21 +263,21 @@ fn every_operation_follows_the_table_in_every_condition() {
 }
 
 #[test]
-fn an_older_directory_assigns_no_offset_that_the_bucket_holds() {
+fn an_outdated_directory_does_not_reuse_offsets_that_the_bucket_holds() {
     for (segments, has_manifest) in [(0, true), (1, true), (1, false)] {
-        let world = World::new();
+        let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model) = world.with_segments(segments).await;
-            let older = world.files();
-            world.segment(&node, &mut model, 5, 1_000).await;
+            let (node, mut model) = world.start_with_evicted_segments(segments).await;
+            let older = world.snapshot_disk();
+            world.append_segment(&node, &mut model, 5, 1_000).await;
             node.log.close().await.unwrap();
-            world.put_back(&older);
-            (!has_manifest).then(|| world.remove(&manifest_key(3)));
+            world.restore_disk(&older);
+            (!has_manifest).then(|| world.remove_object(&manifest_key(3)));
             let node = world.open().await;
             let first = append(&node.log, &batch(0, &[1]), Ack::Appended);
-            world.sleep(1).await;
-            world.claim(&node).await.unwrap();
-            world.sleep(1).await;
+            world.sleep_secs(1).await;
+            world.claim_bucket(&node).await.unwrap();
+            world.sleep_secs(1).await;
             assert!(
                 first
                     .get()
@@ -278,23 +286,23 @@ fn an_older_directory_assigns_no_offset_that_the_bucket_holds() {
                     .to_string()
                     .contains("corelog-broker tier take-over")
             );
-            world.take_down(Duration::ZERO);
-            world.sleep(60).await;
+            world.start_outage(Duration::ZERO);
+            world.sleep_secs(60).await;
             assert_eq!(node.log.condition(), Condition::BehindBucket, "an outage proves nothing");
         });
     }
 }
 
 #[test]
-fn a_silent_store_delays_a_shards_appends_once_and_a_close_stores_them() {
-    let world = World::new();
+fn an_unresponsive_store_delays_appends_once_per_shard_and_a_close_stores_them() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let node = world.with_segments(1).await.0;
+        let node = world.start_with_evicted_segments(1).await.0;
         node.log.close().await.unwrap();
-        world.take_down(Duration::from_secs(600));
+        world.start_outage(Duration::from_secs(600));
         for (offset, seconds) in [(10, 5), (11, 0)] {
             let (began, shared) = (world.sim.clock().elapsed(), node.shared.clone());
-            let log = Log::open(shared, place(), LogConfig::default()).await.unwrap().0;
+            let log = Log::open(shared, default_place(), LogConfig::default()).await.unwrap().0;
             let reply = append(&log, &batch(0, &[1]), Ack::Appended);
             log.close().await.unwrap();
             let waited = (world.sim.clock().elapsed() - began).as_secs();
@@ -304,99 +312,101 @@ fn a_silent_store_delays_a_shards_appends_once_and_a_close_stores_them() {
 }
 
 #[test]
-fn a_poisoned_partition_does_not_let_a_poll_wait_for_the_buckets_manifest() {
-    let world = World::new();
+fn a_poll_of_a_poisoned_partition_does_not_wait_for_the_bucket_manifest() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        world.with_segments(1).await.0.log.close().await.unwrap();
-        world.sim.disk().delete(place().dir.join("tier-manifest")).unwrap();
+        world.start_with_evicted_segments(1).await.0.log.close().await.unwrap();
+        world.sim.disk().delete(default_place().dir.join("tier-manifest")).unwrap();
         let log = world.open().await.log;
         world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
-        world.run(&log, Operation::Append).await.unwrap_err();
-        let error = world.at_once(poll(&log, From::First, 1, 1)).await.unwrap().err().unwrap();
+        world.run_operation(&log, Operation::Append).await.unwrap_err();
+        let error =
+            world.with_short_timeout(poll(&log, From::First, 1, 1)).await.unwrap().err().unwrap();
         assert_eq!(error.condition(), Some(Condition::Poisoned));
-        world.run(&log.reopen().await.unwrap().0, Operation::Fetch).await.unwrap();
+        world.run_operation(&log.reopen().await.unwrap().0, Operation::Fetch).await.unwrap();
     });
 }
 
 #[test]
 fn a_lookup_by_time_waits_for_the_bucket_although_the_repair_has_failed() {
-    let world = World::new();
+    let world = TestWorld::new();
     world.sim.run(async {
-        world.prepare().await;
+        world.create_damaged_log().await;
         let node = world.open().await;
         let before = poll(&node.log, From::Offset(20), 1, 1).await.unwrap();
         let time = From::Timestamp(before.batches()[0].header().base_timestamp + 1);
-        world.run(&node.log, Operation::ConfirmLoss).await.unwrap();
+        world.run_operation(&node.log, Operation::ConfirmLoss).await.unwrap();
         // Polls have the file open, but the first round cannot measure it.
         world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Open).on("20.log").for_ever());
-        world.claim(&node).await.unwrap();
-        world.sleep(2).await;
+        world.claim_bucket(&node).await.unwrap();
+        world.sleep_secs(2).await;
         assert_eq!(node.log.condition(), Condition::Reconciling);
         let mut lookup = pin!(poll(&node.log, time, 1, 1));
-        assert!(world.at_once(lookup.as_mut()).await.is_none(), "it waits");
+        assert!(world.with_short_timeout(lookup.as_mut()).await.is_none(), "it waits");
         world.sim.disk().lift_all();
         assert!(matches!(lookup.await, Err(PollError::Corrupt { .. })));
     });
 }
 
 #[test]
-fn a_close_ends_the_searches_that_wait_for_a_silent_store() {
-    let world = World::new();
+fn a_close_aborts_scrubs_and_loss_queries_that_wait_for_an_unresponsive_store() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let log = world.with_segments(3).await.0.log;
-        world.take_down(Duration::from_secs(600));
-        let searches = [Operation::LongRead, Operation::AcceptLoss].map(|it| world.run(&log, it));
+        let log = world.start_with_evicted_segments(3).await.0.log;
+        world.start_outage(Duration::from_secs(600));
+        let searches =
+            [Operation::LongRead, Operation::AcceptLoss].map(|it| world.run_operation(&log, it));
         let mut searches = pin!(corelog_io::task::join_all(searches));
-        assert_eq!(world.at_once(searches.as_mut()).await, None);
+        assert_eq!(world.with_short_timeout(searches.as_mut()).await, None);
         log.close().await.unwrap();
-        assert!(world.at_once(searches).await.unwrap().iter().all(Result::is_err));
+        assert!(world.with_short_timeout(searches).await.unwrap().iter().all(Result::is_err));
     });
 }
 
 /// A directory with one batch, whose bucket has that batch and later ones.
-async fn outdated(world: &World) {
-    let node = world.start().await;
-    world.run(&node.log, Operation::Append).await.unwrap();
+async fn create_outdated_directory(world: &TestWorld) {
+    let node = world.start_node().await;
+    world.run_operation(&node.log, Operation::Append).await.unwrap();
     node.log.close().await.unwrap();
-    let (older, node) = (world.files(), world.start().await);
-    world.segment(&node, &mut Model::default(), 5, 1_000).await;
+    let (older, node) = (world.snapshot_disk(), world.start_node().await);
+    world.append_segment(&node, &mut Model::default(), 5, 1_000).await;
     node.log.close().await.unwrap();
-    world.put_back(&older);
+    world.restore_disk(&older);
 }
 
 #[test]
-fn a_probe_that_met_an_outage_is_made_up_for() {
-    let mut world = World::new();
-    world.sim.run(outdated(&world));
+fn an_outdated_directory_is_detected_after_a_store_outage_ends() {
+    let mut world = TestWorld::new();
+    world.sim.run(create_outdated_directory(&world));
     world.config.seal_after = None;
     world.sim.run(async {
-        world.take_down(Duration::ZERO);
+        world.start_outage(Duration::ZERO);
         let node = world.open().await;
-        world.sleep(10).await;
-        world.bring_up();
-        world.claim(&node).await.unwrap();
-        world.sleep(1).await;
+        world.sleep_secs(10).await;
+        world.clear_store_faults();
+        world.claim_bucket(&node).await.unwrap();
+        world.sleep_secs(1).await;
         assert_eq!(node.log.condition(), Condition::BehindBucket);
     });
 }
 
 #[test]
-fn a_fenced_directory_assigns_no_offset_that_the_bucket_holds() {
+fn a_fenced_directory_does_not_reuse_offsets_that_the_bucket_holds() {
     for (has_outage, is_outdated) in [(false, true), (true, true), (true, false)] {
-        let world = World::new();
+        let world = TestWorld::new();
         world.sim.run(async {
             match is_outdated {
-                true => outdated(&world).await,
-                false => drop(world.published().await),
+                true => create_outdated_directory(&world).await,
+                false => drop(world.publish_and_close().await),
             }
             world.owner.update(|owner| Owner { sequence: owner.sequence - 1, ..owner });
-            has_outage.then(|| world.take_down(Duration::ZERO));
+            has_outage.then(|| world.start_outage(Duration::ZERO));
             let node = world.open().await;
-            world.sleep(1).await;
-            world.bring_up();
-            assert!(matches!(world.claim(&node).await, Err(TierError::Fenced)));
-            world.sleep(10).await;
-            let refusal = world.run(&node.log, Operation::Append).await.err();
+            world.sleep_secs(1).await;
+            world.clear_store_faults();
+            assert!(matches!(world.claim_bucket(&node).await, Err(TierError::Fenced)));
+            world.sleep_secs(10).await;
+            let refusal = world.run_operation(&node.log, Operation::Append).await.err();
             let expected = is_outdated.then(|| Condition::BehindBucket.to_string());
             assert_eq!(refusal, expected, "outage: {has_outage}");
         });
@@ -404,10 +414,10 @@ fn a_fenced_directory_assigns_no_offset_that_the_bucket_holds() {
 }
 
 #[test]
-fn a_reader_accepts_no_loss_that_only_the_buckets_manifest_covers() {
-    let world = World::new();
+fn a_read_only_node_does_not_accept_a_loss_that_the_bucket_may_cover() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        outdated(&world).await;
+        create_outdated_directory(&world).await;
         let node = world.open().await;
         node.ownership.set_read_only();
         world.sim.disk().overwrite(log_file(0), 260, b"damage").unwrap();
@@ -417,13 +427,13 @@ fn a_reader_accepts_no_loss_that_only_the_buckets_manifest_covers() {
 }
 
 #[test]
-fn a_poll_of_a_missing_file_reports_the_outage_that_keeps_it_from_the_bucket() {
-    let world = World::keeping();
+fn a_poll_of_a_missing_file_during_an_outage_reports_the_outage() {
+    let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let log = world.with_published().await.0.log;
-        world.take_down(Duration::ZERO);
+        let log = world.start_with_published_segments().await.0.log;
+        world.start_outage(Duration::ZERO);
         world.sim.disk().delete(log_file(0)).unwrap();
-        let error = world.run(&log, Operation::Fetch).await.unwrap_err();
+        let error = world.run_operation(&log, Operation::Fetch).await.unwrap_err();
         assert!(error.contains("check the object store"), "{error}");
     });
 }
@@ -434,14 +444,14 @@ fn retention_deletes_only_in_the_conditions_that_allow_it() {
         if let Condition::Refilling | Condition::FilesRemoved = condition {
             continue;
         }
-        let world = World::new();
+        let world = TestWorld::new();
         world.sim.run(async {
-            world.prepare().await;
-            let log = world.enter(condition).await.0.log;
+            world.create_damaged_log().await;
+            let log = world.enter_condition(condition).await.0.log;
             let mut policy = corelog_storage::Policy::default();
             policy.ignore_consumers = true;
             log.set_policy(policy);
-            let has_deleted = world.run(&log, Operation::Retain).await.is_ok();
+            let has_deleted = world.run_operation(&log, Operation::Retain).await.is_ok();
             assert_eq!(
                 has_deleted,
                 condition.verdict(Operation::Retain) == Verdict::Proceed,
@@ -452,30 +462,30 @@ fn retention_deletes_only_in_the_conditions_that_allow_it() {
 }
 
 #[test]
-fn retention_during_an_outage_waits_only_for_offsets_that_the_bucket_can_restore() {
+fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() {
     for (has_consumer, is_damaged) in [(false, false), (true, false), (true, true)] {
-        let world = World::new();
+        let world = TestWorld::new();
         world.sim.run(async {
-            let log = world.with_segments(3).await.0.log;
+            let log = world.start_with_evicted_segments(3).await.0.log;
             if has_consumer {
                 log.store_offset(consumer(1), 15, Ack::Durable).await.unwrap();
             }
-            world.sleep(70).await;
+            world.sleep_secs(70).await;
             log.close().await.unwrap();
-            let (disk, file) = (world.sim.disk(), place().dir.join("consumer_offsets"));
+            let (disk, file) = (world.sim.disk(), default_place().dir.join("consumer_offsets"));
             has_consumer.then(|| disk.delete(&file).unwrap());
             is_damaged.then(|| disk.put(&file, &[7; 8192]).unwrap());
-            for (run, is_away) in [true, true, true, false].into_iter().enumerate() {
-                if is_away {
-                    world.take_down(Duration::ZERO)
+            for (run, is_store_down) in [true, true, true, false].into_iter().enumerate() {
+                if is_store_down {
+                    world.start_outage(Duration::ZERO)
                 } else {
-                    world.bring_up()
+                    world.clear_store_faults()
                 }
                 let node = world.open().await;
-                assert_eq!(world.claim(&node).await.is_err(), is_away);
-                world.sleep(10).await;
-                let _ = world.run(&node.log, Operation::Retain).await;
-                let expected = match (has_consumer, is_away) {
+                assert_eq!(world.claim_bucket(&node).await.is_err(), is_store_down);
+                world.sleep_secs(10).await;
+                let _ = world.run_operation(&node.log, Operation::Retain).await;
+                let expected = match (has_consumer, is_store_down) {
                     (false, _) => 30,
                     (true, true) => 0,
                     (true, false) => 10,
@@ -487,7 +497,7 @@ fn retention_during_an_outage_waits_only_for_offsets_that_the_bucket_can_restore
                 }
                 node.log.close().await.unwrap();
                 let is_partial = disk.exists(file.with_extension("partial"));
-                assert_eq!(is_partial, has_consumer && is_away && run > 0);
+                assert_eq!(is_partial, has_consumer && is_store_down && run > 0);
             }
         });
     }
@@ -495,18 +505,18 @@ fn retention_during_an_outage_waits_only_for_offsets_that_the_bucket_can_restore
 
 #[test]
 fn unreadable_offsets_that_turn_out_to_be_damaged_are_restored_from_the_bucket() {
-    let world = World::new();
+    let world = TestWorld::new();
     world.sim.run(async {
-        let log = world.with_segments(3).await.0.log;
+        let log = world.start_with_evicted_segments(3).await.0.log;
         log.store_offset(consumer(1), 15, Ack::Durable).await.unwrap();
-        world.sleep(70).await;
+        world.sleep_secs(70).await;
         log.close().await.unwrap();
         let disk = world.sim.disk();
-        disk.put(place().dir.join("consumer_offsets"), &[7; 8192]).unwrap();
+        disk.put(default_place().dir.join("consumer_offsets"), &[7; 8192]).unwrap();
         disk.inject(Fault::fail(errno::EIO).of(IoOp::Open).on("consumer_offsets"));
-        let node = world.start().await;
-        world.sleep(70).await;
-        let _ = world.run(&node.log, Operation::Retain).await;
+        let node = world.start_node().await;
+        world.sleep_secs(70).await;
+        let _ = world.run_operation(&node.log, Operation::Retain).await;
         assert_eq!(node.log.watermarks().start(), 10);
     });
 }

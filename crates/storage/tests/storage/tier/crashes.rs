@@ -5,24 +5,24 @@ use corelog_io::IoOp;
 use corelog_io::sim::Fault;
 use corelog_storage::{Ack, TierError, claim_partition, take_over};
 
-use super::World;
-use crate::common::{Model, append_wait, batch, logs, place};
+use super::TestWorld;
+use crate::common::{Model, append_wait, batch, default_place, segment_offsets};
 
 #[test]
-fn at_no_step_is_a_message_in_neither_tier_and_everything_is_finished_later() {
+fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
     for (steps, is_power_cut) in (0..).flat_map(|steps| [(steps, false), (steps, true)]) {
-        let mut world = World::new();
+        let mut world = TestWorld::new();
         world.config.part_bytes = 4096;
         let (node, mut model) = world.sim.run(async {
-            let (node, mut model) = world.with_segments(1).await;
+            let (node, mut model) = world.start_with_evicted_segments(1).await;
             let bytes = batch(1, &[5_000, 5_000]);
             model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
             (node, model)
         });
         let ended = world.sim.run_until_halt(steps, async {
-            world.sleep(2).await;
+            world.sleep_secs(2).await;
             node.log.trim(10).await.unwrap();
-            world.sleep(7).await;
+            world.sleep_secs(7).await;
         });
         let stats = node.stats();
         drop(node);
@@ -30,22 +30,22 @@ fn at_no_step_is_a_message_in_neither_tier_and_everything_is_finished_later() {
             true => world.sim.disk().power_cut(steps),
             false => world.sim.disk().process_kill(steps),
         }
-        let slots = world.sim.disk().contents(place().dir.join("manifest")).unwrap();
+        let slots = world.sim.disk().contents(default_place().dir.join("manifest")).unwrap();
         let (stored, _) = TieredManifest::pick(&slots[..4096], &slots[4096..]).unwrap().unwrap();
-        assert!(stored.local.first_offset <= world.manifest().end(), "step {steps}");
+        assert!(stored.local.first_offset <= world.bucket_manifest().end(), "step {steps}");
         model.batches.retain(|(_, appended)| appended.base_offset >= stored.log_start);
         world.sim.run(async {
-            let node = world.start().await;
-            node.check(&model).await;
-            world.sleep(20).await;
-            let segments = world.manifest().segments.len();
+            let node = world.start_node().await;
+            node.assert_serves(&model).await;
+            world.sleep_secs(20).await;
+            let segments = world.bucket_manifest().segments.len();
             assert_eq!(segments, if stored.log_start == 0 { 2 } else { 1 }, "step {steps}");
             assert_eq!(
-                (world.objects(), logs(&world.sim)),
+                (world.object_count(), segment_offsets(&world.sim)),
                 (2 * segments, vec![12]),
                 "step {steps}"
             );
-            node.check(&model).await;
+            node.assert_serves(&model).await;
         });
         if ended.is_some() && is_power_cut {
             assert_eq!((stats.evicted_segments, stats.deleted_objects), (2, 2));
@@ -58,21 +58,21 @@ fn at_no_step_is_a_message_in_neither_tier_and_everything_is_finished_later() {
 fn an_eviction_that_recovery_has_seen_survives_a_power_cut() {
     let mut finished = 0;
     for seed in 0..16 {
-        let world = World::new();
+        let world = TestWorld::new();
         let (disk, mut model) = (world.sim.disk(), Model::default());
         let ended = world.sim.run_until_halt(100_000, async {
             let node = world.open().await;
-            world.segment(&node, &mut model, 5, 1_000).await;
-            world.sleep(2).await;
+            world.append_segment(&node, &mut model, 5, 1_000).await;
+            world.sleep_secs(2).await;
             disk.inject(Fault::halt().of(IoOp::Write).on("/manifest"));
-            world.claim(&node).await.unwrap();
-            world.sleep(5).await;
+            world.claim_bucket(&node).await.unwrap();
+            world.sleep_secs(5).await;
         });
         assert!(ended.is_none());
         disk.process_kill(seed);
         world.sim.run(async { drop(world.open().await) });
         let local_start = || {
-            let slots = disk.contents(place().dir.join("manifest")).unwrap();
+            let slots = disk.contents(default_place().dir.join("manifest")).unwrap();
             TieredManifest::pick(&slots[..4096], &slots[4096..])
                 .unwrap()
                 .unwrap()
@@ -85,10 +85,10 @@ fn an_eviction_that_recovery_has_seen_survives_a_power_cut() {
         disk.power_cut(seed);
         assert_eq!(local_start(), first, "seed {seed}");
         world.sim.run(async {
-            let node = world.start().await;
-            world.sleep(5).await;
-            assert_eq!(logs(&world.sim), [10], "seed {seed}");
-            node.check(&model).await;
+            let node = world.start_node().await;
+            world.sleep_secs(5).await;
+            assert_eq!(segment_offsets(&world.sim), [10], "seed {seed}");
+            node.assert_serves(&model).await;
         });
     }
     assert!(finished > 0, "no interrupted write became readable");
@@ -97,8 +97,9 @@ fn an_eviction_that_recovery_has_seen_survives_a_power_cut() {
 #[test]
 fn a_restore_that_is_interrupted_at_any_step_can_be_repeated() {
     for steps in 0.. {
-        let world = World::new();
-        let (store, before) = (world.store.shared(), world.sim.run(world.with_segments(2)).1.end());
+        let world = TestWorld::new();
+        let (store, before) =
+            (world.store.shared(), world.sim.run(world.start_with_evicted_segments(2)).1.end());
         world.sim.disk().process_kill(1);
         let restore = async |owner| {
             let (catalog, ()) = take_over(&*store, owner, 0, |_| Ok::<_, TierError>(())).await?;
@@ -107,7 +108,7 @@ fn a_restore_that_is_interrupted_at_any_step_can_be_repeated() {
         let ended = world.sim.run_until_halt(steps, restore(2));
         let restored = world.sim.run(restore(3)).unwrap();
         assert_eq!((restored.start, restored.end()), (0, before));
-        assert_eq!(world.manifest(), restored);
+        assert_eq!(world.bucket_manifest(), restored);
         if ended.is_some() {
             return assert!(steps > 20, "{steps}");
         }

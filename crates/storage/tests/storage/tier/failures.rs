@@ -8,20 +8,20 @@ use corelog_io::sim::{Fault, StoreFault, StoreOp, errno};
 use corelog_io::task::join_all;
 use corelog_storage::{Ack, AppendError, From, PollError, TierError, claim_partition, take_over};
 
-use super::World;
-use crate::common::{Model, append, append_wait, batch, logs, poll};
+use super::TestWorld;
+use crate::common::{Model, append, append_wait, batch, poll, segment_offsets};
 
 #[test]
-fn while_the_bucket_is_down_appends_fill_the_disk_and_its_return_frees_it() {
-    let world = World::new();
+fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = world.with_segments(1).await;
-        world.take_down(Duration::ZERO);
+        let (node, mut model) = world.start_with_evicted_segments(1).await;
+        world.start_outage(Duration::ZERO);
         world.sim.disk().set_capacity(world.sim.disk().used() + (8 << 20));
         let refusal = loop {
             let bytes = batch(model.end(), &[100_000]);
             let reply = append(&node.log, &bytes, Ack::Durable);
-            world.sleep(1).await;
+            world.sleep_secs(1).await;
             match reply.get().unwrap() {
                 Ok(appended) => model.push(bytes, appended),
                 Err(refusal) => break refusal,
@@ -36,36 +36,36 @@ fn while_the_bucket_is_down_appends_fill_the_disk_and_its_return_frees_it() {
         }
         // Not even the copy of the manifest has room.
         world.sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on("tier-").for_ever());
-        world.bring_up();
-        world.sleep(30).await;
-        assert_eq!((node.stats().lag_bytes, logs(&world.sim).len()), (0, 1));
-        world.segment(&node, &mut model, 1, 100_000).await;
-        node.check(&model).await;
+        world.clear_store_faults();
+        world.sleep_secs(30).await;
+        assert_eq!((node.stats().lag_bytes, segment_offsets(&world.sim).len()), (0, 1));
+        world.append_segment(&node, &mut model, 1, 100_000).await;
+        node.assert_serves(&model).await;
     });
 }
 
 #[test]
-fn a_full_disk_evicts_what_local_retention_would_keep() {
-    let mut world = World::new();
+fn a_full_disk_evicts_segments_that_local_retention_would_keep() {
+    let mut world = TestWorld::new();
     world.config.local_bytes = u64::MAX;
     world.sim.run(async {
-        let (node, mut model) = (world.start().await, Model::default());
-        world.segment(&node, &mut model, 10, 100_000).await;
-        assert_eq!(logs(&world.sim), [0, 20]);
+        let (node, mut model) = (world.start_node().await, Model::default());
+        world.append_segment(&node, &mut model, 10, 100_000).await;
+        assert_eq!(segment_offsets(&world.sim), [0, 20]);
         world.sim.disk().set_capacity(world.sim.disk().used());
         let reply = append(&node.log, &batch(1, &[1 << 20]), Ack::Durable);
-        world.sleep(2).await;
+        world.sleep_secs(2).await;
         assert!(matches!(reply.get(), Some(Err(AppendError::StorageFull(_)))));
-        assert_eq!(logs(&world.sim), [20]);
+        assert_eq!(segment_offsets(&world.sim), [20]);
     });
 }
 
 #[test]
-fn a_hanging_bucket_holds_up_no_append_local_poll_or_close_and_bounds_its_polls() {
-    let world = World::new();
+fn a_hung_store_blocks_no_local_operation_and_waiting_polls_are_bounded() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, model) = world.with_segments(1).await;
-        world.take_down(Duration::from_secs(1_000));
+        let (node, model) = world.start_with_evicted_segments(1).await;
+        world.start_outage(Duration::from_secs(1_000));
         let began = world.sim.clock().elapsed();
         let remote = join_all((0..600).map(|_| poll(&node.log, From::First, 1, 1)));
         let local = async {
@@ -75,17 +75,18 @@ fn a_hanging_bucket_holds_up_no_append_local_poll_or_close_and_bounds_its_polls(
             assert!(world.sim.clock().elapsed() - began < Duration::from_millis(100));
             assert_eq!(node.stats().waiting_polls, 512);
         };
-        let (polled, ()) = both(remote, local).await;
+        let (polled, ()) = join_pair(remote, local).await;
         let timed_out = polled.iter().filter(|polled| matches!(polled, Err(PollError::Io(_))));
         let refused = polled.iter().filter(|polled| matches!(polled, Err(PollError::Fetching)));
         assert_eq!((timed_out.count(), refused.count()), (512, 88));
-        let (polled, closed) = both(poll(&node.log, From::First, 1, 1), node.log.close()).await;
+        let (polled, closed) =
+            join_pair(poll(&node.log, From::First, 1, 1), node.log.close()).await;
         assert!(matches!(polled, Err(PollError::Closed)) && closed.is_ok());
         assert!(world.sim.clock().elapsed() - began < Duration::from_secs(11));
     });
 }
 
-async fn both<A, B>(a: impl Future<Output = A>, b: impl Future<Output = B>) -> (A, B) {
+async fn join_pair<A, B>(a: impl Future<Output = A>, b: impl Future<Output = B>) -> (A, B) {
     let (mut first, mut second) = (None, None);
     let tasks: [std::pin::Pin<Box<dyn Future<Output = ()>>>; 2] =
         [Box::pin(async { first = Some(a.await) }), Box::pin(async { second = Some(b.await) })];
@@ -102,111 +103,111 @@ fn a_write_with_an_unknown_result_is_read_back_and_nothing_is_uploaded_twice() {
         (StoreFault::Conflict, 2),
         (late, 2),
     ] {
-        let world = World::new();
+        let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model) = world.with_segments(1).await;
-            let requests = world.fail(StoreOp::PutIf, fault, 1);
-            world.segment(&node, &mut model, 5, 10).await;
-            world.sleep(10).await;
+            let (node, mut model) = world.start_with_evicted_segments(1).await;
+            let requests = world.inject_store_fault(StoreOp::PutIf, fault, 1);
+            world.append_segment(&node, &mut model, 5, 10).await;
+            world.sleep_secs(10).await;
             let stats = node.stats();
             assert_eq!((stats.uploaded_segments, stats.evicted_segments), (2, 2), "{fault:?}");
-            assert_eq!((requests.get(), world.objects()), (writes, 4), "{fault:?}");
-            node.check(&model).await;
+            assert_eq!((requests.get(), world.object_count()), (writes, 4), "{fault:?}");
+            node.assert_serves(&model).await;
         });
     }
 }
 
 #[test]
 fn a_conflict_over_a_manifest_that_does_not_exist_is_retried() {
-    let world = World::new();
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = (world.start().await, Model::default());
-        world.fail(StoreOp::PutIf, StoreFault::Conflict, 2);
-        world.segment(&node, &mut model, 5, 10).await;
-        world.sleep(5).await;
-        assert_eq!((node.stats().errors, world.manifest().end()), (2, 10));
+        let (node, mut model) = (world.start_node().await, Model::default());
+        world.inject_store_fault(StoreOp::PutIf, StoreFault::Conflict, 2);
+        world.append_segment(&node, &mut model, 5, 10).await;
+        world.sleep_secs(5).await;
+        assert_eq!((node.stats().errors, world.bucket_manifest().end()), (2, 10));
     });
 }
 
 #[test]
-fn a_store_that_ignores_either_condition_gets_no_upload() {
+fn a_store_that_ignores_write_preconditions_receives_no_uploads() {
     // The probe's third write must not create, and its fourth must not update.
     for ignored in [3, 4] {
-        let (world, mut writes) = (World::new(), 0);
+        let (world, mut writes) = (TestWorld::new(), 0);
         world.store.set_rule(move |op, _| {
             writes += u64::from(op == StoreOp::PutIf);
             (op == StoreOp::PutIf && writes == ignored).then_some(StoreFault::IgnoreCondition)
         });
         world.sim.run(async {
             let node = world.open().await;
-            assert!(matches!(world.claim(&node).await, Err(TierError::Unconditional)));
-            world.segment(&node, &mut Model::default(), 1, 10).await;
+            assert!(matches!(world.claim_bucket(&node).await, Err(TierError::Unconditional)));
+            world.append_segment(&node, &mut Model::default(), 1, 10).await;
             assert!(world.store.with(|objects| objects.is_empty()));
-            assert_eq!(logs(&world.sim), [0, 2]);
+            assert_eq!(segment_offsets(&world.sim), [0, 2]);
         });
     }
 }
 
 #[test]
 fn after_a_restore_the_former_owner_neither_publishes_nor_evicts_nor_deletes() {
-    let world = World::new();
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = world.with_segments(3).await;
+        let (node, mut model) = world.start_with_evicted_segments(3).await;
         let store = world.store.shared();
         let (catalog, ()) = take_over(&*store, 99, 0, |_| Ok::<_, TierError>(())).await.unwrap();
         let claimed = claim_partition(&*store, 3, catalog.generation).await.unwrap();
         node.log.trim(20).await.unwrap();
-        world.segment(&node, &mut model, 5, 10).await;
-        world.segment(&node, &mut model, 5, 10).await;
-        world.sleep(60).await;
+        world.append_segment(&node, &mut model, 5, 10).await;
+        world.append_segment(&node, &mut model, 5, 10).await;
+        world.sleep_secs(60).await;
         assert!(node.ownership.is_fenced());
-        assert_eq!((world.manifest(), world.objects()), (claimed, 6));
-        assert_eq!(logs(&world.sim), [30, 40, 50]);
+        assert_eq!((world.bucket_manifest(), world.object_count()), (claimed, 6));
+        assert_eq!(segment_offsets(&world.sim), [30, 40, 50]);
         node.log.close().await.unwrap();
-        assert!(matches!(world.claim(&world.open().await).await, Err(TierError::Fenced)));
+        assert!(matches!(world.claim_bucket(&world.open().await).await, Err(TierError::Fenced)));
     });
 }
 
 #[test]
 fn an_older_copy_of_the_directory_and_an_empty_bucket_are_refused() {
-    let world = World::new();
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = world.with_segments(1).await;
+        let (node, mut model) = world.start_with_evicted_segments(1).await;
         let older = world.owner.get();
-        let first = world.claim(&node).await.unwrap();
+        let first = world.claim_bucket(&node).await.unwrap();
         let newest = world.owner.replace(older);
         node.log.close().await.unwrap();
         let copy = world.open().await;
-        assert!(matches!(world.claim(&copy).await, Err(TierError::Fenced)));
+        assert!(matches!(world.claim_bucket(&copy).await, Err(TierError::Fenced)));
         copy.log.close().await.unwrap();
         // A copy that is as new takes over, and the original notices.
         world.owner.set(newest);
-        let node = world.start().await;
+        let node = world.start_node().await;
         assert!(matches!(first.check().await, Err(TierError::Fenced)));
-        world.sleep(1).await;
+        world.sleep_secs(1).await;
         let objects = world.store.with(std::mem::take);
-        assert!(matches!(world.claim(&node).await, Err(TierError::NoCatalog)));
-        world.segment(&node, &mut model, 5, 10).await;
-        assert_eq!(logs(&world.sim), [10, 20]);
+        assert!(matches!(world.claim_bucket(&node).await, Err(TierError::NoCatalog)));
+        world.append_segment(&node, &mut model, 5, 10).await;
+        assert_eq!(segment_offsets(&world.sim), [10, 20]);
         assert!(matches!(poll(&node.log, From::First, 1, 1).await, Err(PollError::Io(_))));
         assert!(objects.contains_key(CATALOG_KEY));
         world.store.with(|now| now.extend(objects));
-        world.sleep(20).await;
-        assert_eq!(logs(&world.sim), [20]);
-        node.check(&model).await;
+        world.sleep_secs(20).await;
+        assert_eq!(segment_offsets(&world.sim), [20]);
+        node.assert_serves(&model).await;
     });
 }
 
 #[test]
 fn uploads_that_vanished_with_the_bucket_are_not_published() {
-    let world = World::new();
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = world.with_segments(1).await;
+        let (node, mut model) = world.start_with_evicted_segments(1).await;
         let mounted = world.store.with(std::mem::take);
-        world.segment(&node, &mut model, 5, 10).await;
+        world.append_segment(&node, &mut model, 5, 10).await;
         world.store.with(|objects| *objects = mounted);
-        world.sleep(20).await;
-        assert_eq!(logs(&world.sim), [20]);
-        node.check(&model).await;
+        world.sleep_secs(20).await;
+        assert_eq!(segment_offsets(&world.sim), [20]);
+        node.assert_serves(&model).await;
     });
 }

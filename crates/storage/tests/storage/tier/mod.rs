@@ -13,7 +13,7 @@ mod rejoin;
 mod repair;
 mod replica;
 mod retention;
-mod start;
+mod startup_deadline;
 mod unlisted;
 
 use std::cell::Cell;
@@ -31,10 +31,10 @@ use corelog_storage::{
     Ack, Bucket, LogConfig, Ownership, Shared, SharedLimits, TierConfig, TierError, TierStats,
 };
 
-use crate::common::{Log, Model, PARTITION, append_wait, batch, place};
+use crate::common::{Log, Model, PARTITION, append_wait, batch, default_place};
 
 /// A disk, a store, and the owner record, which all survive a crash.
-struct World {
+struct TestWorld {
     sim: Sim,
     store: SimStore,
     owner: Cell<Owner>,
@@ -48,15 +48,15 @@ struct Node {
     ownership: Arc<Ownership>,
 }
 
-impl World {
+impl TestWorld {
     /// Segments are sealed after half a second, and evicted as soon as they are published.
-    fn new() -> World {
+    fn new() -> TestWorld {
         let (sim, mut config) = (Sim::new(1), TierConfig::default());
         (config.local_bytes, config.seal_after) = (0, Some(Duration::from_millis(500)));
         config.delete_after = Duration::from_secs(5);
         let (store, owner) =
             (SimStore::new(sim.platform(), 2), Owner { id: 1, sequence: 0, is_claimed: false });
-        World { sim, store, owner: Cell::new(owner), config }
+        TestWorld { sim, store, owner: Cell::new(owner), config }
     }
 
     /// Opens the partition without claiming the bucket.
@@ -64,23 +64,24 @@ impl World {
         let (shared, ownership) =
             (Shared::new(self.sim.platform().clone(), SharedLimits::default()), Arc::default());
         shared.use_tier(self.store.shared(), Arc::clone(&ownership), self.config.clone());
-        let (log, _) = Log::open(shared.clone(), place(), LogConfig::default()).await.unwrap();
+        let (log, _) =
+            Log::open(shared.clone(), default_place(), LogConfig::default()).await.unwrap();
         Node { log, shared, ownership }
     }
 
-    async fn claim(&self, node: &Node) -> Result<Bucket, TierError> {
+    async fn claim_bucket(&self, node: &Node) -> Result<Bucket, TierError> {
         let mut bucket =
             Bucket::new(self.store.shared(), Arc::clone(&node.ownership), self.owner.get(), 0);
         let named = RemotePartition {
             stream: 1,
             topic: 2,
             partition: PARTITION,
-            incarnation: place().incarnation,
+            incarnation: default_place().incarnation,
         };
-        self.publish(&mut bucket, vec![named]).await.map(|()| bucket)
+        self.publish_catalog(&mut bucket, vec![named]).await.map(|()| bucket)
     }
 
-    async fn publish(
+    async fn publish_catalog(
         &self,
         bucket: &mut Bucket,
         partitions: Vec<RemotePartition>,
@@ -94,96 +95,96 @@ impl World {
             .await
     }
 
-    async fn start(&self) -> Node {
+    async fn start_node(&self) -> Node {
         let node = self.open().await;
-        self.claim(&node).await.unwrap();
+        self.claim_bucket(&node).await.unwrap();
         node
     }
 
-    async fn sleep(&self, seconds: u64) {
+    async fn sleep_secs(&self, seconds: u64) {
         self.sim.clock().sleep(Duration::from_secs(seconds)).await;
     }
 
     /// Appends a segment of `batches` batches with two messages of `len` bytes, and waits for its upload.
-    async fn segment(&self, node: &Node, model: &mut Model, batches: usize, len: usize) {
+    async fn append_segment(&self, node: &Node, model: &mut Model, batches: usize, len: usize) {
         for _ in 0..batches {
             let bytes = batch(model.end(), &[len, len]);
             model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
         }
-        self.sleep(2).await;
+        self.sleep_secs(2).await;
     }
 
     /// A node with `count` evicted segments of ten messages.
-    async fn with_segments(&self, count: usize) -> (Node, Model) {
-        let (node, mut model) = (self.start().await, Model::default());
+    async fn start_with_evicted_segments(&self, count: usize) -> (Node, Model) {
+        let (node, mut model) = (self.start_node().await, Model::default());
         for _ in 0..count {
-            self.segment(&node, &mut model, 5, 1_000).await;
+            self.append_segment(&node, &mut model, 5, 1_000).await;
         }
         assert_eq!(node.stats().evicted_segments, count as u64);
         (node, model)
     }
 
     /// Nothing is evicted.
-    fn keeping() -> World {
-        let mut world = World::new();
+    fn without_eviction() -> TestWorld {
+        let mut world = TestWorld::new();
         world.config.local_bytes = u64::MAX;
         world
     }
 
     /// A node with three published segments of ten messages. A batch has 2,352 bytes.
-    async fn with_published(&self) -> (Node, Model) {
-        let (node, mut model) = (self.start().await, Model::default());
+    async fn start_with_published_segments(&self) -> (Node, Model) {
+        let (node, mut model) = (self.start_node().await, Model::default());
         for _ in 0..3 {
-            self.segment(&node, &mut model, 5, 1_000).await;
+            self.append_segment(&node, &mut model, 5, 1_000).await;
         }
         (node, model)
     }
 
     /// The same, closed.
-    async fn published(&self) -> Model {
-        let (node, model) = self.with_published().await;
+    async fn publish_and_close(&self) -> Model {
+        let (node, model) = self.start_with_published_segments().await;
         node.log.close().await.unwrap();
         model
     }
 
-    fn object(&self, key: &str) -> Vec<u8> {
+    fn read_object(&self, key: &str) -> Vec<u8> {
         self.store.with(|objects| objects[key].to_vec())
     }
 
-    fn remove(&self, key: &str) {
+    fn remove_object(&self, key: &str) {
         self.store.with(|objects| objects.remove(key)).unwrap();
     }
 
-    fn manifest(&self) -> RemoteManifest {
+    fn bucket_manifest(&self) -> RemoteManifest {
         let bytes = self.store.with(|objects| objects[&manifest_key(3)].clone());
         RemoteManifest::decode(&bytes, 3).unwrap()
     }
 
-    fn key(&self, segment: usize, kind: FileKind) -> String {
-        self.manifest().segments[segment].key(3, kind)
+    fn object_key(&self, segment: usize, kind: FileKind) -> String {
+        self.bucket_manifest().segments[segment].key(3, kind)
     }
 
     /// The number of logs and indexes in the store.
-    fn objects(&self) -> usize {
+    fn object_count(&self) -> usize {
         self.store.with(|objects| objects.keys().filter_map(|key| generation_of_key(key)).count())
     }
 
     /// Gives `fault` to the next `times` requests of kind `op`. The result counts all of that kind.
-    fn fail(&self, op: StoreOp, fault: StoreFault, times: u64) -> Rc<Cell<u64>> {
+    fn inject_store_fault(&self, op: StoreOp, fault: StoreFault, times: u64) -> Rc<Cell<u64>> {
         let requests = Rc::new(Cell::new(0));
         let count = Rc::clone(&requests);
-        self.store.set_rule(move |asked, _| {
-            count.update(|count| count + u64::from(asked == op));
-            (asked == op && count.get() <= times).then_some(fault)
+        self.store.set_rule(move |requested, _| {
+            count.update(|count| count + u64::from(requested == op));
+            (requested == op && count.get() <= times).then_some(fault)
         });
         requests
     }
 
-    fn take_down(&self, after: Duration) {
+    fn start_outage(&self, after: Duration) {
         self.store.set_rule(move |_, _| Some(StoreFault::Fail(after)));
     }
 
-    fn bring_up(&self) {
+    fn clear_store_faults(&self) {
         self.store.set_rule(|_, _| None);
     }
 }
@@ -193,7 +194,7 @@ impl Node {
         self.shared.tier_stats().unwrap()
     }
 
-    async fn check(&self, model: &Model) {
+    async fn assert_serves(&self, model: &Model) {
         model.check_all(&self.log, &mut Rng::new(3)).await;
     }
 }

@@ -8,19 +8,19 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, StoreFault, StoreOp};
 use corelog_storage::{claim_partition, recorded_gaps};
 
-use super::World;
-use super::damage::{change, lost, repair};
-use crate::common::{Model, log_file, logs, place, scrub};
+use super::TestWorld;
+use super::damage::{corrupt_ranges, modify_object, simulate_lossy_repair};
+use crate::common::{Model, default_place, log_file, scrub, segment_offsets};
 
-const DAMAGE: [fn(&World, &str); 3] = [
-    World::remove,
-    |world, key| change(world, key, |bytes| bytes.truncate(bytes.len() / 2)),
-    |world, key| change(world, key, |bytes| *bytes.last_mut().unwrap() ^= 1),
+const OBJECT_DAMAGE_KINDS: [fn(&TestWorld, &str); 3] = [
+    TestWorld::remove_object,
+    |world, key| modify_object(world, key, |bytes| bytes.truncate(bytes.len() / 2)),
+    |world, key| modify_object(world, key, |bytes| *bytes.last_mut().unwrap() ^= 1),
 ];
 
 /// The fourth segment evicts the first.
-fn nearly_full() -> World {
-    let mut world = World::new();
+fn world_with_three_segment_limit() -> TestWorld {
+    let mut world = TestWorld::new();
     world.config.local_bytes = 3 * 5 * 2_352;
     world
 }
@@ -28,67 +28,71 @@ fn nearly_full() -> World {
 #[test]
 fn a_damaged_object_is_uploaded_again_before_its_file_is_evicted() {
     for (kind, is_file_damaged) in [(0, false), (1, false), (2, false), (1, true), (2, true)] {
-        let world = nearly_full();
+        let world = world_with_three_segment_limit();
         world.sim.run(async {
-            let (node, mut model) = world.with_published().await;
-            DAMAGE[kind](&world, &world.key(0, FileKind::Log));
+            let (node, mut model) = world.start_with_published_segments().await;
+            OBJECT_DAMAGE_KINDS[kind](&world, &world.object_key(0, FileKind::Log));
             is_file_damaged.then(|| world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap());
-            world.segment(&node, &mut model, 5, 1_000).await;
-            world.sleep(30).await;
-            assert_eq!((logs(&world.sim), world.objects()), (vec![10, 20, 30, 40], 8));
+            world.append_segment(&node, &mut model, 5, 1_000).await;
+            world.sleep_secs(30).await;
+            assert_eq!(
+                (segment_offsets(&world.sim), world.object_count()),
+                (vec![10, 20, 30, 40], 8)
+            );
             assert_eq!((node.stats().repaired_objects, node.stats().damaged_objects), (1, 0));
-            node.check(&model).await;
+            node.assert_serves(&model).await;
         });
     }
 }
 
 #[test]
-fn a_file_stays_and_is_reported_until_its_object_is_back() {
-    let mut world = World::keeping();
+fn a_file_is_not_evicted_until_its_lost_object_is_uploaded_again() {
+    let mut world = TestWorld::without_eviction();
     world.config.local_age = Some(Duration::from_secs(20));
     world.sim.run(async {
-        let (node, model) = world.with_published().await;
-        world.remove(&world.key(0, FileKind::Log));
-        world.fail(StoreOp::Put, StoreFault::Fail(Duration::ZERO), u64::MAX);
-        world.sleep(60).await;
-        assert_eq!((logs(&world.sim)[0], node.stats().damaged_objects), (0, 1));
-        world.bring_up();
-        world.sleep(20).await;
-        assert_eq!((logs(&world.sim), node.stats().damaged_objects), (vec![30], 0));
-        node.check(&model).await;
+        let (node, model) = world.start_with_published_segments().await;
+        world.remove_object(&world.object_key(0, FileKind::Log));
+        world.inject_store_fault(StoreOp::Put, StoreFault::Fail(Duration::ZERO), u64::MAX);
+        world.sleep_secs(60).await;
+        assert_eq!((segment_offsets(&world.sim)[0], node.stats().damaged_objects), (0, 1));
+        world.clear_store_faults();
+        world.sleep_secs(20).await;
+        assert_eq!((segment_offsets(&world.sim), node.stats().damaged_objects), (vec![30], 0));
+        node.assert_serves(&model).await;
     });
 }
 
 #[test]
-fn a_scrub_brings_back_logs_indexes_and_the_manifest() {
-    for damage in DAMAGE {
-        let world = World::keeping();
+fn a_scrub_restores_segment_objects_indexes_and_the_bucket_manifest() {
+    for damage in OBJECT_DAMAGE_KINDS {
+        let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let (node, _) = world.with_published().await;
-            let keys = || [world.key(0, FileKind::Log), world.key(1, FileKind::Index)];
-            let before = keys().map(|key| world.object(&key));
+            let (node, _) = world.start_with_published_segments().await;
+            let keys =
+                || [world.object_key(0, FileKind::Log), world.object_key(1, FileKind::Index)];
+            let before = keys().map(|key| world.read_object(&key));
             keys().iter().for_each(|key| damage(&world, key));
             assert!(matches!(scrub(&node.log, u64::MAX).await, (1, 1) | (2, 2)));
             assert_eq!(node.stats().repaired_objects, 2);
             damage(&world, &manifest_key(3));
             scrub(&node.log, u64::MAX).await;
-            assert!(keys().map(|key| world.object(&key)) == before);
+            assert!(keys().map(|key| world.read_object(&key)) == before);
         });
     }
 }
 
 #[test]
-fn a_missing_evicted_object_is_reported_until_it_is_put_back() {
-    let world = World::new();
+fn a_missing_evicted_object_is_reported_until_it_is_restored() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, _) = world.with_segments(2).await;
+        let (node, _) = world.start_with_evicted_segments(2).await;
         assert_eq!((scrub(&node.log, u64::MAX).await, node.stats().verified_bytes), ((0, 0), 0));
-        let key = world.key(0, FileKind::Log);
-        let object = world.object(&key);
-        world.remove(&key);
+        let key = world.object_key(0, FileKind::Log);
+        let object = world.read_object(&key);
+        world.remove_object(&key);
         for damaged in [1, 0] {
             assert_eq!(scrub(&node.log, u64::MAX).await, (damaged, 0));
-            world.sleep(1).await;
+            world.sleep_secs(1).await;
             assert_eq!(node.stats().damaged_objects, damaged);
             world.store.with(|objects| objects.insert(key.clone(), object.clone().into()));
         }
@@ -98,57 +102,57 @@ fn a_missing_evicted_object_is_reported_until_it_is_put_back() {
 #[test]
 fn a_manifest_without_any_copy_is_rebuilt_from_the_objects() {
     for (kind, is_restore) in (0..4).flat_map(|kind| [(kind, false), (kind, true)]) {
-        let world = World::new();
+        let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model) = world.with_segments(1).await;
-            let older = world.object(&manifest_key(3));
-            world.segment(&node, &mut model, 5, 40_000).await;
-            world.segment(&node, &mut model, 5, 1_000).await;
+            let (node, mut model) = world.start_with_evicted_segments(1).await;
+            let older = world.read_object(&manifest_key(3));
+            world.append_segment(&node, &mut model, 5, 40_000).await;
+            world.append_segment(&node, &mut model, 5, 1_000).await;
             node.log.close().await.unwrap();
-            let before = world.manifest().segments;
-            match DAMAGE.get(kind) {
+            let before = world.bucket_manifest().segments;
+            match OBJECT_DAMAGE_KINDS.get(kind) {
                 Some(damage) => damage(&world, &manifest_key(3)),
-                None => change(&world, &manifest_key(3), |bytes| *bytes = older),
+                None => modify_object(&world, &manifest_key(3), |bytes| *bytes = older),
             }
             if is_restore {
                 claim_partition(&*world.store.shared(), 3, 99).await.unwrap();
             } else {
-                world.sim.disk().delete(place().dir.join(MANIFEST_COPY_FILE)).unwrap();
-                let node = world.start().await;
-                world.sleep(20).await;
-                node.check(&model).await;
+                world.sim.disk().delete(default_place().dir.join(MANIFEST_COPY_FILE)).unwrap();
+                let node = world.start_node().await;
+                world.sleep_secs(20).await;
+                node.assert_serves(&model).await;
             }
-            assert_eq!(world.manifest().segments, before);
+            assert_eq!(world.bucket_manifest().segments, before);
         });
     }
 }
 
 #[test]
-fn the_objects_of_a_kept_manifest_outlive_retention() {
-    let world = World::new();
+fn retention_does_not_delete_objects_that_a_preserved_manifest_lists() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = world.with_segments(1).await;
-        let kept = world.object(&manifest_key(3));
+        let (node, mut model) = world.start_with_evicted_segments(1).await;
+        let kept = world.read_object(&manifest_key(3));
         world.store.with(|objects| objects.insert(kept_manifest_key(3, 1), kept.into()));
-        world.segment(&node, &mut model, 5, 1_000).await;
+        world.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.trim(20).await.unwrap();
-        world.sleep(20).await;
-        assert_eq!((world.manifest().start, world.objects()), (20, 2));
+        world.sleep_secs(20).await;
+        assert_eq!((world.bucket_manifest().start, world.object_count()), (20, 2));
     });
 }
 
 #[test]
-fn an_accepted_gap_is_published_and_raises_no_alarm() {
-    let world = World::keeping();
+fn an_accepted_gap_is_published_and_not_reported_as_damage() {
+    let world = TestWorld::without_eviction();
     world.sim.run(async {
         let node = world.open().await;
-        world.segment(&node, &mut Model::default(), 5, 1_000).await;
+        world.append_segment(&node, &mut Model::default(), 5, 1_000).await;
         node.log.close().await.unwrap();
-        repair(&world, 0, 2);
-        world.sim.disk().put(place().dir.join(gap_file_name(&(4..6))), &[]).unwrap();
-        let node = world.start().await;
-        assert_eq!(lost(&node).await, [(4, 6)]);
-        world.sleep(20).await;
+        simulate_lossy_repair(&world, 0, 2);
+        world.sim.disk().put(default_place().dir.join(gap_file_name(&(4..6))), &[]).unwrap();
+        let node = world.start_node().await;
+        assert_eq!(corrupt_ranges(&node).await, [(4, 6)]);
+        world.sleep_secs(20).await;
         assert_eq!(recorded_gaps(&*world.store.shared(), 3).await.unwrap().pop(), Some(4..6));
         assert_eq!((node.log.stats().repair_errors, node.shared.damaged_segments()), (0, 0));
         assert_eq!(scrub(&node.log, u64::MAX).await, (0, 0));
@@ -156,43 +160,44 @@ fn an_accepted_gap_is_published_and_raises_no_alarm() {
 }
 
 #[test]
-fn one_bad_read_does_not_cost_the_file_of_a_lost_object() {
-    let mut world = World::keeping();
+fn one_corrupted_read_does_not_lose_the_only_copy_of_a_segment() {
+    let mut world = TestWorld::without_eviction();
     world.config.local_age = Some(Duration::from_secs(20));
     world.sim.run(async {
-        let (node, mut model) = (world.start().await, Model::default());
-        world.segment(&node, &mut model, 1, 1_000).await;
-        world.remove(&world.key(0, FileKind::Log));
+        let (node, mut model) = (world.start_node().await, Model::default());
+        world.append_segment(&node, &mut model, 1, 1_000).await;
+        world.remove_object(&world.object_key(0, FileKind::Log));
         let misread = world.sim.disk().inject(Fault::flip_read().of(IoOp::Read).on(".log"));
-        world.sleep(60).await;
-        assert_eq!((world.sim.disk().hits(misread), logs(&world.sim)), (1, vec![2]));
-        node.check(&model).await;
+        world.sleep_secs(60).await;
+        assert_eq!((world.sim.disk().hits(misread), segment_offsets(&world.sim)), (1, vec![2]));
+        node.assert_serves(&model).await;
     });
 }
 
 #[test]
-fn a_rebuilt_manifest_omits_what_a_former_owner_uploaded_after_a_restore() {
-    let world = World::new();
+fn a_rebuilt_manifest_omits_uploads_by_a_former_owner_after_a_restore() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = world.with_segments(1).await;
+        let (node, mut model) = world.start_with_evicted_segments(1).await;
         claim_partition(&*world.store.shared(), 3, 98).await.unwrap();
-        world.segment(&node, &mut model, 5, 1_000).await;
-        world.remove(&manifest_key(3));
+        world.append_segment(&node, &mut model, 5, 1_000).await;
+        world.remove_object(&manifest_key(3));
         let rebuilt = claim_partition(&*world.store.shared(), 3, 99).await.unwrap();
-        assert_eq!((world.objects(), rebuilt.end()), (4, 10));
+        assert_eq!((world.object_count(), rebuilt.end()), (4, 10));
     });
 }
 
 #[test]
-fn a_reader_with_an_older_copy_of_the_manifest_follows_a_replaced_object() {
-    let (world, copy) = (nearly_full(), place().dir.join(MANIFEST_COPY_FILE));
+fn a_reader_with_an_outdated_manifest_copy_finds_a_replaced_object() {
+    let (world, copy) =
+        (world_with_three_segment_limit(), default_place().dir.join(MANIFEST_COPY_FILE));
     world.sim.run(async {
-        let (node, mut model) = world.with_published().await;
+        let (node, mut model) = world.start_with_published_segments().await;
         let older = world.sim.disk().contents(&copy).unwrap();
-        world.remove(&world.key(0, FileKind::Log));
-        world.segment(&node, &mut model, 5, 1_000).await;
+        world.remove_object(&world.object_key(0, FileKind::Log));
+        world.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         world.sim.disk().put(&copy, &older).unwrap();
-        world.open().await.check(&model).await;
+        world.open().await.assert_serves(&model).await;
     });
 }

@@ -4,17 +4,17 @@ use corelog_format::FileKind;
 use corelog_io::task::join_all;
 use corelog_storage::{From, LogConfig, PollError};
 
-use super::World;
+use super::TestWorld;
 use crate::common::{Model, index_file, log_file, open, poll};
 
 #[test]
 fn segment_and_index_are_uploaded_verbatim() {
-    let mut world = World::new();
+    let mut world = TestWorld::new();
     (world.config.local_bytes, world.config.part_bytes) = (u64::MAX, 256 << 10);
     world.sim.run(async {
-        world.segment(&world.start().await, &mut Model::default(), 40, 10_000).await;
+        world.append_segment(&world.start_node().await, &mut Model::default(), 40, 10_000).await;
         for (kind, path) in [(FileKind::Log, log_file(0)), (FileKind::Index, index_file(0))] {
-            let key = world.key(0, kind);
+            let key = world.object_key(0, kind);
             let object = world.store.with(|objects| objects[&key].clone());
             assert!(object == world.sim.disk().contents(path).unwrap(), "{kind:?}");
         }
@@ -22,12 +22,12 @@ fn segment_and_index_are_uploaded_verbatim() {
 }
 
 #[test]
-fn every_poll_returns_what_it_returned_before_the_eviction() {
-    let world = World::new();
+fn polls_return_the_same_results_before_and_after_eviction() {
+    let world = TestWorld::new();
     world.sim.run(async {
         let (node, mut model) = (world.open().await, Model::default());
         for (batches, len) in [(3, 10), (25, 100_000), (1, 3_000_000), (4, 500)] {
-            world.segment(&node, &mut model, batches, len).await;
+            world.append_segment(&node, &mut model, batches, len).await;
         }
         let times = model.batches.iter().map(|(_, appended)| appended.base_timestamp);
         let starts = times.flat_map(|time| [time, time + 1].map(From::Timestamp));
@@ -37,8 +37,8 @@ fn every_poll_returns_what_it_returned_before_the_eviction() {
         for from in &starts {
             before.push(poll(&node.log, *from, 1, 1 << 20).await.unwrap());
         }
-        world.claim(&node).await.unwrap();
-        world.sleep(2).await;
+        world.claim_bucket(&node).await.unwrap();
+        world.sleep_secs(2).await;
         assert_eq!(node.stats().evicted_segments, 4);
         for (from, before) in starts.iter().zip(before) {
             assert!(poll(&node.log, *from, 1, 1 << 20).await.unwrap() == before, "{from:?}");
@@ -48,22 +48,22 @@ fn every_poll_returns_what_it_returned_before_the_eviction() {
             sliced.batches().iter().map(|b| b.header().message_count).collect::<Vec<_>>(),
             [1, 2, 1]
         );
-        node.check(&model).await;
+        node.assert_serves(&model).await;
     });
 }
 
 #[test]
-fn concurrent_readers_fetch_little_more_than_they_consume_within_the_cache() {
+fn concurrent_readers_fetch_little_extra_data_and_respect_the_cache_limit() {
     // Readers, the distance between their starts and the length of each run in batches, and the cache.
     for (readers, apart, run, cache_bytes) in
         [(16, 0, 1_600, 128), (16, 100, 100, 128), (160, 10, 10, 32), (16, 100, 100, 4)]
     {
-        let mut world = World::new();
+        let mut world = TestWorld::new();
         world.config.cache_bytes = cache_bytes << 20;
         world.sim.run(async {
-            let (node, mut model) = (world.start().await, Model::default());
-            world.segment(&node, &mut model, 1_600, 32_700).await;
-            world.sleep(5).await;
+            let (node, mut model) = (world.start_node().await, Model::default());
+            world.append_segment(&node, &mut model, 1_600, 32_700).await;
+            world.sleep_secs(5).await;
             let node = &node;
             let read = async |reader: u64| {
                 for batch in reader * apart..reader * apart + run {
@@ -83,10 +83,10 @@ fn concurrent_readers_fetch_little_more_than_they_consume_within_the_cache() {
 }
 
 #[test]
-fn without_a_store_evicted_messages_are_an_error_and_still_count() {
-    let world = World::new();
+fn without_a_store_evicted_messages_are_counted_but_cannot_be_polled() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, _) = world.with_segments(2).await;
+        let (node, _) = world.start_with_evicted_segments(2).await;
         let figures = node.log.figures().await;
         assert_eq!((figures.segments, figures.messages, figures.bytes), (3, 20, 23_520));
         node.log.close().await.unwrap();
@@ -98,16 +98,16 @@ fn without_a_store_evicted_messages_are_an_error_and_still_count() {
 }
 
 #[test]
-fn a_short_segment_that_was_cached_in_part_under_load_is_read_to_its_end() {
-    let mut world = World::new();
+fn a_partly_cached_short_segment_can_be_read_to_its_end() {
+    let mut world = TestWorld::new();
     world.config.cache_bytes = 2 << 20;
     world.sim.run(async {
-        let (node, mut model) = (world.start().await, Model::default());
+        let (node, mut model) = (world.start_node().await, Model::default());
         for _ in 0..6 {
-            world.segment(&node, &mut model, 10, 40_000).await;
+            world.append_segment(&node, &mut model, 10, 40_000).await;
         }
         join_all((0..6).map(|segment| poll(&node.log, From::Offset(20 * segment + 4), 1, 1))).await;
-        world.sleep(10).await;
+        world.sleep_secs(10).await;
         let before = node.stats().fetches;
         assert_eq!(poll(&node.log, From::Offset(119), 1, 1).await.unwrap().next, 120);
         assert_eq!(node.stats().fetches, before + 1);

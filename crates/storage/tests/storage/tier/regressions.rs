@@ -7,117 +7,117 @@ use corelog_io::IoOp;
 use corelog_io::sim::Fault;
 use corelog_storage::{From, MANIFEST_FILE, PollError};
 
-use super::damage::change;
+use super::damage::modify_object;
 use super::*;
-use crate::common::{log_file, logs, poll};
+use crate::common::{log_file, poll, segment_offsets};
 
-fn local_copy() -> PathBuf {
-    place().dir.join(MANIFEST_COPY_FILE)
+fn manifest_copy_path() -> PathBuf {
+    default_place().dir.join(MANIFEST_COPY_FILE)
 }
 
-fn store_manifest(world: &World, manifest: &RemoteManifest) {
-    change(world, &manifest_key(3), |bytes| *bytes = manifest.encode());
+fn overwrite_bucket_manifest(world: &TestWorld, manifest: &RemoteManifest) {
+    modify_object(world, &manifest_key(3), |bytes| *bytes = manifest.encode());
 }
 
 /// Keeps the next repair from finishing before a poll needs it.
-fn delay_repair(world: &World) {
+fn delay_repair(world: &TestWorld) {
     world.sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::Write).on("repair.tmp"));
 }
 
 /// A closed log with three evicted segments.
-fn evicted() -> (World, Model) {
-    let world = World::new();
-    let model = world.sim.run(world.published());
-    assert_eq!(logs(&world.sim), [30]);
+fn world_with_evicted_segments() -> (TestWorld, Model) {
+    let world = TestWorld::new();
+    let model = world.sim.run(world.publish_and_close());
+    assert_eq!(segment_offsets(&world.sim), [30]);
     (world, model)
 }
 
 /// The same after the second object was replaced. The local copy and the returned manifest list the old one.
-fn with_replaced_object() -> (World, Model, RemoteManifest) {
-    let mut world = World::keeping();
-    let (model, older) = (world.sim.run(world.published()), world.manifest());
-    world.remove(&world.key(1, FileKind::Log));
+fn world_with_replaced_object() -> (TestWorld, Model, RemoteManifest) {
+    let mut world = TestWorld::without_eviction();
+    let (model, older) = (world.sim.run(world.publish_and_close()), world.bucket_manifest());
+    world.remove_object(&world.object_key(1, FileKind::Log));
     world.config.local_bytes = 0;
     world.sim.run(async {
-        let node = world.start().await;
-        world.sleep(20).await;
+        let node = world.start_node().await;
+        world.sleep_secs(20).await;
         node.log.close().await.unwrap();
     });
-    assert_eq!(logs(&world.sim), [30]);
-    assert_ne!(world.manifest().segments[1], older.segments[1]);
-    world.sim.disk().put(local_copy(), &older.encode()).unwrap();
+    assert_eq!(segment_offsets(&world.sim), [30]);
+    assert_ne!(world.bucket_manifest().segments[1], older.segments[1]);
+    world.sim.disk().put(manifest_copy_path(), &older.encode()).unwrap();
     (world, model, older)
 }
 
 #[test]
 fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
-    let (world, model, _) = with_replaced_object();
-    world.remove(&manifest_key(3));
+    let (world, model, _) = world_with_replaced_object();
+    world.remove_object(&manifest_key(3));
     // Without a claim, nothing reads the bucket before the poll does.
-    world.sim.run(async { world.open().await.check(&model).await });
+    world.sim.run(async { world.open().await.assert_serves(&model).await });
 }
 
 #[test]
 fn a_replaced_object_that_two_outdated_manifests_list_is_not_reported_as_lost() {
-    let (world, model, older) = with_replaced_object();
-    store_manifest(&world, &older);
+    let (world, model, older) = world_with_replaced_object();
+    overwrite_bucket_manifest(&world, &older);
     world.sim.run(async {
         let node = world.open().await;
-        node.check(&model).await;
+        node.assert_serves(&model).await;
         assert_eq!(node.log.stats().corrupt_reads, 0);
     });
 }
 
 /// The manifest is from before a rebuild adopted those objects.
 #[test]
-fn evicted_objects_of_an_earlier_generation_outlive_an_outdated_manifest() {
-    let (world, model) = evicted();
-    let mut outdated = world.manifest();
+fn an_outdated_manifest_does_not_lose_evicted_objects_of_an_earlier_generation() {
+    let (world, model) = world_with_evicted_segments();
+    let mut outdated = world.bucket_manifest();
     let unlisted = outdated.segments.split_off(1);
     outdated.generation = unlisted[0].generation + 1;
-    store_manifest(&world, &outdated);
-    world.sim.disk().delete(local_copy()).unwrap();
+    overwrite_bucket_manifest(&world, &outdated);
+    world.sim.disk().delete(manifest_copy_path()).unwrap();
     world.sim.run(async {
-        let node = world.start().await;
-        world.sleep(20).await;
-        node.check(&model).await;
+        let node = world.start_node().await;
+        world.sleep_secs(20).await;
+        node.assert_serves(&model).await;
     });
-    assert_eq!(world.manifest().segments[1..], unlisted);
+    assert_eq!(world.bucket_manifest().segments[1..], unlisted);
 }
 
 /// The manifest is from before a rebuild kept the earlier upload and deleted the later one.
 #[test]
 fn an_earlier_upload_replaces_a_missing_one_that_an_outdated_manifest_lists() {
     for (is_copy_outdated, mut write_fails) in [(false, false), (true, false), (false, true)] {
-        let (world, model) = evicted();
+        let (world, model) = world_with_evicted_segments();
         world.store.set_rule(move |op, key| {
             let is_write = op == StoreOp::PutIf && key.ends_with("manifest");
             (is_write && std::mem::take(&mut write_fails))
                 .then_some(StoreFault::Fail(Duration::ZERO))
         });
-        let (mut outdated, uploaded) = (world.manifest(), world.manifest().segments);
+        let (mut outdated, uploaded) = (world.bucket_manifest(), world.bucket_manifest().segments);
         outdated.segments[1].attempt += 100;
-        store_manifest(&world, &outdated);
+        overwrite_bucket_manifest(&world, &outdated);
         if is_copy_outdated {
-            world.sim.disk().put(local_copy(), &outdated.encode()).unwrap();
+            world.sim.disk().put(manifest_copy_path(), &outdated.encode()).unwrap();
         }
         world.sim.run(async {
-            let node = world.start().await;
-            world.sleep(20).await;
-            node.check(&model).await;
+            let node = world.start_node().await;
+            world.sleep_secs(20).await;
+            node.assert_serves(&model).await;
         });
-        assert_eq!(world.manifest().segments, uploaded);
+        assert_eq!(world.bucket_manifest().segments, uploaded);
     }
 }
 
 #[test]
 fn a_half_deleted_upload_is_not_published_again_from_an_outdated_manifest() {
     for undeletable in [".log", ".index"] {
-        let (world, model) = evicted();
-        let mut outdated = world.manifest();
+        let (world, model) = world_with_evicted_segments();
+        let mut outdated = world.bucket_manifest();
         outdated.segments[1].attempt -= 1;
         for kind in [FileKind::Log, FileKind::Index] {
-            let bytes = world.object(&world.key(1, kind));
+            let bytes = world.read_object(&world.object_key(1, kind));
             world.store.with(|all| all.insert(outdated.segments[1].key(3, kind), bytes.into()));
         }
         world.store.set_rule(move |op, key| {
@@ -125,17 +125,17 @@ fn a_half_deleted_upload_is_not_published_again_from_an_outdated_manifest() {
             fails.then_some(StoreFault::Fail(Duration::ZERO))
         });
         let run = async || {
-            let node = world.start().await;
-            world.sleep(20).await;
-            node.check(&model).await;
+            let node = world.start_node().await;
+            world.sleep_secs(20).await;
+            node.assert_serves(&model).await;
             node.log.close().await.unwrap();
             node.stats()
         };
         assert!(world.sim.run(run()).errors > 0);
-        store_manifest(&world, &outdated);
-        world.sim.disk().delete(local_copy()).unwrap();
-        world.bring_up();
-        assert_eq!((world.sim.run(run()).repaired_objects, world.objects()), (0, 6));
+        overwrite_bucket_manifest(&world, &outdated);
+        world.sim.disk().delete(manifest_copy_path()).unwrap();
+        world.clear_store_faults();
+        assert_eq!((world.sim.run(run()).repaired_objects, world.object_count()), (0, 6));
     }
 }
 
@@ -145,9 +145,9 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
     let mut visible = 0;
     // The seed decides which sectors of the interrupted write land, and which survive.
     for seed in 0..32 {
-        let world = World::new();
+        let world = TestWorld::new();
         let (sim, disk) = (&world.sim, world.sim.disk());
-        let (node, _) = sim.run(world.with_segments(2));
+        let (node, _) = sim.run(world.start_with_evicted_segments(2));
         disk.inject(Fault::halt().of(IoOp::Write).on(format!("/{MANIFEST_FILE}")));
         assert!(sim.run_until_halt(1 << 24, async { node.log.trim(10).await }).is_none());
         disk.process_kill(seed);
@@ -161,15 +161,16 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
 }
 
 #[test]
-fn a_repair_outlasts_store_errors_before_the_manifest_is_read() {
-    let world = World::keeping();
+fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
+    let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let model = world.published().await;
+        let model = world.publish_and_close().await;
         world.sim.disk().flip_bit(log_file(10), 3_000, 0).unwrap();
-        let requests = world.fail(StoreOp::GetRange, StoreFault::Fail(Duration::ZERO), 3);
+        let requests =
+            world.inject_store_fault(StoreOp::GetRange, StoreFault::Fail(Duration::ZERO), 3);
         let node = world.open().await;
-        node.check(&model).await;
-        world.sleep(2).await;
+        node.assert_serves(&model).await;
+        world.sleep_secs(2).await;
         assert!(requests.get() > 3);
         assert_eq!((node.log.stats().repaired_segments, node.log.stats().repair_errors), (1, 0));
     });
@@ -179,55 +180,55 @@ fn a_repair_outlasts_store_errors_before_the_manifest_is_read() {
 /// ends with it, and the batch after it is too old as well.
 #[test]
 fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
-    let mut world = World::keeping();
-    world.sim.run(world.published());
-    world.sim.disk().delete(place().dir.join(MANIFEST_FILE)).unwrap();
+    let mut world = TestWorld::without_eviction();
+    world.sim.run(world.publish_and_close());
+    world.sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
     world.config.seal_after = None;
     let last = world.sim.run(async {
-        let node = world.start().await;
+        let node = world.start_node().await;
         let last = append_wait(&node.log, &batch(30, &[10]), Ack::Durable).await;
         node.log.close().await.unwrap();
         last
     });
-    assert_eq!(world.manifest().end(), last.base_offset);
+    assert_eq!(world.bucket_manifest().end(), last.base_offset);
     world.sim.disk().delete(log_file(20)).unwrap();
     delay_repair(&world);
     world.sim.run(async {
-        let (node, from) = (world.start().await, From::Timestamp(last.base_timestamp + 1));
-        assert_eq!(logs(&world.sim), [0, 10, 30]);
+        let (node, from) = (world.start_node().await, From::Timestamp(last.base_timestamp + 1));
+        assert_eq!(segment_offsets(&world.sim), [0, 10, 30]);
         let served = poll(&node.log, from, 1, 1).await.map(|got| got.messages);
         assert!(node.log.stats().corrupt_reads > 0, "the lookup has met the loss");
         assert!(matches!(served, Ok(0) | Err(PollError::Corrupt { .. })), "{served:?}");
-        world.sleep(20).await;
+        world.sleep_secs(20).await;
         assert_eq!(poll(&node.log, from, 1, 1).await.unwrap().messages, 0);
     });
 }
 
 #[test]
-fn a_lookup_by_time_passes_a_damaged_file_and_the_damaged_object_after_it() {
-    let world = World::keeping();
+fn a_lookup_by_time_succeeds_despite_a_damaged_file_and_a_damaged_next_object() {
+    let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let wanted = world.published().await.batches[5].1;
+        let wanted = world.publish_and_close().await.batches[5].1;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
-        change(&world, &world.key(1, FileKind::Log), |log| log[1_000] ^= 1);
+        modify_object(&world, &world.object_key(1, FileKind::Log), |log| log[1_000] ^= 1);
         delay_repair(&world);
-        let node = world.start().await;
+        let node = world.start_node().await;
         let got = poll(&node.log, From::Timestamp(wanted.base_timestamp), 1, 1).await.unwrap();
         assert_eq!((got.next, node.log.stats().repaired_segments), (wanted.base_offset + 1, 1));
     });
 }
 
 #[test]
-fn one_bad_read_does_not_replace_a_sound_file() {
+fn one_corrupted_read_does_not_replace_an_intact_file() {
     for nth in 0..4 {
-        let world = World::keeping();
+        let world = TestWorld::without_eviction();
         world.sim.run(async {
-            world.published().await;
+            world.publish_and_close().await;
             let disk = world.sim.disk();
             disk.put(log_file(10).with_extension("damaged"), b"").unwrap();
             disk.inject(Fault::flip_read().of(IoOp::Read).on("10.log").from_nth(nth));
-            let node = world.start().await;
-            world.sleep(5).await;
+            let node = world.start_node().await;
+            world.sleep_secs(5).await;
             assert!(!disk.exists(log_file(10).with_extension("damaged")));
             assert_eq!(node.log.stats().repaired_segments, 0, "read {nth}");
         });
@@ -236,17 +237,17 @@ fn one_bad_read_does_not_replace_a_sound_file() {
 
 #[test]
 fn a_poisoned_partition_does_not_wait_for_a_manifest_that_it_will_not_read() {
-    let world = World::keeping();
-    world.sim.run(world.published());
-    world.sim.disk().delete(local_copy()).unwrap();
+    let world = TestWorld::without_eviction();
+    world.sim.run(world.publish_and_close());
+    world.sim.disk().delete(manifest_copy_path()).unwrap();
     world.sim.disk().flip_bit(log_file(10), 1_000, 0).unwrap();
-    poll_fails_at_once_when_poisoned(&world);
-    let (world, _) = evicted();
-    world.remove(&world.key(1, FileKind::Log));
-    poll_fails_at_once_when_poisoned(&world);
+    assert_poisoned_poll_fails_immediately(&world);
+    let (world, _) = world_with_evicted_segments();
+    world.remove_object(&world.object_key(1, FileKind::Log));
+    assert_poisoned_poll_fails_immediately(&world);
 }
 
-fn poll_fails_at_once_when_poisoned(world: &World) {
+fn assert_poisoned_poll_fails_immediately(world: &TestWorld) {
     world.sim.run(async {
         let (disk, clock) = (world.sim.disk(), world.sim.clock());
         let node = world.open().await;

@@ -5,36 +5,38 @@ use std::time::Duration;
 use corelog_format::tier::MANIFEST_COPY_FILE;
 use corelog_storage::{ACCEPT_LOSS, Ack, From, LogConfig, OpenDamage, Place, PollError};
 
-use super::{Node, World};
-use crate::common::{Log, Model, append, append_wait, batch, consumer, logs, open, place, poll};
+use super::{Node, TestWorld};
+use crate::common::{
+    Log, Model, append, append_wait, batch, consumer, default_place, open, poll, segment_offsets,
+};
 
 #[test]
-fn without_both_manifests_the_start_comes_from_the_bucket() {
+fn without_either_local_manifest_the_start_offset_comes_from_the_bucket() {
     for has_run_without_tier in [false, true] {
-        let world = World::new();
+        let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model) = world.with_segments(3).await;
+            let (node, mut model) = world.start_with_evicted_segments(3).await;
             node.log.trim(10).await.unwrap();
             model.batches.drain(..5);
-            world.sleep(20).await;
+            world.sleep_secs(20).await;
             node.log.close().await.unwrap();
             for name in ["manifest", MANIFEST_COPY_FILE] {
-                world.sim.disk().delete(place().dir.join(name)).unwrap();
+                world.sim.disk().delete(default_place().dir.join(name)).unwrap();
             }
             if has_run_without_tier {
                 open(world.sim.platform(), LogConfig::default()).await.close().await.unwrap();
             }
-            world.take_down(Duration::ZERO);
+            world.start_outage(Duration::ZERO);
             let node = world.open().await;
             assert!(matches!(poll(&node.log, From::First, 1, 1).await, Err(PollError::Io(_))));
             node.log.close().await.unwrap();
-            world.bring_up();
+            world.clear_store_faults();
             for _ in 0..2 {
-                let node = world.start().await;
+                let node = world.start_node().await;
                 assert_eq!(poll(&node.log, From::First, 1, 1).await.unwrap().next, 11);
-                world.sleep(20).await;
-                assert_eq!((node.log.watermarks().start(), world.objects()), (10, 4));
-                node.check(&model).await;
+                world.sleep_secs(20).await;
+                assert_eq!((node.log.watermarks().start(), world.object_count()), (10, 4));
+                node.assert_serves(&model).await;
                 node.log.close().await.unwrap();
             }
         });
@@ -42,112 +44,124 @@ fn without_both_manifests_the_start_comes_from_the_bucket() {
 }
 
 #[test]
-fn a_lost_manifest_is_reported_with_or_without_the_copy_of_the_buckets() {
+fn a_lost_manifest_is_reported_with_or_without_a_bucket_manifest_copy() {
     for lost in [&["manifest"][..], &["manifest", MANIFEST_COPY_FILE]] {
-        let world = World::new();
+        let world = TestWorld::new();
         world.sim.run(async {
-            let (node, _) = world.with_segments(2).await;
+            let (node, _) = world.start_with_evicted_segments(2).await;
             node.log.close().await.unwrap();
-            lost.iter().for_each(|name| world.sim.disk().delete(place().dir.join(name)).unwrap());
-            let opened = Log::open(node.shared.clone(), place(), LogConfig::default()).await;
+            lost.iter()
+                .for_each(|name| world.sim.disk().delete(default_place().dir.join(name)).unwrap());
+            let opened =
+                Log::open(node.shared.clone(), default_place(), LogConfig::default()).await;
             assert_eq!(opened.unwrap().1.damage, [OpenDamage::Manifest], "{lost:?}");
         });
     }
 }
 
 #[test]
-fn an_outdated_manifest_does_not_cost_the_active_segment() {
+fn an_outdated_manifest_does_not_lose_the_active_segment() {
     for (messages, has_copy) in [(0, true), (0, false), (1, true), (1, false)] {
-        let (world, manifest) = (World::new(), place().dir.join("manifest"));
+        let (world, manifest) = (TestWorld::new(), default_place().dir.join("manifest"));
         world.sim.run(async {
-            let (node, mut model) = world.with_segments(1).await;
+            let (node, mut model) = world.start_with_evicted_segments(1).await;
             let bytes = batch(1, &[10]);
             for _ in 0..messages {
                 model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
             }
             node.log.close().await.unwrap();
             let (older, node) =
-                (world.sim.disk().contents(&manifest).unwrap(), world.start().await);
-            world.segment(&node, &mut model, 5, 1_000).await;
-            world.segment(&node, &mut model, 5, 1_000).await;
+                (world.sim.disk().contents(&manifest).unwrap(), world.start_node().await);
+            world.append_segment(&node, &mut model, 5, 1_000).await;
+            world.append_segment(&node, &mut model, 5, 1_000).await;
             model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
             node.log.close().await.unwrap();
             world.sim.disk().overwrite(&manifest, 0, &older).unwrap();
-            (!has_copy)
-                .then(|| world.sim.disk().delete(place().dir.join(MANIFEST_COPY_FILE)).unwrap());
-            let node = world.start().await;
-            world.sleep(20).await;
-            node.check(&model).await;
+            (!has_copy).then(|| {
+                world.sim.disk().delete(default_place().dir.join(MANIFEST_COPY_FILE)).unwrap()
+            });
+            let node = world.start_node().await;
+            world.sleep_secs(20).await;
+            node.assert_serves(&model).await;
             assert_eq!((node.stats().failing_partitions, node.shared.damaged_segments()), (0, 0));
         });
     }
 }
 
 #[test]
-fn an_older_directory_with_the_buckets_manifest_continues_at_its_end() {
+fn an_outdated_directory_with_the_current_bucket_manifest_continues_at_its_end() {
     for (local_bytes, start) in [(0, 0), (u64::MAX, 0), (u64::MAX, 11), (0, 21), (0, 31)] {
-        let mut world = World::new();
+        let mut world = TestWorld::new();
         world.config.local_bytes = local_bytes;
         world.sim.run(async {
-            let (node, mut model, disk) = (world.start().await, Model::default(), world.sim.disk());
+            let (node, mut model, disk) =
+                (world.start_node().await, Model::default(), world.sim.disk());
             let bytes = batch(1, &[10]);
             model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
             let older: Vec<_> =
                 disk.files().into_iter().map(|f| (disk.contents(&f).unwrap(), f)).collect();
             for _ in 0..3 {
-                world.segment(&node, &mut model, 5, 1_000).await;
+                world.append_segment(&node, &mut model, 5, 1_000).await;
             }
             node.log.trim(start).await.unwrap();
-            world.sleep(2).await;
+            world.sleep_secs(2).await;
             node.log.close().await.unwrap();
-            let before = logs(&world.sim);
+            let before = segment_offsets(&world.sim);
             disk.files().iter().for_each(|file| disk.delete(file).unwrap());
             older.iter().for_each(|(bytes, file)| disk.put(file, bytes).unwrap());
-            disk.put(place().dir.join(MANIFEST_COPY_FILE), &world.manifest().encode()).unwrap();
-            let node = world.start().await;
-            world.sleep(5).await;
-            assert_eq!((node.log.watermarks().start(), logs(&world.sim)), (start, before));
-            world.segment(&node, &mut model, 5, 1_000).await;
-            assert_eq!((world.manifest().end(), node.shared.damaged_segments()), (41, 0));
+            disk.put(
+                default_place().dir.join(MANIFEST_COPY_FILE),
+                &world.bucket_manifest().encode(),
+            )
+            .unwrap();
+            let node = world.start_node().await;
+            world.sleep_secs(5).await;
+            assert_eq!(
+                (node.log.watermarks().start(), segment_offsets(&world.sim)),
+                (start, before)
+            );
+            world.append_segment(&node, &mut model, 5, 1_000).await;
+            assert_eq!((world.bucket_manifest().end(), node.shared.damaged_segments()), (41, 0));
             model.batches.retain(|(_, appended)| appended.base_offset >= start);
-            node.check(&model).await;
+            node.assert_serves(&model).await;
         });
     }
 }
 
 #[test]
-fn a_lost_directory_is_served_from_the_bucket_and_continues_once_that_is_accepted() {
-    let world = World::new();
+fn a_lost_directory_is_served_from_the_bucket_and_writable_once_the_loss_is_accepted() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let ((node, mut model), disk) = (world.with_segments(1).await, world.sim.disk());
+        let ((node, mut model), disk) =
+            (world.start_with_evicted_segments(1).await, world.sim.disk());
         node.log.store_offset(consumer(1), 5, Ack::Durable).await.unwrap();
-        world.segment(&node, &mut model, 5, 1_000).await;
+        world.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         disk.files().iter().for_each(|file| disk.delete(file).unwrap());
-        let (before, shared) = (world.manifest(), node.shared.clone());
+        let (before, shared) = (world.bucket_manifest(), node.shared.clone());
         let open = |dir: std::path::PathBuf| {
             Log::open(
                 shared.clone(),
-                Place { root: dir.clone(), dir, ..place() },
+                Place { root: dir.clone(), dir, ..default_place() },
                 LogConfig::default(),
             )
         };
-        let (log, report) = open(place().dir.join(ACCEPT_LOSS)).await.unwrap();
+        let (log, report) = open(default_place().dir.join(ACCEPT_LOSS)).await.unwrap();
         let node = Node { log, ..node };
         assert_eq!(report.damage, [OpenDamage::Directory]);
-        node.check(&model).await;
+        node.assert_serves(&model).await;
         assert_eq!(poll(&node.log, From::Next(consumer(1)), 1, 1).await.unwrap().next, 7);
         let refused = append(&node.log, &batch(1, &[10]), Ack::Appended);
-        world.sleep(100).await;
+        world.sleep_secs(100).await;
         assert!(refused.get().unwrap().unwrap_err().to_string().contains("offset 20"));
         node.log.close().await.unwrap();
-        assert_eq!((disk.files().len(), world.manifest()), (0, before));
+        assert_eq!((disk.files().len(), world.bucket_manifest()), (0, before));
 
-        let node = Node { log: open(place().dir).await.unwrap().0, ..node };
-        world.segment(&node, &mut model, 5, 1_000).await;
-        node.check(&model).await;
+        let node = Node { log: open(default_place().dir).await.unwrap().0, ..node };
+        world.append_segment(&node, &mut model, 5, 1_000).await;
+        node.assert_serves(&model).await;
         assert_eq!(
-            (world.manifest().end(), node.log.consumer_offset(consumer(1)).unwrap()),
+            (world.bucket_manifest().end(), node.log.consumer_offset(consumer(1)).unwrap()),
             (30, Some(5))
         );
     });

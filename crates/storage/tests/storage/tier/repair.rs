@@ -8,18 +8,18 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, SimDisk};
 use corelog_storage::{From, OnGap, Policy};
 
-use super::World;
-use super::damage::{change, lost, repair};
-use crate::common::{log_file, logs, place, poll, scrub};
+use super::TestWorld;
+use super::damage::{corrupt_ranges, modify_object, simulate_lossy_repair};
+use crate::common::{default_place, log_file, poll, scrub, segment_offsets};
 
-fn files(world: &World) -> Vec<Vec<u8>> {
-    logs(&world.sim)
+fn segment_contents(world: &TestWorld) -> Vec<Vec<u8>> {
+    segment_offsets(&world.sim)
         .into_iter()
         .map(|log| world.sim.disk().contents(log_file(log)).unwrap())
         .collect()
 }
 
-const DAMAGE: [fn(&SimDisk, u64); 6] = [
+const FILE_DAMAGE_KINDS: [fn(&SimDisk, u64); 6] = [
     |disk, log| disk.flip_bit(log_file(log), 3_000, 0).unwrap(),
     |disk, log| disk.zero(log_file(log), 0..300).unwrap(),
     |disk, log| disk.truncate(log_file(log), 5_000).unwrap(),
@@ -29,51 +29,53 @@ const DAMAGE: [fn(&SimDisk, u64); 6] = [
 ];
 
 #[test]
-fn every_kind_of_damage_is_served_at_once_and_repaired_whichever_manifests_are_lost() {
-    for (kind, damage) in DAMAGE.iter().enumerate() {
+fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
+    for (kind, damage) in FILE_DAMAGE_KINDS.iter().enumerate() {
         for (log, manifests) in
             [0, 10, 20].into_iter().flat_map(|log| (0..8).map(move |lost| (log, lost)))
         {
             println!("kind {kind}, segment {log}, manifests {manifests}");
-            let world = World::keeping();
+            let world = TestWorld::without_eviction();
             world.sim.run(async {
-                let (model, disk) = (world.published().await, world.sim.disk());
-                let (before, listed) = (files(&world), world.manifest().segments);
+                let (model, disk) = (world.publish_and_close().await, world.sim.disk());
+                let (before, listed) = (segment_contents(&world), world.bucket_manifest().segments);
                 damage(disk, log);
                 (manifests & 1 > 0)
-                    .then(|| disk.delete(place().dir.join(MANIFEST_COPY_FILE)).unwrap());
-                (manifests & 2 > 0).then(|| world.remove(&manifest_key(3)));
-                (manifests & 4 > 0).then(|| disk.delete(place().dir.join("manifest")).unwrap());
-                let node = world.start().await;
-                node.check(&model).await;
-                world.sleep(20).await;
+                    .then(|| disk.delete(default_place().dir.join(MANIFEST_COPY_FILE)).unwrap());
+                (manifests & 2 > 0).then(|| world.remove_object(&manifest_key(3)));
+                (manifests & 4 > 0)
+                    .then(|| disk.delete(default_place().dir.join("manifest")).unwrap());
+                let node = world.start_node().await;
+                node.assert_serves(&model).await;
+                world.sleep_secs(20).await;
                 // Without its manifest, a log takes a missing first file for an evicted one.
                 let is_evicted = (kind, log) == (5, 0) && manifests & 4 > 0;
-                assert!(files(&world) == before[usize::from(is_evicted)..]);
-                assert!(is_evicted || world.manifest().segments == listed);
+                assert!(segment_contents(&world) == before[usize::from(is_evicted)..]);
+                assert!(is_evicted || world.bucket_manifest().segments == listed);
                 assert_eq!(
                     (node.shared.damaged_segments(), node.stats().failing_partitions),
                     (0, 0)
                 );
-                node.check(&model).await;
+                node.assert_serves(&model).await;
             });
         }
     }
 }
 
 #[test]
-fn a_scrub_repairs_what_no_poll_has_met_and_keeps_the_original() {
-    for damage in DAMAGE {
-        let world = World::keeping();
+fn a_scrub_repairs_unpolled_damage_and_quarantines_the_original() {
+    for damage in FILE_DAMAGE_KINDS {
+        let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let ((node, _), disk) = (world.with_published().await, world.sim.disk());
-            let before = files(&world);
+            let ((node, _), disk) = (world.start_with_published_segments().await, world.sim.disk());
+            let before = segment_contents(&world);
             assert_eq!(scrub(&node.log, 1 << 20).await, (0, 0));
             damage(disk, 10);
             let damaged = disk.contents(log_file(10)).unwrap_or_default();
             assert_eq!(scrub(&node.log, 1 << 20).await, (1, 1));
-            assert!(files(&world) == before);
-            let kept = disk.contents(place().dir.join("quarantine/00000000000000000010.log.0"));
+            assert!(segment_contents(&world) == before);
+            let kept =
+                disk.contents(default_place().dir.join("quarantine/00000000000000000010.log.0"));
             assert!(kept.unwrap_or_default() == damaged);
         });
     }
@@ -81,35 +83,36 @@ fn a_scrub_repairs_what_no_poll_has_met_and_keeps_the_original() {
 
 #[test]
 fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
-    let world = World::keeping();
+    let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let model = world.published().await;
+        let model = world.publish_and_close().await;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
-        let node = world.start().await;
+        let node = world.start_node().await;
         let backup = node.log.snapshot().await.unwrap();
         let time = model.batches[1].1.base_timestamp;
         assert_eq!(poll(&node.log, From::Timestamp(time), 1, 1).await.unwrap().next, 3);
         drop(backup);
-        world.sleep(2).await;
-        let before = files(&world);
+        world.sleep_secs(2).await;
+        let before = segment_contents(&world);
         world
             .sim
             .disk()
             .inject(Fault::fail(5).of(IoOp::Read).on("10.log").over(4096..8192).for_ever());
         assert_eq!(scrub(&node.log, 1 << 20).await, (1, 1));
-        assert!(files(&world) == before);
+        assert!(segment_contents(&world) == before);
     });
 }
 
 #[test]
 fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
     for (steps, is_power_cut) in (0..).flat_map(|steps| [(steps, false), (steps, true)]) {
-        let world = World::keeping();
-        let ((node, model), disk) = (world.sim.run(world.with_published()), world.sim.disk());
-        let sound = files(&world);
-        DAMAGE[0](disk, 10);
+        let world = TestWorld::without_eviction();
+        let ((node, model), disk) =
+            (world.sim.run(world.start_with_published_segments()), world.sim.disk());
+        let sound = segment_contents(&world);
+        FILE_DAMAGE_KINDS[0](disk, 10);
         disk.hard_link(log_file(10)).unwrap();
-        let damaged = files(&world);
+        let damaged = segment_contents(&world);
         let ended = world.sim.run_until_halt(steps, node.log.scrub(10, u64::MAX));
         drop(node);
         if is_power_cut {
@@ -119,10 +122,10 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
         }
         world.sim.run(async {
             let node = world.open().await;
-            assert!([&sound, &damaged].contains(&&files(&world)), "step {steps}");
-            node.check(&model).await;
-            world.sleep(2).await;
-            assert!(files(&world) == sound, "step {steps}");
+            assert!([&sound, &damaged].contains(&&segment_contents(&world)), "step {steps}");
+            node.assert_serves(&model).await;
+            world.sleep_secs(2).await;
+            assert!(segment_contents(&world) == sound, "step {steps}");
         });
         assert_eq!(disk.take_violations(), [""; 0]);
         if ended.is_some() && is_power_cut {
@@ -133,78 +136,82 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
 
 #[test]
 fn a_repair_waits_for_the_store_for_space_and_for_a_backup() {
-    let world = World::keeping();
+    let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let (model, disk) = (world.published().await, world.sim.disk());
-        DAMAGE[0](disk, 10);
-        let node = world.start().await;
-        world.take_down(Duration::ZERO);
-        assert_eq!(lost(&node).await, [(12, 14)]);
-        world.sleep(300).await;
+        let (model, disk) = (world.publish_and_close().await, world.sim.disk());
+        FILE_DAMAGE_KINDS[0](disk, 10);
+        let node = world.start_node().await;
+        world.start_outage(Duration::ZERO);
+        assert_eq!(corrupt_ranges(&node).await, [(12, 14)]);
+        world.sleep_secs(300).await;
         assert!((5..30).contains(&node.log.stats().repair_errors), "it backs off");
         disk.set_capacity(disk.used());
-        world.bring_up();
-        world.sleep(60).await;
+        world.clear_store_faults();
+        world.sleep_secs(60).await;
         let mut policy = Policy::default();
         policy.on_gap = OnGap::Skip;
         node.log.set_policy(policy);
-        node.check(&model).await;
+        node.assert_serves(&model).await;
         let backup = node.log.snapshot().await.unwrap();
         disk.set_capacity(u64::MAX);
-        world.sleep(60).await;
+        world.sleep_secs(60).await;
         assert_eq!((node.log.stats().repaired_segments, node.shared.damaged_segments()), (0, 1));
         drop(backup);
-        world.sleep(60).await;
+        world.sleep_secs(60).await;
         assert_eq!((node.log.stats().repaired_segments, node.shared.damaged_segments()), (1, 0));
     });
 }
 
 #[test]
-fn retention_drops_a_repair_that_it_overtakes() {
-    let world = World::keeping();
+fn a_repair_is_abandoned_when_its_segment_is_trimmed() {
+    let world = TestWorld::without_eviction();
     world.sim.run(async {
-        world.published().await;
-        DAMAGE[0](world.sim.disk(), 0);
+        world.publish_and_close().await;
+        FILE_DAMAGE_KINDS[0](world.sim.disk(), 0);
         world
             .sim
             .disk()
             .inject(Fault::delay(Duration::from_secs(5)).of(IoOp::Write).on("repair.tmp"));
-        let node = world.start().await;
-        assert_eq!(lost(&node).await, []);
-        world.sleep(1).await;
+        let node = world.start_node().await;
+        assert_eq!(corrupt_ranges(&node).await, []);
+        world.sleep_secs(1).await;
         node.log.trim(10).await.unwrap();
-        world.sleep(20).await;
-        assert_eq!((logs(&world.sim), node.shared.damaged_segments()), (vec![10, 20, 30], 0));
-        assert!(!world.sim.disk().exists(place().dir.join("repair.tmp")));
+        world.sleep_secs(20).await;
+        assert_eq!(
+            (segment_offsets(&world.sim), node.shared.damaged_segments()),
+            (vec![10, 20, 30], 0)
+        );
+        assert!(!world.sim.disk().exists(default_place().dir.join("repair.tmp")));
     });
 }
 
 #[test]
 fn an_accepted_gap_is_filled_if_the_bucket_has_it() {
-    let (world, gap) = (World::keeping(), place().dir.join(gap_file_name(&(14..16))));
+    let (world, gap) =
+        (TestWorld::without_eviction(), default_place().dir.join(gap_file_name(&(14..16))));
     world.sim.run(async {
-        let model = world.published().await;
-        repair(&world, 10, 2);
+        let model = world.publish_and_close().await;
+        simulate_lossy_repair(&world, 10, 2);
         world.sim.disk().put(&gap, &[]).unwrap();
-        let node = world.start().await;
-        world.sleep(5).await;
+        let node = world.start_node().await;
+        world.sleep_secs(5).await;
         assert!(!world.sim.disk().exists(&gap));
         // The two files together replace the object.
-        change(&world, &world.key(1, FileKind::Log), Vec::clear);
+        modify_object(&world, &world.object_key(1, FileKind::Log), Vec::clear);
         assert_eq!(scrub(&node.log, u64::MAX).await, (1, 1));
-        assert_eq!(world.manifest().segments.len(), 4);
-        world.take_down(Duration::ZERO);
-        node.check(&model).await;
+        assert_eq!(world.bucket_manifest().segments.len(), 4);
+        world.start_outage(Duration::ZERO);
+        node.assert_serves(&model).await;
     });
 }
 
 #[test]
-fn only_what_both_copies_have_lost_is_skipped() {
-    let world = World::keeping();
+fn only_batches_lost_from_both_disk_and_bucket_are_skipped() {
+    let world = TestWorld::without_eviction();
     world.sim.run(async {
-        world.published().await;
+        world.publish_and_close().await;
         world.sim.disk().delete(log_file(10)).unwrap();
-        change(&world, &world.key(1, FileKind::Log), |log| log[3_000] ^= 1);
-        assert_eq!(lost(&world.start().await).await, [(12, 14)]);
+        modify_object(&world, &world.object_key(1, FileKind::Log), |log| log[3_000] ^= 1);
+        assert_eq!(corrupt_ranges(&world.start_node().await).await, [(12, 14)]);
     });
 }

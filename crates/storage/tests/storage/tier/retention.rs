@@ -7,144 +7,144 @@ use corelog_io::Clock;
 use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_storage::{Ack, Cut, From, LogError, Retention};
 
-use super::World;
-use crate::common::{Model, append, batch, consumer, logs, poll};
+use super::TestWorld;
+use crate::common::{Model, append, batch, consumer, poll, segment_offsets};
 
 #[test]
 fn local_retention_keeps_the_newest_bytes_until_they_are_old_and_ignores_consumers() {
-    let mut world = World::new();
+    let mut world = TestWorld::new();
     (world.config.local_bytes, world.config.local_age) = (25_000, Some(Duration::from_secs(100)));
     world.sim.run(async {
-        let (node, mut model) = (world.start().await, Model::default());
+        let (node, mut model) = (world.start_node().await, Model::default());
         for _ in 0..4 {
-            world.segment(&node, &mut model, 5, 1_000).await;
+            world.append_segment(&node, &mut model, 5, 1_000).await;
             node.log.store_offset(consumer(1), 0, Ack::Durable).await.unwrap();
         }
-        assert_eq!(logs(&world.sim), [20, 30, 40]);
-        world.sleep(100).await;
-        assert_eq!((logs(&world.sim), node.log.watermarks().start()), (vec![40], 0));
+        assert_eq!(segment_offsets(&world.sim), [20, 30, 40]);
+        world.sleep_secs(100).await;
+        assert_eq!((segment_offsets(&world.sim), node.log.watermarks().start()), (vec![40], 0));
         assert!(matches!(node.log.plan_cut(Cut::Reset(99)).await, Err(LogError::Tiered)));
     });
 }
 
 #[test]
-fn retention_covers_both_tiers_waits_for_consumers_and_deletes_after_the_grace_period() {
-    let world = World::new();
+fn retention_covers_both_tiers_and_respects_consumers_and_the_grace_period() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, _) = world.with_segments(4).await;
+        let (node, _) = world.start_with_evicted_segments(4).await;
         let rule = Retention { expiry: None, sealed_bytes: Some(12_000) };
         node.log.store_offset(consumer(1), 19, Ack::Durable).await.unwrap();
         let trimmed = node.log.retain(rule).await.unwrap();
         assert_eq!((trimmed.start, trimmed.segments), (20, 2));
         assert_eq!(poll(&node.log, From::Offset(0), 1, 1).await.unwrap().next, 21);
-        world.sleep(3).await;
-        assert_eq!((world.manifest().start, world.objects()), (20, 8));
-        world.sleep(4).await;
-        assert_eq!(world.objects(), 4);
+        world.sleep_secs(3).await;
+        assert_eq!((world.bucket_manifest().start, world.object_count()), (20, 8));
+        world.sleep_secs(4).await;
+        assert_eq!(world.object_count(), 4);
         node.log.delete_offset(consumer(1), Ack::Durable).await.unwrap();
         // It needs neither the bucket nor a restart to hold.
-        world.take_down(Duration::ZERO);
+        world.start_outage(Duration::ZERO);
         let expiry = Retention { expiry: Some(Duration::from_secs(1)), sealed_bytes: None };
         assert_eq!(node.log.retain(expiry).await.unwrap().start, 40);
         node.log.close().await.unwrap();
-        world.bring_up();
-        assert_eq!(world.start().await.log.watermarks().start(), 40);
+        world.clear_store_faults();
+        assert_eq!(world.start_node().await.log.watermarks().start(), 40);
     });
     world.sim.disk().process_kill(1);
     world.sim.run(async {
-        let _node = world.start().await;
-        world.sleep(10).await;
-        assert_eq!((world.manifest().end(), world.objects()), (40, 0));
+        let _node = world.start_node().await;
+        world.sleep_secs(10).await;
+        assert_eq!((world.bucket_manifest().end(), world.object_count()), (40, 0));
     });
 }
 
 #[test]
 fn consumer_offsets_are_published_at_most_once_per_period() {
-    let world = World::new();
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, _) = world.with_segments(1).await;
-        let before = world.manifest().sequence;
+        let (node, _) = world.start_with_evicted_segments(1).await;
+        let before = world.bucket_manifest().sequence;
         for offset in 0..10 {
             node.log.store_offset(consumer(1), offset, Ack::Appended).await.unwrap();
-            world.sleep(1).await;
+            world.sleep_secs(1).await;
         }
-        world.sleep(600).await;
+        world.sleep_secs(600).await;
         assert_eq!(
-            (world.manifest().sequence, world.manifest().offsets[0].offset),
+            (world.bucket_manifest().sequence, world.bucket_manifest().offsets[0].offset),
             (before + 1, 9)
         );
     });
 }
 
 #[test]
-fn an_ended_partition_leaves_the_catalog_first_and_keeps_a_tombstone() {
-    let world = World::new();
+fn a_deleted_partition_leaves_the_catalog_before_its_objects_are_deleted() {
+    let world = TestWorld::new();
     world.sim.run(async {
-        let (node, _) = world.with_segments(2).await;
+        let (node, _) = world.start_with_evicted_segments(2).await;
         node.log.close().await.unwrap();
-        let mut bucket = world.claim(&node).await.unwrap();
-        world.publish(&mut bucket, Vec::new()).await.unwrap();
-        assert_eq!((bucket.ended().collect::<Vec<_>>(), world.objects()), (vec![3], 4));
+        let mut bucket = world.claim_bucket(&node).await.unwrap();
+        world.publish_catalog(&mut bucket, Vec::new()).await.unwrap();
+        assert_eq!((bucket.ended().collect::<Vec<_>>(), world.object_count()), (vec![3], 4));
         bucket.bury(&[3]).await.unwrap();
-        assert!(world.manifest().is_ended && world.objects() == 0);
-        world.publish(&mut bucket, Vec::new()).await.unwrap();
+        assert!(world.bucket_manifest().is_ended && world.object_count() == 0);
+        world.publish_catalog(&mut bucket, Vec::new()).await.unwrap();
         assert_eq!(bucket.check().await.unwrap().unwrap().0.ended, []);
     });
 }
 
 #[test]
-fn a_grace_period_continues_across_restarts_and_covers_no_later_garbage() {
-    let mut world = World::new();
+fn a_grace_period_survives_restarts_and_later_garbage_gets_its_own() {
+    let mut world = TestWorld::new();
     world.config.delete_after = Duration::from_secs(25);
     world.sim.run(async {
-        let (mut node, _) = world.with_segments(3).await;
-        world.fail(StoreOp::Put, StoreFault::Fail(Duration::ZERO), 1);
+        let (mut node, _) = world.start_with_evicted_segments(3).await;
+        world.inject_store_fault(StoreOp::Put, StoreFault::Fail(Duration::ZERO), 1);
         for (start, objects) in [(10, 6), (10, 6), (20, 4), (20, 4)] {
             node.log.trim(start).await.unwrap();
-            world.sleep(10).await;
-            assert_eq!(world.objects(), objects);
+            world.sleep_secs(10).await;
+            assert_eq!(world.object_count(), objects);
             node.log.close().await.unwrap();
-            node = world.start().await;
+            node = world.start_node().await;
         }
-        world.sleep(15).await;
-        assert_eq!(world.objects(), 2);
+        world.sleep_secs(15).await;
+        assert_eq!(world.object_count(), 2);
         assert!(!world.store.with(|objects| objects.contains_key(&garbage_key(3))));
     });
 }
 
 #[test]
-fn low_space_seals_the_active_segment_only_if_that_helps() {
-    let mut world = World::keeping();
+fn low_disk_space_seals_the_active_segment_only_if_that_frees_space() {
+    let mut world = TestWorld::without_eviction();
     world.config.seal_after = None;
     world.sim.run(async {
-        let (node, mut model) = (world.start().await, Model::default());
+        let (node, mut model) = (world.start_node().await, Model::default());
         let mut logs_with = async |free| {
-            world.segment(&node, &mut model, 5, 1_000).await;
+            world.append_segment(&node, &mut model, 5, 1_000).await;
             node.ownership.report_space(free, 1 << 30, world.sim.clock().now_us());
-            world.sleep(3).await;
-            logs(&world.sim)
+            world.sleep_secs(3).await;
+            segment_offsets(&world.sim)
         };
         assert_eq!(logs_with(1 << 20).await, [0]);
         assert_eq!(logs_with(10_000).await, [20]);
-        world.take_down(Duration::ZERO);
+        world.start_outage(Duration::ZERO);
         assert_eq!(logs_with(0).await, [20, 30]);
         assert_eq!(logs_with(0).await, [20, 30]);
     });
 }
 
 #[test]
-fn a_disk_that_the_active_segment_has_filled_accepts_appends_again() {
-    let mut world = World::keeping();
+fn a_disk_filled_by_the_active_segment_accepts_appends_after_eviction() {
+    let mut world = TestWorld::without_eviction();
     world.config.seal_after = None;
     world.sim.run(async {
-        let (node, mut model) = (world.start().await, Model::default());
-        world.segment(&node, &mut model, 10, 100_000).await;
+        let (node, mut model) = (world.start_node().await, Model::default());
+        world.append_segment(&node, &mut model, 10, 100_000).await;
         world.sim.disk().set_capacity(world.sim.disk().used());
         let refused = append(&node.log, &batch(1, &[8 << 20]), Ack::Durable);
-        world.sleep(5).await;
+        world.sleep_secs(5).await;
         assert!(matches!(refused.get(), Some(Err(_))));
-        assert_eq!(logs(&world.sim), [20]);
-        world.segment(&node, &mut model, 5, 100_000).await;
-        node.check(&model).await;
+        assert_eq!(segment_offsets(&world.sim), [20]);
+        world.append_segment(&node, &mut model, 5, 100_000).await;
+        node.assert_serves(&model).await;
     });
 }

@@ -10,84 +10,85 @@ use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, Place, append, check, until_current, until_evicted, until_status, with_client,
+    Fixture, P, append, assert_messages, open_with_client, until_evicted, until_published,
+    until_status,
 };
 
-fn set_catalog(place: &Place, bytes: Option<Bytes>) {
+fn set_catalog(fixture: &Fixture, bytes: Option<Bytes>) {
     let request = match bytes {
-        Some(bytes) => place.store.put("catalog", bytes),
-        None => place.store.delete("catalog"),
+        Some(bytes) => fixture.store.put("catalog", bytes),
+        None => fixture.store.delete("catalog"),
     };
     block_on(request).unwrap();
 }
 
 /// Runs the engine of `name`, and returns whether it could publish its catalog.
-fn publishes(place: &Place, name: &str) -> bool {
-    let (_engine, client) = place.open(name);
+fn can_publish(fixture: &Fixture, name: &str) -> bool {
+    let (_engine, client) = fixture.open(name);
     until_status(&client, "decided", |it| it.is_current || it.is_fenced || it.errors > 0).is_current
 }
 
 #[test]
 fn a_lost_damaged_or_older_catalog_is_replaced_at_startup_and_while_running() {
-    let place = Place::filled();
-    for (name, fault) in [("a", None), ("b", Some("junk".into())), ("c", place.catalog())] {
-        set_catalog(&place, fault.clone());
-        assert!(publishes(&place, "data"), "{name}");
-        let (_engine, client) = place.open("data");
-        until_current(&client);
-        set_catalog(&place, fault);
+    let fixture = Fixture::with_evicted_segments();
+    for (name, fault) in [("a", None), ("b", Some("junk".into())), ("c", fixture.catalog())] {
+        set_catalog(&fixture, fault.clone());
+        assert!(can_publish(&fixture, "data"), "{name}");
+        let (_engine, client) = fixture.open("data");
+        until_published(&client);
+        set_catalog(&fixture, fault);
         client.catalog().create_stream(name).wait().unwrap();
-        until_current(&client);
+        until_published(&client);
     }
-    restore(place.path("new"), &place.tier()).unwrap();
-    let (_engine, client) = place.open("new");
+    restore(fixture.path("new"), &fixture.tier()).unwrap();
+    let (_engine, client) = fixture.open("new");
     assert_eq!(client.catalog().streams().len(), 4);
-    check(&client, P, 0..8, 1);
+    assert_messages(&client, P, 0..8, 1);
 }
 
 #[test]
 fn neither_a_backup_nor_a_former_owner_reclaims_the_bucket() {
-    let place = Place::filled();
-    let (engine, client) = place.open("data");
-    until_current(&client);
-    client.backup(place.path("backup")).wait().unwrap();
+    let fixture = Fixture::with_evicted_segments();
+    let (engine, client) = fixture.open("data");
+    until_published(&client);
+    client.backup(fixture.path("backup")).wait().unwrap();
     engine.close_blocking().unwrap();
-    let former = place.catalog();
-    set_catalog(&place, None);
-    assert!(!publishes(&place, "backup"));
-    set_catalog(&place, former.clone());
-    restore(place.path("new"), &place.tier()).unwrap();
+    let former = fixture.catalog();
+    set_catalog(&fixture, None);
+    assert!(!can_publish(&fixture, "backup"));
+    set_catalog(&fixture, former.clone());
+    restore(fixture.path("new"), &fixture.tier()).unwrap();
     for fault in [None, Some("junk".into()), former] {
-        set_catalog(&place, fault.clone());
-        assert!(!publishes(&place, "data"));
-        assert_eq!(place.catalog(), fault);
-        assert!(publishes(&place, "new"));
-        assert!(!publishes(&place, "data"));
+        set_catalog(&fixture, fault.clone());
+        assert!(!can_publish(&fixture, "data"));
+        assert_eq!(fixture.catalog(), fault);
+        assert!(can_publish(&fixture, "new"));
+        assert!(!can_publish(&fixture, "data"));
     }
 }
 
 #[test]
 fn an_empty_prefix_gets_no_write_until_the_operator_claims_it() {
-    let (place, empty) = (Place::filled(), Place::new());
-    fs::remove_file(place.path("data/tier-owner")).unwrap();
-    let (_engine, client) = with_client(place.builder("data").tier(empty.tier()));
+    let (fixture, empty) = (Fixture::with_evicted_segments(), Fixture::new());
+    fs::remove_file(fixture.path("data/tier-owner")).unwrap();
+    let (_engine, client) = open_with_client(fixture.builder("data").tier(empty.tier()));
     append(&client, P, 9..13, 1);
     until_status(&client, "refused", |it| it.errors > 1);
     assert!(empty.catalog().is_none() && !empty.path("cold store").exists());
-    fs::create_dir(place.path("data/tier-claim")).unwrap();
-    until_current(&client);
+    fs::create_dir(fixture.path("data/tier-claim")).unwrap();
+    until_published(&client);
     until_evicted(&client, 1);
-    check(&client, P, 8..13, 1);
-    assert!(!place.path("data/tier-claim").exists());
+    assert_messages(&client, P, 8..13, 1);
+    assert!(!fixture.path("data/tier-claim").exists());
 }
 
 #[test]
 fn a_lost_damaged_or_older_owner_record_is_restored() {
-    let place = Place::filled();
-    let path = place.path("data/tier-owner");
+    let fixture = Fixture::with_evicted_segments();
+    let path = fixture.path("data/tier-owner");
     for fault in [None, Some(vec![7; 100]), fs::read(&path).ok()] {
         fault.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).unwrap();
-        assert!(publishes(&place, "data"));
+        assert!(can_publish(&fixture, "data"));
         assert!(
             corelog::format::tier::Owner::decode(&fs::read(&path).unwrap()).unwrap().is_claimed
         );
@@ -97,38 +98,42 @@ fn a_lost_damaged_or_older_owner_record_is_restored() {
 /// The members of a cluster also have the same partitions under different prefixes.
 #[test]
 fn the_owner_of_another_prefix_with_the_same_partitions_is_fenced() {
-    let (place, other) = (Place::filled(), Place::new());
-    let (engine, client) = place.open("data");
-    until_current(&client);
-    client.backup_self_contained(other.path("data"), Some(&place.tier())).wait().unwrap();
+    let (fixture, other) = (Fixture::with_evicted_segments(), Fixture::new());
+    let (engine, client) = fixture.open("data");
+    until_published(&client);
+    client.backup_self_contained(other.path("data"), Some(&fixture.tier())).wait().unwrap();
     engine.close_blocking().unwrap();
-    let generation = |of: &Place| RemoteCatalog::decode(&of.catalog().unwrap()).unwrap().generation;
-    let publish = || (publishes(&other, "data"), generation(&other));
-    until("a later generation", publish, |now| now.0 && now.1 > generation(&place));
-    let before = place.catalog();
-    let (engine, client) = with_client(other.builder("data").tier(place.tier()));
+    let generation =
+        |of: &Fixture| RemoteCatalog::decode(&of.catalog().unwrap()).unwrap().generation;
+    let publish = || (can_publish(&other, "data"), generation(&other));
+    until("a later generation", publish, |now| now.0 && now.1 > generation(&fixture));
+    let before = fixture.catalog();
+    let (engine, client) = open_with_client(other.builder("data").tier(fixture.tier()));
     until_status(&client, "decided", |it| it.is_current || it.is_fenced);
     engine.close_blocking().unwrap();
-    assert!(place.catalog() == before, "the catalog was replaced");
-    assert!(publishes(&place, "data") && publishes(&other, "data"));
+    assert!(fixture.catalog() == before, "the catalog was replaced");
+    assert!(can_publish(&fixture, "data") && can_publish(&other, "data"));
 }
 
 #[test]
 fn the_buckets_version_of_a_file_that_changed_between_runs_is_kept() {
-    let place = Place::new();
-    let open =
-        || with_client(place.builder("data").tier(place.tier().checked_file("keys", |_| true)));
-    let (file, kept) = (place.path("data/keys"), place.path("data/keys.replaced"));
+    let fixture = Fixture::new();
+    let open = || {
+        open_with_client(
+            fixture.builder("data").tier(fixture.tier().checked_file("keys", |_| true)),
+        )
+    };
+    let (file, kept) = (fixture.path("data/keys"), fixture.path("data/keys.replaced"));
     for text in ["older", "newer"] {
         let (_engine, client) = open();
-        fs::write(place.path("draft"), text).unwrap();
-        fs::rename(place.path("draft"), &file).unwrap();
+        fs::write(fixture.path("draft"), text).unwrap();
+        fs::rename(fixture.path("draft"), &file).unwrap();
         client.catalog().create_stream(text).wait().unwrap();
-        until_current(&client);
+        until_published(&client);
     }
     assert!(!kept.exists());
     fs::write(&file, "older").unwrap();
     let (_engine, client) = open();
-    until_current(&client);
+    until_published(&client);
     assert_eq!(fs::read_to_string(kept).unwrap(), "newer");
 }

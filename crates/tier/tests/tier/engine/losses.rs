@@ -20,17 +20,19 @@ use corelog_tier::Store;
 use futures_lite::future::block_on;
 use tokio::sync::Semaphore;
 
-use crate::support::{P, Place, append, create, until_current, until_evicted, with_client};
+use crate::support::{
+    Fixture, P, append, create_orders, open_with_client, until_evicted, until_published,
+};
 
 /// Counts the reads of ranges, and completes them only while `gate` has a permit.
 #[derive(Debug)]
-struct Counting {
+struct CountingStore {
     store: Store,
     reads: Arc<AtomicU64>,
     gate: Arc<Semaphore>,
 }
 
-impl ObjectStore for Counting {
+impl ObjectStore for CountingStore {
     fn location(&self) -> &str {
         self.store.location()
     }
@@ -63,23 +65,24 @@ impl ObjectStore for Counting {
 }
 
 /// Opens the directory as a command does.
-fn open_counting(place: &Place, gate: Arc<Semaphore>) -> (Engine, Client, Arc<AtomicU64>) {
+fn open_counting(fixture: &Fixture, gate: Arc<Semaphore>) -> (Engine, Client, Arc<AtomicU64>) {
     let reads = Arc::default();
-    let store = Counting { store: place.store.clone(), reads: Arc::clone(&reads), gate };
-    let (engine, client) = with_client(place.builder("data").tier(Tier::new(store)).pause_tier());
+    let store = CountingStore { store: fixture.store.clone(), reads: Arc::clone(&reads), gate };
+    let (engine, client) =
+        open_with_client(fixture.builder("data").tier(Tier::new(store)).pause_tier());
     (engine, client, reads)
 }
 
 /// Each partition has one evicted segment with `messages` messages.
-fn evicted(partitions: u32, messages: u64) -> Place {
-    let place = Place::new();
-    let (_engine, client) = place.open("data");
-    create(&client, partitions, messages << 18);
+fn with_evicted_partitions(partitions: u32, messages: u64) -> Fixture {
+    let fixture = Fixture::new();
+    let (_engine, client) = fixture.open("data");
+    create_orders(&client, partitions, messages << 18);
     (0..partitions)
         .for_each(|nth| append(&client, PartitionId::new(0, 0, nth), 0..messages + 1, 1));
     until_evicted(&client, partitions.into());
-    until_current(&client);
-    place
+    until_published(&client);
+    fixture
 }
 
 fn decisions(losses: Vec<Loss>) -> Vec<Decision> {
@@ -87,13 +90,13 @@ fn decisions(losses: Vec<Loss>) -> Vec<Decision> {
 }
 
 #[test]
-fn the_losses_of_a_partition_share_their_reads() {
-    let place = evicted(1, 16);
-    let key = &log_key(&place);
-    let mut bytes = block_on(place.store.get(key)).unwrap().0.to_vec();
+fn accepting_several_losses_of_a_partition_reads_no_more_than_listing_them() {
+    let fixture = with_evicted_partitions(1, 16);
+    let key = &log_key(&fixture);
+    let mut bytes = block_on(fixture.store.get(key)).unwrap().0.to_vec();
     (0..8).for_each(|nth| bytes[(nth << 19) + 100_000] ^= 1);
-    block_on(place.store.put(key, bytes.into())).unwrap();
-    let (_engine, client, reads) = open_counting(&place, Arc::new(Semaphore::new(1)));
+    block_on(fixture.store.put(key, bytes.into())).unwrap();
+    let (_engine, client, reads) = open_counting(&fixture, Arc::new(Semaphore::new(1)));
     let chosen = decisions(find_losses(&client, true).unwrap());
     let listing = reads.swap(0, Relaxed);
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
@@ -103,19 +106,23 @@ fn the_losses_of_a_partition_share_their_reads() {
 }
 
 /// The key of the one log in the bucket.
-fn log_key(place: &Place) -> String {
-    place.objects(place.incarnations()[0]).into_iter().find(|key| key.ends_with(".log")).unwrap()
+fn log_key(fixture: &Fixture) -> String {
+    fixture
+        .objects(fixture.incarnations()[0])
+        .into_iter()
+        .find(|key| key.ends_with(".log"))
+        .unwrap()
 }
 
 #[test]
 fn a_loss_is_not_accepted_after_its_file_was_put_back() {
-    let place = evicted(1, 4);
-    let (key, file) = (log_key(&place), format!("{:020}.log", 0));
-    let sound = block_on(place.store.get(&key)).unwrap().0;
-    block_on(place.store.put(&key, sound.slice(..sound.len() / 2))).unwrap();
-    let (_engine, client) = place.open("data");
+    let fixture = with_evicted_partitions(1, 4);
+    let (key, file) = (log_key(&fixture), format!("{:020}.log", 0));
+    let sound = block_on(fixture.store.get(&key)).unwrap().0;
+    block_on(fixture.store.put(&key, sound.slice(..sound.len() / 2))).unwrap();
+    let (_engine, client) = fixture.open("data");
     let chosen = decisions(find_losses(&client, true).unwrap());
-    fs::write(place.path("data/streams/0/topics/0/partitions/0").join(file), sound).unwrap();
+    fs::write(fixture.path("data/streams/0/topics/0/partitions/0").join(file), sound).unwrap();
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
     assert!(matches!(outcomes[..], [Err(AcceptError::NotLost)]), "{outcomes:?}");
     assert_eq!(survey_losses(&client, false, None).unwrap()[0].state, LossState::Returned);
@@ -123,16 +130,16 @@ fn a_loss_is_not_accepted_after_its_file_was_put_back() {
 
 #[test]
 fn no_part_of_an_uncertain_loss_is_accepted() {
-    struct Down;
-    impl RepairSource for Down {
+    struct UnavailableSource;
+    impl RepairSource for UnavailableSource {
         fn read(&self, _: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
             Box::pin(std::future::ready(Err(SourceError::Unavailable("down".to_owned()))))
         }
     }
-    let place = evicted(1, 4);
-    block_on(place.store.delete(&log_key(&place))).unwrap();
-    let (_engine, client) = place.open("data");
-    client.log(P).set_repair_source(Some(Arc::new(Down))).wait().unwrap();
+    let fixture = with_evicted_partitions(1, 4);
+    block_on(fixture.store.delete(&log_key(&fixture))).unwrap();
+    let (_engine, client) = fixture.open("data");
+    client.log(P).set_repair_source(Some(Arc::new(UnavailableSource))).wait().unwrap();
     let chosen = [0..4, 2..3].map(|at| Decision { id: LossId::Messages(P, at), evidence: None });
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
     assert!(outcomes.iter().all(|it| matches!(it, Err(AcceptError::Uncertain))), "{outcomes:?}");
@@ -142,8 +149,8 @@ fn no_part_of_an_uncertain_loss_is_accepted() {
 
 #[test]
 fn no_partition_is_searched_after_the_deadline() {
-    let (place, gate) = (evicted(12, 4), Arc::new(Semaphore::new(0)));
-    let (_engine, client, reads) = open_counting(&place, Arc::clone(&gate));
+    let (fixture, gate) = (with_evicted_partitions(12, 4), Arc::new(Semaphore::new(0)));
+    let (_engine, client, reads) = open_counting(&fixture, Arc::clone(&gate));
     let found = survey_losses(&client, true, Some(Duration::from_millis(300))).unwrap();
     let reads = reads.load(Relaxed);
     gate.add_permits(1);
@@ -153,20 +160,20 @@ fn no_partition_is_searched_after_the_deadline() {
 
 #[test]
 fn a_decision_does_not_cover_a_later_loss_with_the_same_id() {
-    let place = Place::filled();
-    let lose = || fs::remove_dir_all(place.path("data/streams")).unwrap();
+    let fixture = Fixture::with_evicted_segments();
+    let lose = || fs::remove_dir_all(fixture.path("data/streams")).unwrap();
     lose();
-    let (engine, client) = place.open("data");
+    let (engine, client) = fixture.open("data");
     let chosen = decisions(find_losses(&client, false).unwrap());
     assert!(accept_losses(&client, &chosen, None, |_| Ok(())).unwrap()[0].is_ok());
     assert_eq!(find_losses(&client, false).unwrap(), []);
     drop(engine);
-    let (engine, client) = place.open("data");
+    let (engine, client) = fixture.open("data");
     append(&client, P, 8..13, 2);
     until_evicted(&client, 1);
     drop(engine);
     lose();
-    let (_engine, client) = place.open("data");
+    let (_engine, client) = fixture.open("data");
     let outcomes = accept_losses(&client, &chosen, None, |_| panic!("not confirmed")).unwrap();
     assert!(matches!(outcomes[..], [Err(AcceptError::Changed)]), "{outcomes:?}");
 }

@@ -11,50 +11,55 @@ use corelog::{EngineBuilder, Poll};
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
-use super::{TIMEOUT, backed_up, offline, online, take, through_bucket, tier, upload};
-use crate::support::{P, Place, append, check, create, until_evicted, with_client};
+use super::{
+    TIMEOUT, original_and_backup, run_offline, run_online, tier, try_take_over, upload_all,
+    upload_and_restore,
+};
+use crate::support::{
+    Fixture, P, append, assert_messages, create_orders, open_with_client, until_evicted,
+};
 
-fn file(place: &Place, name: String) -> PathBuf {
-    place.path("old/streams/0/topics/0/partitions/0").join(name)
+fn partition_file(fixture: &Fixture, name: String) -> PathBuf {
+    fixture.path("old/streams/0/topics/0/partitions/0").join(name)
 }
 
-fn accept(place: &Place, offsets: Range<u64>) {
-    fs::write(file(place, gap_file_name(&offsets)), "").unwrap();
+fn accept_gap(fixture: &Fixture, offsets: Range<u64>) {
+    fs::write(partition_file(fixture, gap_file_name(&offsets)), "").unwrap();
 }
 
 /// The key of the log that holds `offset`.
-fn key(place: &Place, offset: u64) -> String {
+fn log_key(fixture: &Fixture, offset: u64) -> String {
     let (keys, base) =
-        (place.objects(place.incarnations()[0]), format!("/{:020}-", offset / 4 * 4));
+        (fixture.objects(fixture.incarnations()[0]), format!("/{:020}-", offset / 4 * 4));
     keys.into_iter().find(|key| key.contains(&base) && key.ends_with(".log")).unwrap()
 }
 
-fn flipped(mut segment: Vec<u8>, offset: u64) -> Vec<u8> {
+fn with_flipped_bit(mut segment: Vec<u8>, offset: u64) -> Vec<u8> {
     segment[(offset as usize % 4 * 256 + 100) << 10] ^= 1;
     segment
 }
 
-fn flip_object(place: &Place, offset: u64) {
-    let key = key(place, offset);
-    let bytes = block_on(place.store.get(&key)).unwrap().0.to_vec();
-    block_on(place.store.put(&key, flipped(bytes, offset).into())).unwrap();
+fn corrupt_object(fixture: &Fixture, offset: u64) {
+    let key = log_key(fixture, offset);
+    let bytes = block_on(fixture.store.get(&key)).unwrap().0.to_vec();
+    block_on(fixture.store.put(&key, with_flipped_bit(bytes, offset).into())).unwrap();
 }
 
-fn flip_file(place: &Place, offset: u64) {
-    let path = file(place, segment_file_name(offset / 4 * 4));
-    fs::write(&path, flipped(fs::read(&path).unwrap(), offset)).unwrap();
+fn corrupt_local_file(fixture: &Fixture, offset: u64) {
+    let path = partition_file(fixture, segment_file_name(offset / 4 * 4));
+    fs::write(&path, with_flipped_bit(fs::read(&path).unwrap(), offset)).unwrap();
 }
 
-fn back_up(place: &Place, name: &str) -> Result<(), String> {
-    let (_engine, client) = with_client(place.builder("old").pause_tier());
-    let backup = client.backup_self_contained(place.path(name), Some(&tier(place)));
+fn back_up(fixture: &Fixture, name: &str) -> Result<(), String> {
+    let (_engine, client) = open_with_client(fixture.builder("old").pause_tier());
+    let backup = client.backup_self_contained(fixture.path(name), Some(&tier(fixture)));
     backup.wait().map(drop).map_err(|error| error.to_string())
 }
 
 /// The offsets that a consumer gets. The log must accept an append after them.
-fn served(builder: EngineBuilder) -> Vec<u64> {
+fn served_offsets(builder: EngineBuilder) -> Vec<u64> {
     let ((_engine, client), mut offsets) =
-        (with_client(builder.on_gap(OnGap::SkipRepaired)), Vec::new());
+        (open_with_client(builder.on_gap(OnGap::SkipRepaired)), Vec::new());
     loop {
         let next = offsets.last().map_or(0, |last| last + 1);
         let records = client.poll_blocking(P, Poll::offset(next)).unwrap();
@@ -67,64 +72,64 @@ fn served(builder: EngineBuilder) -> Vec<u64> {
 }
 
 #[test]
-fn damaged_objects_are_replaced_from_their_files() {
-    let place = Place::new();
-    offline(&place, "old", |client| {
-        create(client, 1, 1 << 20);
+fn damaged_objects_are_replaced_from_local_files() {
+    let fixture = Fixture::new();
+    run_offline(&fixture, "old", |client| {
+        create_orders(client, 1, 1 << 20);
         append(client, P, 0..13, 1);
     });
-    upload(&place, "old");
-    flip_object(&place, 1);
-    flip_object(&place, 5);
-    block_on(place.store.delete(&key(&place, 8))).unwrap();
-    back_up(&place, "whole").unwrap();
-    flip_file(&place, 6);
-    assert!(back_up(&place, "refused").unwrap_err().contains("offsets 5 to 5"));
-    check(&through_bucket(&place, "old").1, P, 0..13, 1);
+    upload_all(&fixture, "old");
+    corrupt_object(&fixture, 1);
+    corrupt_object(&fixture, 5);
+    block_on(fixture.store.delete(&log_key(&fixture, 8))).unwrap();
+    back_up(&fixture, "whole").unwrap();
+    corrupt_local_file(&fixture, 6);
+    assert!(back_up(&fixture, "refused").unwrap_err().contains("offsets 5 to 5"));
+    assert_messages(&upload_and_restore(&fixture, "old").1, P, 0..13, 1);
 }
 
 #[test]
 fn a_loss_stops_a_backup_and_a_hand_over_until_it_is_accepted() {
-    let place = Place::new();
-    online(&place, "old", |client| {
-        create(client, 1, 1 << 20);
+    let fixture = Fixture::new();
+    run_online(&fixture, "old", |client| {
+        create_orders(client, 1, 1 << 20);
         append(client, P, 0..21, 1);
         until_evicted(client, 5);
     });
-    upload(&place, "old");
-    online(&place, "old", |client| until_evicted(client, 1));
+    upload_all(&fixture, "old");
+    run_online(&fixture, "old", |client| until_evicted(client, 1));
     for missing in [0, 8, 12, 20] {
-        block_on(place.store.delete(&key(&place, missing))).unwrap();
+        block_on(fixture.store.delete(&log_key(&fixture, missing))).unwrap();
     }
-    [5, 16].into_iter().for_each(|offset| flip_object(&place, offset));
-    [0..4, 8..12, 12..16, 16..17, 20..21].into_iter().for_each(|gap| accept(&place, gap));
-    let moved = hand_over(place.builder("old"), &tier(&place), TIMEOUT, |_| {});
-    for error in [moved.unwrap_err().to_string(), back_up(&place, "refused").unwrap_err()] {
+    [5, 16].into_iter().for_each(|offset| corrupt_object(&fixture, offset));
+    [0..4, 8..12, 12..16, 16..17, 20..21].into_iter().for_each(|gap| accept_gap(&fixture, gap));
+    let moved = hand_over(fixture.builder("old"), &tier(&fixture), TIMEOUT, |_| {});
+    for error in [moved.unwrap_err().to_string(), back_up(&fixture, "refused").unwrap_err()] {
         assert!(
             error.contains("offsets 5 to 5") && error.contains("corelog-broker losses"),
             "{error}"
         );
     }
-    accept(&place, 5..6);
-    back_up(&place, "whole").unwrap();
+    accept_gap(&fixture, 5..6);
+    back_up(&fixture, "whole").unwrap();
     let rest = [4, 6, 7, 17, 18, 19];
-    assert_eq!(served(place.builder("whole")), rest);
-    upload(&place, "old");
-    restore(place.path("new"), &tier(&place)).unwrap();
-    assert_eq!(served(place.builder("new").tier(tier(&place))), rest);
+    assert_eq!(served_offsets(fixture.builder("whole")), rest);
+    upload_all(&fixture, "old");
+    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    assert_eq!(served_offsets(fixture.builder("new").tier(tier(&fixture))), rest);
 }
 
 #[test]
-fn what_a_take_over_sets_aside_is_not_the_last_sound_copy() {
-    let place = backed_up();
-    offline(&place, "old", |client| append(client, P, 6..9, 1));
-    super::copy(&place, "old", "copy");
-    offline(&place, "old", |client| append(client, P, 9..17, 1));
-    fs::remove_file(file(&place, segment_file_name(12))).unwrap();
-    accept(&place, 12..16);
-    upload(&place, "old");
-    flip_object(&place, 5);
-    take(&place, "copy").unwrap();
-    fs::remove_dir_all(place.path("copy/trash")).unwrap();
-    check(&through_bucket(&place, "copy").1, P, 0..12, 1);
+fn a_take_over_does_not_set_aside_the_last_intact_copy() {
+    let fixture = original_and_backup();
+    run_offline(&fixture, "old", |client| append(client, P, 6..9, 1));
+    super::copy_path(&fixture, "old", "copy");
+    run_offline(&fixture, "old", |client| append(client, P, 9..17, 1));
+    fs::remove_file(partition_file(&fixture, segment_file_name(12))).unwrap();
+    accept_gap(&fixture, 12..16);
+    upload_all(&fixture, "old");
+    corrupt_object(&fixture, 5);
+    try_take_over(&fixture, "copy").unwrap();
+    fs::remove_dir_all(fixture.path("copy/trash")).unwrap();
+    assert_messages(&upload_and_restore(&fixture, "copy").1, P, 0..12, 1);
 }

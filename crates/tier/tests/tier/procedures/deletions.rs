@@ -9,16 +9,18 @@ use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 use corelog_testkit::wait::until;
 use corelog_tier::{StoreError, StoreErrorKind};
 
-use super::gated::gated;
+use super::gated::gated_tier;
 use super::{
-    Q, add_topic, backed_up, bucket, copy, offline, online, take, through_bucket, tier, upload,
+    OTHER_PARTITION, add_topic, bucket_checksums, copy_path, original_and_backup, run_offline,
+    run_online, tier, try_take_over, upload_all, upload_and_restore,
 };
 use crate::support::{
-    P, Place, append, check, until_current, until_evicted, until_status, with_client,
+    Fixture, P, append, assert_messages, open_with_client, until_evicted, until_published,
+    until_status,
 };
 
-fn away(place: &Place) -> Tier {
-    gated(place, |_, _| Err(StoreError::new(StoreErrorKind::Unavailable, "503")))
+fn unavailable_tier(fixture: &Fixture) -> Tier {
+    gated_tier(fixture, |_, _| Err(StoreError::new(StoreErrorKind::Unavailable, "503")))
 }
 
 fn set_expiry(client: &Client, expiry: &str) {
@@ -33,154 +35,163 @@ fn assert_trim_is_refused(client: &Client) {
 }
 
 #[test]
-fn a_take_over_withdraws_what_an_outdated_copy_has_expired() {
+fn a_take_over_undoes_the_expiry_that_an_outdated_copy_applied() {
     // The bucket ends before, at and after the end of the copy.
     for end in [4, 6, 10] {
-        let place = backed_up();
-        copy(&place, "old", "copy");
-        online(&place, "old", |client| {
+        let fixture = original_and_backup();
+        copy_path(&fixture, "old", "copy");
+        run_online(&fixture, "old", |client| {
             set_expiry(client, "30d");
             append(client, P, 6..end, 1);
-            until_current(client);
+            until_published(client);
         });
-        (end > 4).then(|| upload(&place, "old"));
-        offline(&place, "copy", |client| {
+        (end > 4).then(|| upload_all(&fixture, "old"));
+        run_offline(&fixture, "copy", |client| {
             set_expiry(client, "1us");
             until("the expiry", || client.log(P).bounds().wait().unwrap().start, |it| *it == 6);
         });
-        take(&place, "copy").unwrap();
+        try_take_over(&fixture, "copy").unwrap();
         let next = end.max(6);
-        online(&place, "copy", |client| {
-            check(client, P, 0..end, 1);
+        run_online(&fixture, "copy", |client| {
+            assert_messages(client, P, 0..end, 1);
             append(client, P, next..next + 1, 2);
         });
-        drop(through_bucket(&place, "copy"));
-        let (_engine, client) =
-            with_client(place.builder("proof").tier(tier(&place)).on_gap(OnGap::SkipRepaired));
-        check(&client, P, 0..end, 1);
+        drop(upload_and_restore(&fixture, "copy"));
+        let (_engine, client) = open_with_client(
+            fixture.builder("proof").tier(tier(&fixture)).on_gap(OnGap::SkipRepaired),
+        );
+        assert_messages(&client, P, 0..end, 1);
         let records = client.poll_blocking(P, Poll::offset(end)).unwrap();
         assert_eq!(records.iter().next().unwrap().unwrap().offset(), next);
     }
 }
 
 #[test]
-fn a_log_that_ends_with_expired_offsets_is_handed_over_without_another_send() {
-    let place = backed_up();
-    copy(&place, "old", "copy");
-    online(&place, "old", |client| {
+fn a_log_that_ends_with_expired_offsets_is_handed_over_without_another_append() {
+    let fixture = original_and_backup();
+    copy_path(&fixture, "old", "copy");
+    run_online(&fixture, "old", |client| {
         set_expiry(client, "30d");
-        until_current(client);
+        until_published(client);
     });
-    offline(&place, "copy", |client| {
+    run_offline(&fixture, "copy", |client| {
         set_expiry(client, "1us");
         until("the expiry", || client.log(P).bounds().wait().unwrap().start, |it| *it == 6);
     });
-    take(&place, "copy").unwrap();
-    upload(&place, "copy");
-    restore(place.path("new"), &tier(&place)).unwrap();
-    online(&place, "new", |client| {
+    try_take_over(&fixture, "copy").unwrap();
+    upload_all(&fixture, "copy");
+    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    run_online(&fixture, "new", |client| {
         assert_eq!(client.log(P).bounds().wait().unwrap().end, 6);
         append(client, P, 6..7, 2);
-        check(client, P, 0..4, 1);
-        check(client, P, 6..7, 2);
+        assert_messages(client, P, 0..4, 1);
+        assert_messages(client, P, 6..7, 2);
     });
 }
 
 #[test]
 fn neither_a_backup_nor_a_one_off_command_applies_retention() {
-    let place = backed_up();
-    upload(&place, "old");
-    copy(&place, "old", "service");
+    let fixture = original_and_backup();
+    upload_all(&fixture, "old");
+    copy_path(&fixture, "old", "service");
     let builders = [
-        place.builder("backup").tier(tier(&place)),
-        place.builder("old").pause_tier(),
-        place.builder("service"),
+        fixture.builder("backup").tier(tier(&fixture)),
+        fixture.builder("old").pause_tier(),
+        fixture.builder("service"),
     ];
-    let engines = builders.map(with_client);
+    let engines = builders.map(open_with_client);
     engines.iter().for_each(|(_, client)| set_expiry(client, "1us"));
     let starts = || engines.each_ref().map(|(_, it)| it.log(P).bounds().wait().unwrap().start);
     assert_eq!(until("the service's retention", starts, |starts| starts[2] == 6), [0, 0, 6]);
     drop(engines);
-    take(&place, "backup").unwrap();
-    check(&through_bucket(&place, "backup").1, P, 0..6, 1);
+    try_take_over(&fixture, "backup").unwrap();
+    assert_messages(&upload_and_restore(&fixture, "backup").1, P, 0..6, 1);
 }
 
 #[test]
 fn a_topic_that_a_backup_has_deleted_stays_in_the_bucket() {
-    let place = backed_up();
-    upload(&place, "old");
-    offline(&place, "backup", |client| {
+    let fixture = original_and_backup();
+    upload_all(&fixture, "old");
+    run_offline(&fixture, "backup", |client| {
         client.catalog().delete_stream("shop").wait().unwrap();
     });
-    take(&place, "backup").unwrap();
-    online(&place, "backup", until_current);
-    check(&through_bucket(&place, "backup").1, P, 0..6, 1);
+    try_take_over(&fixture, "backup").unwrap();
+    run_online(&fixture, "backup", until_published);
+    assert_messages(&upload_and_restore(&fixture, "backup").1, P, 0..6, 1);
 }
 
 #[test]
-fn a_backup_refuses_sends_and_trims_until_it_has_taken_over_a_bucket() {
-    let (place, empty) = (backed_up(), Place::new());
-    for store in [Some(away(&place)), None, Some(tier(&place)), Some(away(&place))] {
-        let builder = store.into_iter().fold(place.builder("backup"), |it, store| it.tier(store));
-        let (_engine, client) = with_client(builder);
+fn a_backup_refuses_appends_and_trims_until_it_has_taken_over_a_bucket() {
+    let (fixture, empty) = (original_and_backup(), Fixture::new());
+    for store in [
+        Some(unavailable_tier(&fixture)),
+        None,
+        Some(tier(&fixture)),
+        Some(unavailable_tier(&fixture)),
+    ] {
+        let builder = store.into_iter().fold(fixture.builder("backup"), |it, store| it.tier(store));
+        let (_engine, client) = open_with_client(builder);
         let batch = BatchBuilder::build([Message::new(b"early")]).unwrap();
         let error = client.append_blocking(P, batch, Ack::Written).unwrap_err().to_string();
         assert!(error.contains("is a backup"), "{error}");
         assert_trim_is_refused(&client);
-        check(&client, P, 4..6, 1);
+        assert_messages(&client, P, 4..6, 1);
     }
-    copy(&place, "backup", "orphan");
-    take(&place, "backup").unwrap();
-    take_over(place.path("orphan"), &tier(&empty), OnDivergence::KeepLocal).unwrap();
-    for (name, store) in [("backup", away(&place)), ("orphan", tier(&empty))] {
-        let (_engine, client) = with_client(place.builder(name).tier(store));
+    copy_path(&fixture, "backup", "orphan");
+    try_take_over(&fixture, "backup").unwrap();
+    take_over(fixture.path("orphan"), &tier(&empty), OnDivergence::KeepLocal).unwrap();
+    for (name, store) in [("backup", unavailable_tier(&fixture)), ("orphan", tier(&empty))] {
+        let (_engine, client) = open_with_client(fixture.builder(name).tier(store));
         append(&client, P, 6..7, 1);
-        check(&client, P, 4..7, 1);
+        assert_messages(&client, P, 4..7, 1);
         assert_eq!(client.trim_to(P, 4).wait().unwrap().start, 4);
     }
 }
 
 #[test]
 fn a_fenced_directory_refuses_trims_even_after_a_restart_without_its_store() {
-    let place = backed_up();
-    restore(place.path("new"), &tier(&place)).unwrap();
-    online(&place, "old", |client| {
+    let fixture = original_and_backup();
+    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    run_online(&fixture, "old", |client| {
         until_status(client, "fenced", |it| it.is_fenced);
         assert_trim_is_refused(client);
     });
-    offline(&place, "old", assert_trim_is_refused);
-    take(&place, "old").unwrap();
-    offline(&place, "old", |client| assert_eq!(client.trim_to(P, 4).wait().unwrap().start, 4));
+    run_offline(&fixture, "old", assert_trim_is_refused);
+    try_take_over(&fixture, "old").unwrap();
+    run_offline(&fixture, "old", |client| {
+        assert_eq!(client.trim_to(P, 4).wait().unwrap().start, 4)
+    });
 }
 
 #[test]
-fn a_hand_over_leaves_the_objects_that_the_service_keeps_for_backups() {
-    let place = backed_up();
-    let keeping = tier(&place).delete_after(Duration::from_secs(7 * 86_400));
-    let (engine, client) = with_client(place.builder("old").tier(keeping));
+fn a_hand_over_keeps_deleted_objects_that_are_in_their_grace_period() {
+    let fixture = original_and_backup();
+    let keeping = tier(&fixture).delete_after(Duration::from_secs(7 * 86_400));
+    let (engine, client) = open_with_client(fixture.builder("old").tier(keeping));
     add_topic(&client, "returns");
-    append(&client, Q, 0..6, 1);
+    append(&client, OTHER_PARTITION, 0..6, 1);
     until_evicted(&client, 1);
     client.catalog().delete_topic("shop", "returns").wait().unwrap();
     assert_eq!(client.trim_to(P, 4).wait().unwrap().start, 4);
     engine.close_blocking().unwrap();
-    let kept = Vec::from_iter(bucket(&place).into_keys().filter(|key| key.ends_with(".log")));
-    upload(&place, "old");
-    let after = bucket(&place);
+    let kept =
+        Vec::from_iter(bucket_checksums(&fixture).into_keys().filter(|key| key.ends_with(".log")));
+    upload_all(&fixture, "old");
+    let after = bucket_checksums(&fixture);
     assert_eq!(kept.iter().filter(|key| after.contains_key(*key)).count(), 2, "{after:?}");
 }
 
 #[test]
-fn a_self_contained_backup_takes_the_retention_of_the_bucket() {
-    let place = backed_up();
-    upload(&place, "old");
-    offline(&place, "old", |client| {
-        client.backup_self_contained(place.path("whole"), Some(&tier(&place))).wait().unwrap();
+fn a_self_contained_backup_adopts_the_buckets_retention_on_take_over() {
+    let fixture = original_and_backup();
+    upload_all(&fixture, "old");
+    run_offline(&fixture, "old", |client| {
+        client.backup_self_contained(fixture.path("whole"), Some(&tier(&fixture))).wait().unwrap();
     });
-    offline(&place, "whole", |client| {
+    run_offline(&fixture, "whole", |client| {
         set_expiry(client, "1us");
         until("the expiry", || client.log(P).bounds().wait().unwrap().start, |it| *it == 6);
     });
-    take(&place, "whole").unwrap();
-    check(&through_bucket(&place, "whole").1, P, 0..6, 1);
+    try_take_over(&fixture, "whole").unwrap();
+    assert_messages(&upload_and_restore(&fixture, "whole").1, P, 0..6, 1);
 }

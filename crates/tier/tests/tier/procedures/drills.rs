@@ -14,99 +14,101 @@ use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
-use super::gated::gated;
+use super::gated::gated_tier;
 use super::{
-    Q, add_topic, backed_up, bucket, files, offline, online, reader, take, through_bucket, tier,
-    upload,
+    OTHER_PARTITION, add_topic, bucket_checksums, consumer_key, file_checksums,
+    original_and_backup, run_offline, run_online, tier, try_take_over, upload_all,
+    upload_and_restore,
 };
-use crate::support::{P, Place, append, check, create, with_client};
+use crate::support::{Fixture, P, append, assert_messages, create_orders, open_with_client};
 
 #[test]
-fn a_drill_serves_polls_without_a_write_and_can_take_over_later() {
-    let (place, has_written) = (backed_up(), Arc::new(AtomicBool::new(false)));
+fn a_read_only_restore_serves_polls_without_writing_and_can_take_over_later() {
+    let (fixture, has_written) = (original_and_backup(), Arc::new(AtomicBool::new(false)));
     let noted = Arc::clone(&has_written);
-    let watched = gated(&place, move |_, is_write| {
+    let watched = gated_tier(&fixture, move |_, is_write| {
         noted.fetch_or(is_write, Ordering::Relaxed);
         Ok(Duration::ZERO)
     });
     for name in ["drill", "standby"] {
-        restore_read_only(place.path(name), &watched).unwrap();
+        restore_read_only(fixture.path(name), &watched).unwrap();
     }
     let (engine, client) =
-        with_client(place.builder("drill").tier(watched.delete_after(Duration::ZERO)));
+        open_with_client(fixture.builder("drill").tier(watched.delete_after(Duration::ZERO)));
     append(&client, P, 4..9, 2);
-    check(&client, P, 0..4, 1);
+    assert_messages(&client, P, 0..4, 1);
     client.catalog().delete_stream("shop").wait().unwrap();
-    upload(&place, "old");
+    upload_all(&fixture, "old");
     drop(engine);
     assert!(!has_written.load(Ordering::Relaxed));
-    take(&place, "standby").unwrap();
-    check(&through_bucket(&place, "standby").1, P, 0..6, 1);
+    try_take_over(&fixture, "standby").unwrap();
+    assert_messages(&upload_and_restore(&fixture, "standby").1, P, 0..6, 1);
 }
 
 #[test]
 fn without_a_catalog_the_messages_are_restored_and_the_original_can_still_take_over() {
-    let (place, third) = (Place::new(), PartitionId::new(0, 0, 2));
-    offline(&place, "old", |client| {
-        create(client, 3, 1 << 20);
+    let (fixture, third) = (Fixture::new(), PartitionId::new(0, 0, 2));
+    run_offline(&fixture, "old", |client| {
+        create_orders(client, 3, 1 << 20);
         add_topic(client, "unused");
         add_topic(client, "returns");
         for (id, writer) in [(P, 1), (third, 2), (PartitionId::new(0, 2, 0), 3)] {
             append(client, id, 0..2, writer);
         }
-        client.store_offset(third, reader(), 1, Ack::Durable).wait().unwrap();
+        client.store_offset(third, consumer_key(), 1, Ack::Durable).wait().unwrap();
     });
-    upload(&place, "old");
-    block_on(place.store.delete("catalog")).unwrap();
-    let before = bucket(&place);
-    assert!(restore_read_only(place.path("drill"), &tier(&place)).unwrap().is_catalog_rebuilt);
-    assert_eq!(bucket(&place), before);
-    block_on(place.store.put("catalog", "junk".into())).unwrap();
-    assert!(restore(place.path("new"), &tier(&place)).unwrap().is_catalog_rebuilt);
+    upload_all(&fixture, "old");
+    block_on(fixture.store.delete("catalog")).unwrap();
+    let before = bucket_checksums(&fixture);
+    assert!(restore_read_only(fixture.path("drill"), &tier(&fixture)).unwrap().is_catalog_rebuilt);
+    assert_eq!(bucket_checksums(&fixture), before);
+    block_on(fixture.store.put("catalog", "junk".into())).unwrap();
+    assert!(restore(fixture.path("new"), &tier(&fixture)).unwrap().is_catalog_rebuilt);
     for name in ["drill", "new"] {
-        online(&place, name, |client| {
-            for (id, writer) in [(P, 1), (third, 2), (Q, 3)] {
-                check(client, id, 0..2, writer);
+        run_online(&fixture, name, |client| {
+            for (id, writer) in [(P, 1), (third, 2), (OTHER_PARTITION, 3)] {
+                assert_messages(client, id, 0..2, writer);
             }
-            assert_eq!(client.offset(third, reader()).wait().unwrap(), Some(1));
+            assert_eq!(client.offset(third, consumer_key()).wait().unwrap(), Some(1));
         });
     }
-    upload(&place, "new");
-    take(&place, "old").unwrap();
-    let (_engine, client) = through_bucket(&place, "old");
-    check(&client, client.catalog().partition("shop", "returns", 0).unwrap(), 0..2, 3);
+    upload_all(&fixture, "new");
+    try_take_over(&fixture, "old").unwrap();
+    let (_engine, client) = upload_and_restore(&fixture, "old");
+    assert_messages(&client, client.catalog().partition("shop", "returns", 0).unwrap(), 0..2, 3);
 }
 
 #[test]
 fn a_repeated_restore_deletes_nothing_that_was_put_into_its_directory() {
-    let place = backed_up();
-    fs::write(place.path("backup/RESTORE-INCOMPLETE"), "").unwrap();
-    let before = files(&place.path("backup"));
+    let fixture = original_and_backup();
+    fs::write(fixture.path("backup/RESTORE-INCOMPLETE"), "").unwrap();
+    let before = file_checksums(&fixture.path("backup"));
     assert!(matches!(
-        restore(place.path("backup"), &tier(&place)),
+        restore(fixture.path("backup"), &tier(&fixture)),
         Err(RestoreError::NotEmpty { .. })
     ));
-    assert_eq!(files(&place.path("backup")), before);
-    fs::rename(place.path("backup/streams"), place.path("backup/saved")).unwrap();
-    let before = files(&place.path("backup/saved"));
-    restore(place.path("backup"), &tier(&place)).unwrap();
-    assert_eq!(files(&place.path("backup/saved")), before);
+    assert_eq!(file_checksums(&fixture.path("backup")), before);
+    fs::rename(fixture.path("backup/streams"), fixture.path("backup/saved")).unwrap();
+    let before = file_checksums(&fixture.path("backup/saved"));
+    restore(fixture.path("backup"), &tier(&fixture)).unwrap();
+    assert_eq!(file_checksums(&fixture.path("backup/saved")), before);
 }
 
 #[test]
 fn an_accepted_gap_survives_every_procedure() {
-    let place = backed_up();
-    offline(&place, "old", |client| append(client, P, 6..14, 1));
-    let partition = place.path("old/streams/0/topics/0/partitions/0");
+    let fixture = original_and_backup();
+    run_offline(&fixture, "old", |client| append(client, P, 6..14, 1));
+    let partition = fixture.path("old/streams/0/topics/0/partitions/0");
     fs::remove_file(partition.join(segment_file_name(8))).unwrap();
     fs::write(partition.join(gap_file_name(&(8..12))), "").unwrap();
-    upload(&place, "old");
-    restore_read_only(place.path("drill"), &tier(&place)).unwrap();
-    restore(place.path("new"), &tier(&place)).unwrap();
-    take(&place, "backup").unwrap();
+    upload_all(&fixture, "old");
+    restore_read_only(fixture.path("drill"), &tier(&fixture)).unwrap();
+    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    try_take_over(&fixture, "backup").unwrap();
     for name in ["drill", "new", "backup"] {
-        let (_engine, client) =
-            with_client(place.builder(name).tier(tier(&place)).on_gap(OnGap::SkipRepaired));
+        let (_engine, client) = open_with_client(
+            fixture.builder(name).tier(tier(&fixture)).on_gap(OnGap::SkipRepaired),
+        );
         let records = client.poll_blocking(P, Poll::offset(8)).expect(name);
         assert_eq!(records.iter().next().unwrap().unwrap().offset(), 12, "{name}");
     }
@@ -114,40 +116,40 @@ fn an_accepted_gap_survives_every_procedure() {
 
 #[test]
 fn a_restore_serves_a_topic_that_is_newer_than_the_buckets_catalog() {
-    let place = backed_up();
-    let older = place.catalog().unwrap();
-    offline(&place, "old", |client| {
+    let fixture = original_and_backup();
+    let older = fixture.catalog().unwrap();
+    run_offline(&fixture, "old", |client| {
         add_topic(client, "returns");
-        append(client, Q, 0..2, 2);
+        append(client, OTHER_PARTITION, 0..2, 2);
     });
-    upload(&place, "old");
-    block_on(place.store.put("catalog", older)).unwrap();
-    let before = bucket(&place);
-    let drill = restore_read_only(place.path("drill"), &tier(&place)).unwrap();
-    assert_eq!((drill.placeholder_streams, bucket(&place)), (vec![1], before));
-    let restored = restore(place.path("new"), &tier(&place)).unwrap();
+    upload_all(&fixture, "old");
+    block_on(fixture.store.put("catalog", older)).unwrap();
+    let before = bucket_checksums(&fixture);
+    let drill = restore_read_only(fixture.path("drill"), &tier(&fixture)).unwrap();
+    assert_eq!((drill.placeholder_streams, bucket_checksums(&fixture)), (vec![1], before));
+    let restored = restore(fixture.path("new"), &tier(&fixture)).unwrap();
     assert_eq!((restored.placeholder_streams, restored.unlisted), (vec![1], vec![]));
-    let (_engine, client) = through_bucket(&place, "new");
-    check(&client, client.catalog().partition("shop", "orders", 0).unwrap(), 0..6, 1);
-    check(&client, PartitionId::new(1, 0, 0), 0..2, 2);
+    let (_engine, client) = upload_and_restore(&fixture, "new");
+    assert_messages(&client, client.catalog().partition("shop", "orders", 0).unwrap(), 0..6, 1);
+    assert_messages(&client, PartitionId::new(1, 0, 0), 0..2, 2);
 }
 
 #[test]
-fn a_new_directory_with_a_message_is_not_restored_over() {
-    let place = backed_up();
-    let builder = place.builder("new").journal(true).journal_bytes(1 << 20).journal_above(0);
-    let (engine, client) = with_client(builder.tier(tier(&place)));
+fn a_restore_refuses_a_new_directory_that_already_has_a_message() {
+    let fixture = original_and_backup();
+    let builder = fixture.builder("new").journal(true).journal_bytes(1 << 20).journal_above(0);
+    let (engine, client) = open_with_client(builder.tier(tier(&fixture)));
     until("refused", || client.tier_status_if_new().unwrap(), |it| it.needs_restore);
-    create(&client, 1, 1 << 20);
+    create_orders(&client, 1, 1 << 20);
     let batch = corelog::BatchBuilder::build([corelog::Message::new(b"kept")]).unwrap();
     client.append_blocking(P, batch, Ack::Durable).unwrap();
-    fs::create_dir(place.path("journaled")).unwrap();
+    fs::create_dir(fixture.path("journaled")).unwrap();
     for part in ["new/journal", "new/tier-owner.new"] {
-        super::copy(&place, part, "journaled");
+        super::copy_path(&fixture, part, "journaled");
     }
     engine.close_blocking().unwrap();
     for name in ["journaled", "new"] {
-        let refused = restore(place.path(name), &tier(&place));
+        let refused = restore(fixture.path(name), &tier(&fixture));
         assert!(matches!(refused, Err(RestoreError::NotEmpty { .. })), "{name}");
     }
 }

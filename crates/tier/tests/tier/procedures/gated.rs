@@ -9,39 +9,43 @@ use corelog::tier::Tier;
 use corelog::tier::store::{Request, Upload, Version};
 use corelog_tier::{ObjectStore, Store, StoreError};
 
-use crate::support::Place;
+use crate::support::Fixture;
 
 /// `gate` gets each request's key and whether it writes, and returns the delay of its reply or its error.
-pub(super) fn gated(
-    place: &Place,
+pub(super) fn gated_tier(
+    fixture: &Fixture,
     gate: impl Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync + 'static,
 ) -> Tier {
-    Tier::new(Gated { store: place.store.clone(), gate: Box::new(gate), repeats_writes: false })
-        .file("users")
+    Tier::new(GatedStore {
+        store: fixture.store.clone(),
+        gate: Box::new(gate),
+        repeats_writes: false,
+    })
+    .file("users")
 }
 
 /// Each conditional write is sent twice, as after a lost response.
-pub(super) fn losing_responses(place: &Place) -> Tier {
+pub(super) fn tier_losing_responses(fixture: &Fixture) -> Tier {
     let gate = Box::new(|_: &str, _| Ok(Duration::ZERO));
-    Tier::new(Gated { store: place.store.clone(), gate, repeats_writes: true })
+    Tier::new(GatedStore { store: fixture.store.clone(), gate, repeats_writes: true })
 }
 
 type Gate = dyn Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync;
 
-struct Gated {
+struct GatedStore {
     store: Store,
     gate: Box<Gate>,
     repeats_writes: bool,
 }
 
-impl fmt::Debug for Gated {
+impl fmt::Debug for GatedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.store.fmt(f)
     }
 }
 
-impl Gated {
-    fn pass<T: 'static>(
+impl GatedStore {
+    fn forward<T: 'static>(
         &self,
         key: &str,
         writes: bool,
@@ -65,39 +69,39 @@ impl Gated {
     }
 }
 
-impl ObjectStore for Gated {
+impl ObjectStore for GatedStore {
     fn location(&self) -> &str {
         self.store.location()
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.pass(key, false, || self.store.get(key))
+        self.forward(key, false, || self.store.get(key))
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        self.pass(key, false, || self.store.get_range(key, range))
+        self.forward(key, false, || self.store.get_range(key, range))
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        self.pass(key, true, || self.store.put(key, bytes))
+        self.forward(key, true, || self.store.put(key, bytes))
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
         if self.repeats_writes {
             let _ = futures_lite::future::block_on(self.store.put_if(key, bytes.clone(), expected));
         }
-        self.pass(key, true, || self.store.put_if(key, bytes, expected))
+        self.forward(key, true, || self.store.put_if(key, bytes, expected))
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        self.pass(key, true, || self.store.upload(key))
+        self.forward(key, true, || self.store.upload(key))
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.pass(key, true, || self.store.delete(key))
+        self.forward(key, true, || self.store.delete(key))
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.pass(directory, false, || self.store.list(directory))
+        self.forward(directory, false, || self.store.list(directory))
     }
 }

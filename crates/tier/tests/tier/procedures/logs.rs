@@ -10,24 +10,28 @@ use corelog::format::tier::Fork;
 use corelog::tier::{Adjustment, Divergence, OnDivergence, restore, take_over};
 use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 
-use super::gated::gated;
+use super::gated::gated_tier;
 use super::{
-    Q, add_topic, backed_up, bucket, copy, files, keep_local, misused, offline, online, reader,
-    refused, take, through_bucket, tier, unmarked, upload,
+    OTHER_PARTITION, add_topic, bucket_checksums, consumer_key, copy_path, file_checksums,
+    original_and_backup, run_offline, run_offline_writable, run_online, take_over_error,
+    take_over_keeping_local, tier, try_take_over, upload_all, upload_and_restore,
+    without_owner_record,
 };
-use crate::support::{P, Place, append, check, until_current, until_status, with_client};
+use crate::support::{
+    Fixture, P, append, assert_messages, open_with_client, until_published, until_status,
+};
 
-const PARTITION: &str = "streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
 /// A backup whose original has uploaded up to offset 14.
-fn behind() -> Place {
-    let place = backed_up();
-    offline(&place, "old", |client| {
+fn lagging_backup() -> Fixture {
+    let fixture = original_and_backup();
+    run_offline(&fixture, "old", |client| {
         append(client, P, 6..14, 1);
-        client.store_offset(P, reader(), 11, Ack::Durable).wait().unwrap();
+        client.store_offset(P, consumer_key(), 11, Ack::Durable).wait().unwrap();
     });
-    upload(&place, "old");
-    place
+    upload_all(&fixture, "old");
+    fixture
 }
 
 fn divergence(error: TakeOverError) -> (u64, u64, u64) {
@@ -40,11 +44,11 @@ fn divergence(error: TakeOverError) -> (u64, u64, u64) {
 
 #[test]
 fn a_backup_adopts_segments_trims_and_offsets_and_fences_the_running_owner() {
-    let place = behind();
-    online(&place, "old", |client| assert_eq!(client.trim_to(P, 4).wait().unwrap().start, 4));
-    upload(&place, "old");
-    online(&place, "old", |old| {
-        let changes = take(&place, "backup").unwrap().changes;
+    let fixture = lagging_backup();
+    run_online(&fixture, "old", |client| assert_eq!(client.trim_to(P, 4).wait().unwrap().start, 4));
+    upload_all(&fixture, "old");
+    run_online(&fixture, "old", |old| {
+        let changes = try_take_over(&fixture, "backup").unwrap().changes;
         assert!(
             matches!(&changes[..], [(P, Adjustment::Extended(by))] if *by == (6..14)),
             "{changes:?}"
@@ -52,66 +56,69 @@ fn a_backup_adopts_segments_trims_and_offsets_and_fences_the_running_owner() {
         append(old, P, 14..20, 1);
         until_status(old, "fenced", |it| it.is_fenced);
     });
-    online(&place, "backup", |client| {
+    run_online(&fixture, "backup", |client| {
         assert_eq!(client.log(P).bounds().wait().unwrap().start, 4);
-        assert_eq!(client.offset(P, reader()).wait().unwrap(), Some(11));
-        check(client, P, 4..14, 1);
+        assert_eq!(client.offset(P, consumer_key()).wait().unwrap(), Some(11));
+        assert_messages(client, P, 4..14, 1);
         append(client, P, 14..19, 2);
     });
-    let (_engine, client) = through_bucket(&place, "backup");
-    check(&client, P, 4..14, 1);
-    check(&client, P, 14..19, 2);
+    let (_engine, client) = upload_and_restore(&fixture, "backup");
+    assert_messages(&client, P, 4..14, 1);
+    assert_messages(&client, P, 14..19, 2);
 }
 
 #[test]
 fn an_older_partition_directory_catches_up() {
-    let place = behind();
-    fs::remove_dir_all(place.path("old").join(PARTITION)).unwrap();
-    assert!(matches!(take(&place, "old").unwrap().changes[..], [(P, Adjustment::Unavailable(_))]));
-    copy(&place, &format!("backup/{PARTITION}"), &format!("old/{PARTITION}"));
-    take(&place, "old").unwrap();
-    let (_engine, client) = through_bucket(&place, "old");
-    check(&client, P, 0..14, 1);
-    assert_eq!(client.offset(P, reader()).wait().unwrap(), Some(11));
+    let fixture = lagging_backup();
+    fs::remove_dir_all(fixture.path("old").join(PARTITION_DIR)).unwrap();
+    assert!(matches!(
+        try_take_over(&fixture, "old").unwrap().changes[..],
+        [(P, Adjustment::Unavailable(_))]
+    ));
+    copy_path(&fixture, &format!("backup/{PARTITION_DIR}"), &format!("old/{PARTITION_DIR}"));
+    try_take_over(&fixture, "old").unwrap();
+    let (_engine, client) = upload_and_restore(&fixture, "old");
+    assert_messages(&client, P, 0..14, 1);
+    assert_eq!(client.offset(P, consumer_key()).wait().unwrap(), Some(11));
 }
 
 #[test]
 fn a_log_that_is_ahead_continues_although_the_bucket_ends_inside_its_segment() {
-    let place = backed_up();
-    upload(&place, "old");
-    misused(&place, "backup", |client| append(client, P, 6..11, 2));
-    assert!(take(&place, "backup").unwrap().changes.is_empty());
-    let (_engine, client) = through_bucket(&place, "backup");
-    check(&client, P, 0..6, 1);
-    check(&client, P, 6..11, 2);
+    let fixture = original_and_backup();
+    upload_all(&fixture, "old");
+    run_offline_writable(&fixture, "backup", |client| append(client, P, 6..11, 2));
+    assert!(try_take_over(&fixture, "backup").unwrap().changes.is_empty());
+    let (_engine, client) = upload_and_restore(&fixture, "backup");
+    assert_messages(&client, P, 0..6, 1);
+    assert_messages(&client, P, 6..11, 2);
 }
 
 #[test]
-fn diverged_logs_are_refused_and_both_ways_out_work() {
-    let place = behind();
-    misused(&place, "backup", |client| append(client, P, 6..10, 2));
-    assert_eq!(divergence(refused(&place, "backup")), (6, 10, 14));
-    restore(place.path("new"), &tier(&place)).unwrap();
-    online(&place, "new", |client| {
-        check(client, P, 0..14, 1);
-        until_current(client);
+fn diverged_logs_are_refused_and_resolved_by_a_restore_or_keep_local() {
+    let fixture = lagging_backup();
+    run_offline_writable(&fixture, "backup", |client| append(client, P, 6..10, 2));
+    assert_eq!(divergence(take_over_error(&fixture, "backup")), (6, 10, 14));
+    restore(fixture.path("new"), &tier(&fixture)).unwrap();
+    run_online(&fixture, "new", |client| {
+        assert_messages(client, P, 0..14, 1);
+        until_published(client);
     });
 
-    let before = bucket(&place);
-    let changes = keep_local(&place, "backup").changes;
+    let before = bucket_checksums(&fixture);
+    let changes = take_over_keeping_local(&fixture, "backup").changes;
     let [(P, Adjustment::Forked { offset: 6, kept })] = &changes[..] else { panic!("{changes:?}") };
-    let (_engine, client) = through_bucket(&place, "backup");
-    check(&client, P, 0..6, 1);
-    check(&client, P, 6..10, 2);
-    assert_eq!(client.offset(P, reader()).wait().unwrap(), None);
-    let after = bucket(&place);
+    let (_engine, client) = upload_and_restore(&fixture, "backup");
+    assert_messages(&client, P, 0..6, 1);
+    assert_messages(&client, P, 6..10, 2);
+    assert_eq!(client.offset(P, consumer_key()).wait().unwrap(), None);
+    let after = bucket_checksums(&fixture);
     assert!(after.contains_key(kept) && before.keys().all(|key| after.contains_key(key)));
 
     // The other history has no local segment, and can still return.
-    assert_eq!(divergence(refused(&place, "new")), (6, 14, 10));
-    keep_local(&place, "new");
-    upload(&place, "new");
-    online(&place, "new", |client| drop(check(client, P, 0..14, 1)));
+    assert_eq!(divergence(take_over_error(&fixture, "new")), (6, 14, 10));
+    take_over_keeping_local(&fixture, "new");
+    upload_all(&fixture, "new");
+    run_online(&fixture, "new", |client| drop(assert_messages(client, P, 0..14, 1)));
 }
 
 #[test]
@@ -120,18 +127,18 @@ fn batches_that_only_the_journal_has_are_compared() {
         let batch = BatchBuilder::build([Message::new(text.as_bytes())]).unwrap();
         client.append_blocking(P, batch, Ack::Durable).unwrap();
     };
-    let place = backed_up();
+    let fixture = original_and_backup();
     for name in ["backup", "old"] {
-        let builder = place.builder(name).journal(true).journal_bytes(1 << 20).journal_above(0);
-        let (_engine, client) = unmarked(&place, name, || with_client(builder));
+        let builder = fixture.builder(name).journal(true).journal_bytes(1 << 20).journal_above(0);
+        let (_engine, client) = without_owner_record(&fixture, name, || open_with_client(builder));
         send(&client, name);
-        copy(&place, name, &format!("killed-{name}"));
+        copy_path(&fixture, name, &format!("killed-{name}"));
         send(&client, "later");
     }
-    upload(&place, "old");
-    assert_eq!(divergence(refused(&place, "killed-backup")), (6, 7, 8));
-    take(&place, "killed-old").unwrap();
-    let (_engine, client) = through_bucket(&place, "killed-old");
+    upload_all(&fixture, "old");
+    assert_eq!(divergence(take_over_error(&fixture, "killed-backup")), (6, 7, 8));
+    try_take_over(&fixture, "killed-old").unwrap();
+    let (_engine, client) = upload_and_restore(&fixture, "killed-old");
     for (offset, text) in [(6, "old"), (7, "later")] {
         let records = client.poll_blocking(P, Poll::offset(offset)).unwrap();
         assert_eq!(records.iter().next().unwrap().unwrap().payload(), text.as_bytes());
@@ -140,59 +147,62 @@ fn batches_that_only_the_journal_has_are_compared() {
 
 #[test]
 fn without_an_overlap_later_messages_are_refused_and_earlier_ones_are_set_aside() {
-    let place = behind();
-    online(&place, "old", |client| assert_eq!(client.trim_to(P, 12).wait().unwrap().start, 12));
-    upload(&place, "old");
-    copy(&place, "backup", "used");
-    misused(&place, "used", |client| append(client, P, 6..7, 2));
-    assert_eq!(divergence(refused(&place, "used")), (6, 7, 14));
-    let segment = files(&place.path("backup").join(PARTITION).join(format!("{:020}.log", 4)));
-    let changes = take(&place, "backup").unwrap().changes;
+    let fixture = lagging_backup();
+    run_online(&fixture, "old", |client| {
+        assert_eq!(client.trim_to(P, 12).wait().unwrap().start, 12)
+    });
+    upload_all(&fixture, "old");
+    copy_path(&fixture, "backup", "used");
+    run_offline_writable(&fixture, "used", |client| append(client, P, 6..7, 2));
+    assert_eq!(divergence(take_over_error(&fixture, "used")), (6, 7, 14));
+    let segment =
+        file_checksums(&fixture.path("backup").join(PARTITION_DIR).join(format!("{:020}.log", 4)));
+    let changes = try_take_over(&fixture, "backup").unwrap().changes;
     let (P, Adjustment::SetAside(kept)) = &changes[0] else { panic!("{changes:?}") };
-    check(&through_bucket(&place, "backup").1, P, 12..14, 1);
-    assert!(files(kept).values().eq(segment.values()));
+    assert_messages(&upload_and_restore(&fixture, "backup").1, P, 12..14, 1);
+    assert!(file_checksums(kept).values().eq(segment.values()));
 }
 
 #[test]
-fn only_a_disproved_fork_is_removed() {
-    let place = behind();
+fn a_take_over_removes_only_the_fork_records_that_it_disproves() {
+    let fixture = lagging_backup();
     let forks = [Fork { offset: 5, epoch: u64::MAX }, Fork { offset: 5, epoch: 1 }];
-    let paths = forks.map(|fork| place.path("backup").join(PARTITION).join(fork.file_name()));
+    let paths = forks.map(|fork| fixture.path("backup").join(PARTITION_DIR).join(fork.file_name()));
     paths.iter().for_each(|path| fs::write(path, "").unwrap());
-    take(&place, "backup").unwrap();
+    try_take_over(&fixture, "backup").unwrap();
     assert_eq!(paths.map(|path| path.exists()), [false, true]);
 }
 
 #[test]
 fn a_take_over_that_crashes_at_any_write_can_be_repeated() {
-    let place = behind();
-    offline(&place, "old", |client| {
+    let fixture = lagging_backup();
+    run_offline(&fixture, "old", |client| {
         add_topic(client, "returns");
-        append(client, Q, 0..2, 1);
+        append(client, OTHER_PARTITION, 0..2, 1);
     });
-    upload(&place, "old");
-    misused(&place, "backup", |client| append(client, P, 6..7, 2));
+    upload_all(&fixture, "old");
+    run_offline_writable(&fixture, "backup", |client| append(client, P, 6..7, 2));
     for writes in 0.. {
         let left = AtomicI64::new(writes);
-        let tier = gated(&place, move |key, is_write| {
+        let tier = gated_tier(&fixture, move |key, is_write| {
             if is_write && !key.starts_with("probe") && left.fetch_sub(1, Ordering::Relaxed) == 0 {
                 resume_unwind(Box::new(()));
             }
             Ok(Duration::ZERO)
         });
-        let attempt = || take_over(place.path("backup"), &tier, OnDivergence::KeepLocal);
+        let attempt = || take_over(fixture.path("backup"), &tier, OnDivergence::KeepLocal);
         if let Ok(result) = catch_unwind(AssertUnwindSafe(attempt)) {
             assert!(result.is_ok() && writes > 3, "{writes}: {result:?}");
             break;
         }
         assert!(matches!(
-            place.builder("backup").open(),
+            fixture.builder("backup").open(),
             Err(OpenError::IncompleteTakeOver { .. })
         ));
     }
-    assert!(take(&place, "backup").unwrap().changes.is_empty());
-    let (_engine, client) = through_bucket(&place, "backup");
-    check(&client, P, 0..6, 1);
-    check(&client, P, 6..7, 2);
-    check(&client, Q, 0..2, 1);
+    assert!(try_take_over(&fixture, "backup").unwrap().changes.is_empty());
+    let (_engine, client) = upload_and_restore(&fixture, "backup");
+    assert_messages(&client, P, 0..6, 1);
+    assert_messages(&client, P, 6..7, 2);
+    assert_messages(&client, OTHER_PARTITION, 0..2, 1);
 }

@@ -8,134 +8,139 @@ use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
-use crate::support::{P, Place, append, check, create, until_evicted, until_status, with_client};
+use crate::support::{
+    Fixture, P, append, assert_messages, create_orders, open_with_client, until_evicted,
+    until_status,
+};
 
-const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 
 /// A closed directory with 10 messages, of which 8 are evicted.
-fn evicted() -> Place {
-    let place = Place::new();
-    let (engine, client) = place.open("data");
-    create(&client, 1, 1 << 20);
+fn with_evicted_messages() -> Fixture {
+    let fixture = Fixture::new();
+    let (engine, client) = fixture.open("data");
+    create_orders(&client, 1, 1 << 20);
     append(&client, P, 0..10, 1);
     until_evicted(&client, 2);
     engine.close_blocking().unwrap();
-    place
+    fixture
 }
 
 #[test]
 fn a_self_contained_backup_serves_what_a_plain_one_reports_as_omitted() {
-    let place = Place::new();
-    let (_engine, client) = place.open("data");
-    create(&client, 1, 5 << 20);
+    let fixture = Fixture::new();
+    let (_engine, client) = fixture.open("data");
+    create_orders(&client, 1, 5 << 20);
     append(&client, P, 0..42, 1);
     until_evicted(&client, 2);
-    let plain = client.backup(place.path("plain")).wait().unwrap();
+    let plain = client.backup(fixture.path("plain")).wait().unwrap();
     assert_eq!((plain.omitted_messages, plain.omitted_bytes >> 20), (40, 10));
-    let whole = client.backup_self_contained(place.path("whole"), Some(&place.tier()));
+    let whole = client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier()));
     let whole = whole.wait().unwrap();
     assert_eq!((whole.omitted_messages, whole.downloaded_bytes), (0, plain.omitted_bytes));
 
-    let (engine, copy) = with_client(place.builder("whole"));
-    let times = check(&copy, P, 0..42, 1);
+    let (engine, copy) = open_with_client(fixture.builder("whole"));
+    let times = assert_messages(&copy, P, 0..42, 1);
     let records = copy.poll_blocking(P, Poll::timestamp(times[25])).unwrap();
     assert_eq!(records.iter().next().unwrap().unwrap().offset(), 25);
     append(&copy, P, 42..43, 2);
     engine.close_blocking().unwrap();
 
-    let (engine, copy) = place.open("whole");
+    let (engine, copy) = fixture.open("whole");
     until_status(&copy, "fenced", |it| it.is_fenced);
     engine.close_blocking().unwrap();
-    let elsewhere = Place::new();
-    let (_engine, copy) = with_client(place.builder("whole").tier(elsewhere.tier()));
+    let elsewhere = Fixture::new();
+    let (_engine, copy) = open_with_client(fixture.builder("whole").tier(elsewhere.tier()));
     until_evicted(&copy, 2);
 }
 
 #[test]
 fn segments_that_only_the_bucket_lists_are_counted_and_downloaded() {
-    let place = evicted();
-    fs::remove_file(place.path(PARTITION).join("tier-manifest")).unwrap();
-    let (_engine, client) = with_client(place.builder("data"));
-    assert_eq!(client.backup(place.path("plain")).wait().unwrap().omitted_messages, 8);
-    client.backup_self_contained(place.path("whole"), Some(&place.tier())).wait().unwrap();
-    let (_copy, copy) = with_client(place.builder("whole"));
-    check(&copy, P, 0..10, 1);
+    let fixture = with_evicted_messages();
+    fs::remove_file(fixture.path(PARTITION_DIR).join("tier-manifest")).unwrap();
+    let (_engine, client) = open_with_client(fixture.builder("data"));
+    assert_eq!(client.backup(fixture.path("plain")).wait().unwrap().omitted_messages, 8);
+    client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
+    let (_copy, copy) = open_with_client(fixture.builder("whole"));
+    assert_messages(&copy, P, 0..10, 1);
 }
 
 #[test]
 fn a_damaged_local_segment_is_taken_from_the_bucket() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let (engine, client) =
-        with_client(place.builder("data").tier(place.tier().local_bytes(1 << 30)));
-    create(&client, 1, 1 << 20);
+        open_with_client(fixture.builder("data").tier(fixture.tier().local_bytes(1 << 30)));
+    create_orders(&client, 1, 1 << 20);
     append(&client, P, 0..6, 1);
-    let listed = || fs::read(place.path(PARTITION).join("tier-manifest")).unwrap_or_default();
+    let listed = || fs::read(fixture.path(PARTITION_DIR).join("tier-manifest")).unwrap_or_default();
     let empty = corelog::format::tier::RemoteManifest::default().encode();
     until("published", listed, |now| now.len() > empty.len());
     engine.close_blocking().unwrap();
-    let path = place.path(PARTITION).join(corelog::format::segment_file_name(0));
+    let path = fixture.path(PARTITION_DIR).join(corelog::format::segment_file_name(0));
     let mut bytes = fs::read(&path).unwrap();
     bytes[1000] ^= 1;
     fs::write(&path, bytes).unwrap();
-    let (_engine, client) = with_client(place.builder("data"));
-    client.backup_self_contained(place.path("whole"), Some(&place.tier())).wait().unwrap();
-    let (_copy, copy) = with_client(place.builder("whole"));
-    check(&copy, P, 0..6, 1);
+    let (_engine, client) = open_with_client(fixture.builder("data"));
+    client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
+    let (_copy, copy) = open_with_client(fixture.builder("whole"));
+    assert_messages(&copy, P, 0..6, 1);
 }
 
 #[test]
-fn without_a_sound_object_the_backup_stays_incomplete() {
-    let place = evicted();
-    let (_engine, client) = with_client(place.builder("data"));
+fn a_backup_stays_incomplete_if_an_object_is_damaged_or_missing() {
+    let fixture = with_evicted_messages();
+    let (_engine, client) = open_with_client(fixture.builder("data"));
     let fail = |name, tier| {
-        let error = client.backup_self_contained(place.path(name), tier).wait().unwrap_err();
-        assert!(place.path(name).join("BACKUP-INCOMPLETE").exists());
+        let error = client.backup_self_contained(fixture.path(name), tier).wait().unwrap_err();
+        assert!(fixture.path(name).join("BACKUP-INCOMPLETE").exists());
         error
     };
     assert!(matches!(fail("no tier", None), BackupError::NoTier { partition: P }));
-    let (tier, objects) = (place.tier(), place.objects(place.incarnations()[0]));
+    let (tier, objects) = (fixture.tier(), fixture.objects(fixture.incarnations()[0]));
     let key = objects.iter().find(|key| key.ends_with(".log")).unwrap();
-    let sound = block_on(place.store.get(key)).unwrap().0;
+    let sound = block_on(fixture.store.get(key)).unwrap().0;
     let mut flipped = sound.to_vec();
     flipped[1000] ^= 1;
     for (name, bytes) in
         [("flipped", Some(flipped.into())), ("short", Some(sound.slice(..1000))), ("lost", None)]
     {
-        let store = &place.store;
+        let store = &fixture.store;
         block_on(bytes.map_or_else(|| store.delete(key), |bytes| store.put(key, bytes))).unwrap();
         let offsets = if name == "flipped" { "offsets 0 to 0" } else { "offsets 0 to 3" };
         let error = fail(name, Some(&tier)).to_string();
         assert!(error.contains(offsets) && error.contains(key), "{error}");
     }
-    block_on(place.store.put(key, sound)).unwrap();
-    client.backup_self_contained(place.path("whole"), Some(&tier)).wait().unwrap();
+    block_on(fixture.store.put(key, sound)).unwrap();
+    client.backup_self_contained(fixture.path("whole"), Some(&tier)).wait().unwrap();
 }
 
 #[test]
 fn files_and_objects_with_different_boundaries_yield_each_batch_once() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let (engine, client) =
-        with_client(place.builder("data").tier(place.tier().local_bytes(1 << 30)));
-    create(&client, 1, 1 << 20);
+        open_with_client(fixture.builder("data").tier(fixture.tier().local_bytes(1 << 30)));
+    create_orders(&client, 1, 1 << 20);
     append(&client, P, 0..10, 1);
     let listed = || {
-        let bytes = fs::read(place.path(PARTITION).join("tier-manifest")).ok()?;
-        let incarnation = *place.incarnations().first()?;
+        let bytes = fs::read(fixture.path(PARTITION_DIR).join("tier-manifest")).ok()?;
+        let incarnation = *fixture.incarnations().first()?;
         Some(corelog::format::tier::RemoteManifest::decode(&bytes, incarnation).ok()?.end())
     };
     until("two published segments", listed, |end| *end == Some(8));
     engine.close_blocking().unwrap();
     let file = |dir, base| {
-        place.path(&PARTITION.replace("data", dir)).join(corelog::format::segment_file_name(base))
+        fixture
+            .path(&PARTITION_DIR.replace("data", dir))
+            .join(corelog::format::segment_file_name(base))
     };
     let sealed = |dir| [0, 2, 4].map(|base| fs::read(file(dir, base)).unwrap_or_default()).concat();
     // One file holds the second half of the first object, and all of the second.
     let log = sealed("data");
     fs::write(file("data", 2), &log[log.len() / 4..]).unwrap();
     [0, 4].into_iter().for_each(|base| fs::remove_file(file("data", base)).unwrap());
-    let (_engine, client) = with_client(place.builder("data"));
-    client.backup_self_contained(place.path("whole"), Some(&place.tier())).wait().unwrap();
+    let (_engine, client) = open_with_client(fixture.builder("data"));
+    client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
     assert!(sealed("whole") == log);
-    let (_copy, copy) = with_client(place.builder("whole"));
-    check(&copy, P, 0..10, 1);
+    let (_copy, copy) = open_with_client(fixture.builder("whole"));
+    assert_messages(&copy, P, 0..10, 1);
 }

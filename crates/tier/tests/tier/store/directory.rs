@@ -10,14 +10,16 @@ use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store, StoreErrorKind};
 use futures_lite::future::block_on;
 
-use crate::support::{P, Place, append, check, create, until_current, until_evicted};
+use crate::support::{
+    Fixture, P, append, assert_messages, create_orders, until_evicted, until_published,
+};
 
 /// A place whose store is the directory `cold`, even if there is an S3 server.
-fn with_directory() -> (Place, PathBuf) {
-    let mut place = Place::new();
-    let root = place.path("cold");
-    place.store = Store::open(root.to_str().unwrap()).unwrap();
-    (place, root)
+fn with_directory_store() -> (Fixture, PathBuf) {
+    let mut fixture = Fixture::new();
+    let root = fixture.path("cold");
+    fixture.store = Store::open(root.to_str().unwrap()).unwrap();
+    (fixture, root)
 }
 
 fn create_old_file(path: &Path) {
@@ -30,9 +32,9 @@ fn set_mode(path: &Path, mode: u32) {
 }
 
 #[test]
-fn the_store_the_data_and_a_backup_can_each_be_at_the_top_of_a_file_system() {
-    let (place, root) = with_directory();
-    let tops = ["cold", "data", "data/streams", "backup", "new"].map(|name| place.path(name));
+fn the_store_the_data_and_a_backup_can_each_be_at_the_root_of_a_file_system() {
+    let (fixture, root) = with_directory_store();
+    let tops = ["cold", "data", "data/streams", "backup", "new"].map(|name| fixture.path(name));
     let private =
         || tops.iter().flat_map(|top| ["lost+found", "aquota.user"].map(|it| top.join(it)));
     for top in &tops {
@@ -45,28 +47,28 @@ fn the_store_the_data_and_a_backup_can_each_be_at_the_top_of_a_file_system() {
     symlink(".", root.join("cycle")).unwrap();
     symlink("loop", root.join("loop")).unwrap();
     create_old_file(&root.join("two\nlines"));
-    block_on(place.store.list("")).unwrap();
+    block_on(fixture.store.list("")).unwrap();
 
-    let (engine, client) = place.open("data");
-    create(&client, 1, 1 << 20);
+    let (engine, client) = fixture.open("data");
+    create_orders(&client, 1, 1 << 20);
     append(&client, P, 0..5, 1);
     until_evicted(&client, 1);
-    until_current(&client);
-    client.backup(place.path("backup")).wait().unwrap();
+    until_published(&client);
+    client.backup(fixture.path("backup")).wait().unwrap();
     engine.close_blocking().unwrap();
-    restore(place.path("new"), &place.tier()).unwrap();
-    take_over(place.path("backup"), &place.tier(), OnDivergence::Refuse).unwrap();
-    let (_engine, client) = place.open("backup");
-    check(&client, P, 0..5, 1);
+    restore(fixture.path("new"), &fixture.tier()).unwrap();
+    take_over(fixture.path("backup"), &fixture.tier(), OnDivergence::Refuse).unwrap();
+    let (_engine, client) = fixture.open("backup");
+    assert_messages(&client, P, 0..5, 1);
     private().for_each(|path| set_mode(&path, 0o700));
 }
 
 #[test]
 fn an_unreadable_partition_or_object_fails_a_listing() {
-    let (place, root) = with_directory();
+    let (fixture, root) = with_directory_store();
     let assert_fails = |name: &str| {
         for directory in ["", "1"] {
-            let error = block_on(place.store.list(directory)).unwrap_err();
+            let error = block_on(fixture.store.list(directory)).unwrap_err();
             assert_eq!(error.kind, StoreErrorKind::Unavailable);
             assert!(error.message.contains(&format!("cold/{name}")), "{error}");
         }
@@ -89,12 +91,12 @@ fn an_unreadable_partition_or_object_fails_a_listing() {
         }
     }
     set_mode(&root.join("1"), 0o700);
-    assert_eq!(block_on(place.store.list("")).unwrap(), [("1/0-1-1.log".to_owned(), 0)]);
+    assert_eq!(block_on(fixture.store.list("")).unwrap(), [("1/0-1-1.log".to_owned(), 0)]);
 }
 
 #[test]
 fn only_abandoned_temporary_files_of_corelog_are_removed() {
-    let (place, root) = with_directory();
+    let (fixture, root) = with_directory_store();
     let abandoned = [
         "catalog#1",
         "catalog-kept-1#1",
@@ -124,14 +126,14 @@ fn only_abandoned_temporary_files_of_corelog_are_removed() {
     all().for_each(|name| create_old_file(&root.join(name)));
     let later = SystemTime::now() + Duration::from_secs(3600);
     File::create(root.join(recent)).unwrap().set_modified(later).unwrap();
-    block_on(place.store.remove_unfinished(2)).unwrap();
+    block_on(fixture.store.remove_unfinished(2)).unwrap();
     assert_eq!(Vec::from_iter(all().filter(|name| root.join(name).exists())), kept);
 }
 
 #[test]
 fn a_cleanup_does_not_disturb_writes_in_flight() {
-    let (place, _) = with_directory();
-    let store = &place.store;
+    let (fixture, _) = with_directory_store();
+    let store = &fixture.store;
     block_on(store.put_if("catalog", "x".into(), None)).unwrap();
     let mut version = None;
     for _ in 0..20 {
@@ -145,19 +147,19 @@ fn a_cleanup_does_not_disturb_writes_in_flight() {
 }
 
 #[test]
-fn the_owners_start_removes_temporary_files_and_procedures_do_not() {
-    let (place, root) = with_directory();
-    let (engine, client) = crate::support::with_client(place.builder("data"));
-    create(&client, 1, 1 << 20);
+fn temporary_files_are_removed_at_the_owners_startup_but_not_by_procedures() {
+    let (fixture, root) = with_directory_store();
+    let (engine, client) = crate::support::open_with_client(fixture.builder("data"));
+    create_orders(&client, 1, 1 << 20);
     append(&client, P, 0..1, 1);
     engine.close_blocking().unwrap();
     let files = ["catalog#1", "1/manifest#1", "1/0-1-1.log#1"].map(|name| root.join(name));
     files.iter().for_each(|path| create_old_file(path));
     let remaining = || files.iter().filter(|path| path.exists()).count();
-    hand_over(place.builder("data"), &place.tier(), Duration::from_secs(60), |_| {}).unwrap();
-    restore(place.path("new"), &place.tier()).unwrap();
-    take_over(place.path("data"), &place.tier(), OnDivergence::Refuse).unwrap();
+    hand_over(fixture.builder("data"), &fixture.tier(), Duration::from_secs(60), |_| {}).unwrap();
+    restore(fixture.path("new"), &fixture.tier()).unwrap();
+    take_over(fixture.path("data"), &fixture.tier(), OnDivergence::Refuse).unwrap();
     assert_eq!(remaining(), files.len());
-    let _running = place.open("data");
+    let _running = fixture.open("data");
     until("the temporary files are removed", remaining, |count| *count == 0);
 }

@@ -7,7 +7,7 @@ use std::thread;
 
 use corelog_tier::Store;
 
-use crate::support::KEYS;
+use crate::support::CREDENTIALS;
 
 /// Calls `serve` with each connection and its number, on a thread of its own.
 pub(super) fn listen(serve: impl Fn(usize, TcpStream) + Send + Sync + 'static) -> SocketAddr {
@@ -43,7 +43,7 @@ fn header<'a>(head: &'a str, prefix: &str) -> Option<&'a str> {
 }
 
 /// A reply with `content`, or with the range of it that `head` requests.
-pub(super) fn object(head: &str, content: &str) -> String {
+pub(super) fn object_response(head: &str, content: &str) -> String {
     let (status, body) = match header(head, "range: bytes=").and_then(|range| range.split_once('-'))
     {
         Some((first, last)) => (
@@ -62,5 +62,5 @@ pub(super) fn store(reply: impl Fn(usize, &str) -> String + Send + Sync + 'stati
 }
 
 pub(super) fn store_at(address: SocketAddr) -> Store {
-    Store::open_with(&format!("s3://test?endpoint=http://{address}"), KEYS).unwrap()
+    Store::open_with(&format!("s3://test?endpoint=http://{address}"), CREDENTIALS).unwrap()
 }

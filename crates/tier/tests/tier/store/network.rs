@@ -9,7 +9,7 @@ use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, StoreErrorKind};
 use futures_lite::future::block_on;
 
-use super::mock::{self, object};
+use super::mock::{self, object_response};
 
 #[test]
 fn a_read_succeeds_when_every_pooled_connection_is_dead() {
@@ -17,10 +17,10 @@ fn a_read_succeeds_when_every_pooled_connection_is_dead() {
     let store = mock::store(move |connection, head| match (connection, head.starts_with("put")) {
         (_, true) => {
             all_connected.wait();
-            object(head, "")
+            object_response(head, "")
         }
         (..6, false) => String::new(),
-        _ => object(head, "abcdef"),
+        _ => object_response(head, "abcdef"),
     });
     assert!(
         block_on(join_all((0..6).map(|_| store.put("a", "x".into())))).iter().all(Result::is_ok)
@@ -34,8 +34,8 @@ fn a_read_succeeds_when_every_pooled_connection_is_dead() {
 fn a_stalled_read_resumes_unless_the_object_has_changed() {
     let [same, changed] = ["abcdef", "ABCDEF"].map(|later| {
         let store = mock::store(move |_, head| match head.contains("bytes=1-") {
-            true => object(head, "abcdef").trim_end_matches("ef").to_owned(),
-            false => object(head, later),
+            true => object_response(head, "abcdef").trim_end_matches("ef").to_owned(),
+            false => object_response(head, later),
         });
         store.get_range("a", 1..6)
     });
@@ -44,13 +44,13 @@ fn a_stalled_read_resumes_unless_the_object_has_changed() {
 }
 
 #[test]
-fn a_slow_reply_counts_although_the_second_request_fails() {
+fn a_slow_reply_is_used_although_the_hedged_request_fails() {
     let has_failed = Barrier::new(2);
     let store = mock::store_at(mock::listen(move |connection, socket| {
         if connection == 0 {
             return mock::respond(socket, |head| {
                 has_failed.wait();
-                object(head, "abcdef")
+                object_response(head, "abcdef")
             });
         }
         // This returns when the client has read the reply and closed the connection.
@@ -61,7 +61,7 @@ fn a_slow_reply_counts_although_the_second_request_fails() {
 }
 
 #[test]
-fn parts_wait_until_the_link_has_proved_fast_and_manifests_do_not() {
+fn upload_parts_wait_for_the_window_but_manifests_bypass_it() {
     let (arrived, released) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let (count, limit) = (Arc::clone(&arrived), Arc::clone(&released));
     let store = mock::store(move |_, head| {
@@ -69,7 +69,7 @@ fn parts_wait_until_the_link_has_proved_fast_and_manifests_do_not() {
             let number = count.fetch_add(1, SeqCst);
             until("released", || limit.load(SeqCst), |limit| number < *limit);
         }
-        object(head, "<Result><UploadId>1</UploadId></Result>")
+        object_response(head, "<Result><UploadId>1</UploadId></Result>")
     });
     let (mut upload, part) = (block_on(store.upload("a")).unwrap(), Bytes::from(vec![0; 8 << 20]));
     let parts: Vec<_> = (0..12).map(|_| upload.part(part.clone())).collect();

@@ -5,13 +5,13 @@ use std::process::Command;
 use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
 
-use super::mock::{self, listen, object, respond};
-use crate::support::KEYS;
+use super::mock::{self, listen, object_response, respond};
+use crate::support::CREDENTIALS;
 
 #[test]
 fn http_needs_no_ca_certificates() {
     if std::env::var_os("SSL_CERT_FILE").is_some_and(|file| file == "/dev/null") {
-        let store = mock::store(|_, head| object(head, "plain"));
+        let store = mock::store(|_, head| object_response(head, "plain"));
         assert_eq!(block_on(store.get("a")).unwrap().0, "plain");
         return;
     }
@@ -29,9 +29,9 @@ fn a_role_is_used_although_keys_are_set() {
         "Token": "temporary", "Expiration": "2999-01-01T00:00:00Z"}"#;
     let address = listen(move |_, socket| {
         respond(socket, |head| match head {
-            _ if head.contains("security-credentials/name") => object(head, credentials),
-            _ if head.contains("/latest/") => object(head, "name"),
-            _ => object(head, head),
+            _ if head.contains("security-credentials/name") => object_response(head, credentials),
+            _ if head.contains("/latest/") => object_response(head, "name"),
+            _ => object_response(head, head),
         });
     });
     let own = format!("http://{address}");
@@ -39,7 +39,7 @@ fn a_role_is_used_although_keys_are_set() {
     let variables =
         [("AWS_METADATA_ENDPOINT", &*own), ("AWS_PROXY_URL", &*own), ("AWS_SESSION_TOKEN", "old")];
     let url = format!("s3://test?endpoint={own}&credentials=role");
-    let store = Store::open_with(&url, variables.into_iter().chain(KEYS)).unwrap();
+    let store = Store::open_with(&url, variables.into_iter().chain(CREDENTIALS)).unwrap();
     let head = String::from_utf8(block_on(store.get("a")).unwrap().0.into()).unwrap();
     assert!(head.contains("credential=role/") && head.contains("token: temporary"), "{head}");
 }

@@ -14,11 +14,11 @@ pub async fn measure(args: &Args) {
     let (directory, shards) = (directory(), args.shards.to_string());
     let mut cluster = Cluster::new(&args.broker, directory.path(), Transport::Tcp);
     cluster.form(&["--shards", &shards]).unwrap();
-    create_topic(&cluster.endpoint(0).root().await, 1).await;
+    create_topic(&cluster.endpoint(0).root_client().await, 1).await;
     let mut times = Vec::new();
     for kill in 0..args.kills {
-        let leader = cluster.ready().unwrap();
-        let client = cluster.endpoint(leader).root().await;
+        let leader = cluster.await_ready().unwrap();
+        let client = cluster.endpoint(leader).root_client().await;
         // The SDK paces reconnects for the first 5 s of a connection.
         let connected = Instant::now();
         while connected.elapsed() < Duration::from_secs(5) {

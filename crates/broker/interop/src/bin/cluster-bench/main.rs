@@ -7,7 +7,7 @@ mod throughput;
 use corelog_interop::{directory_for_data, id, program};
 use iggy::prelude::*;
 use tempfile::TempDir;
-use throughput::Shape;
+use throughput::Workload;
 
 const USAGE: &str = "\
 Usage: cluster-bench [OPTIONS], with CORELOG_BROKER as scripts/cluster-bench.sh sets it
@@ -36,12 +36,12 @@ async fn main() {
         std::process::exit(2);
     };
     if args.large > 0 {
-        let shape = Shape { batches: args.large, messages: 16, payload: 64 << 10 };
+        let shape = Workload { batches: args.large, messages: 16, payload: 64 << 10 };
         println!("Batches of 1 MiB. Goals: a ratio of 70 %, and under 1.2 device bytes per byte.");
         throughput::compare(&args, shape).await;
     }
     if args.small > 0 {
-        let shape = Shape { batches: args.small, messages: 1, payload: 1 << 10 };
+        let shape = Workload { batches: args.small, messages: 1, payload: 1 << 10 };
         println!("Batches of 1 KiB, for information.");
         throughput::compare(&args, shape).await;
     }

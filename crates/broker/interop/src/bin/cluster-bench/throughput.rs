@@ -10,84 +10,91 @@ use crate::{Args, create_topic, directory, send, summary};
 
 /// What each node takes in a run.
 #[derive(Clone, Copy)]
-pub struct Shape {
+pub struct Workload {
     pub batches: u32,
     pub messages: usize,
     pub payload: usize,
 }
 
 /// What a run measured.
-struct Run {
+struct RunResult {
     /// Payload that each node took, MB/s.
-    speed: f64,
+    megabytes_per_second: f64,
     /// Device bytes per payload byte, from the node with the fewest to the one with the most.
-    written: Vec<f64>,
+    write_amplification: Vec<f64>,
 }
 
 /// Runs pairs, in alternating order, and prints them.
-pub async fn compare(args: &Args, shape: Shape) {
+pub async fn compare(args: &Args, workload: Workload) {
     let mut pairs = Vec::new();
     for round in 0..args.rounds {
         let (single, cluster) = if round % 2 == 0 {
-            (singles(args, shape).await, cluster(args, shape).await)
+            (measure_single_brokers(args, workload).await, measure_cluster(args, workload).await)
         } else {
-            let cluster = cluster(args, shape).await;
-            (singles(args, shape).await, cluster)
+            let cluster = measure_cluster(args, workload).await;
+            (measure_single_brokers(args, workload).await, cluster)
         };
-        println!("  round {round}: singles {:.1} MB/s, cluster {:.1}", single.speed, cluster.speed);
+        println!(
+            "  round {round}: singles {:.1} MB/s, cluster {:.1}",
+            single.megabytes_per_second, cluster.megabytes_per_second
+        );
         pairs.push((single, cluster));
     }
-    let line = |name: &str, digits, of: &dyn Fn(&Run, &Run) -> f64| {
+    let line = |name: &str, digits, of: &dyn Fn(&RunResult, &RunResult) -> f64| {
         println!("  {name:44}{}", summary(pairs.iter().map(|(s, c)| of(s, c)), digits));
     };
-    line("single brokers, MB/s each", 1, &|single, _| single.speed);
-    line("cluster, MB/s", 1, &|_, cluster| cluster.speed);
-    line("ratio, %", 0, &|single, cluster| 100.0 * cluster.speed / single.speed);
-    line("device bytes per byte, single broker", 3, &|single, _| single.written[1]);
+    line("single brokers, MB/s each", 1, &|single, _| single.megabytes_per_second);
+    line("cluster, MB/s", 1, &|_, cluster| cluster.megabytes_per_second);
+    line("ratio, %", 0, &|single, cluster| {
+        100.0 * cluster.megabytes_per_second / single.megabytes_per_second
+    });
+    line("device bytes per byte, single broker", 3, &|single, _| single.write_amplification[1]);
     for (rank, name) in ["lowest", "middle", "highest"].into_iter().enumerate() {
-        line(&format!("device bytes per byte, {name} node"), 3, &|_, c| c.written[rank]);
+        line(&format!("device bytes per byte, {name} node"), 3, &|_, c| {
+            c.write_amplification[rank]
+        });
     }
 }
 
-async fn singles(args: &Args, shape: Shape) -> Run {
+async fn measure_single_brokers(args: &Args, workload: Workload) -> RunResult {
     let directory = directory();
     let mut nodes = ["a", "b", "c"].map(|name| Node::new(&args.broker, directory.path(), name));
     nodes.iter_mut().for_each(|node| node.spawn(&["--shards", &args.shards.to_string()]));
-    nodes.iter_mut().try_for_each(Node::listening).unwrap();
+    nodes.iter_mut().try_for_each(Node::await_listening).unwrap();
     let endpoints = nodes.each_ref().map(|n| Endpoint { address: n.client.address(), ca: None });
-    run(args, shape, &nodes, &endpoints, || ()).await
+    run(args, workload, &nodes, &endpoints, || ()).await
 }
 
-async fn cluster(args: &Args, shape: Shape) -> Run {
+async fn measure_cluster(args: &Args, workload: Workload) -> RunResult {
     let directory = directory();
     let mut cluster = Cluster::new(&args.broker, directory.path(), Transport::Tcp);
     cluster.form(&["--shards", &args.shards.to_string()]).unwrap();
-    let leader = cluster.endpoint(cluster.ready().unwrap());
+    let leader = cluster.endpoint(cluster.await_ready().unwrap());
     // The clock runs until the slower follower has everything too.
-    run(args, shape, &cluster.nodes, &[leader], || _ = cluster.level().unwrap()).await
+    run(args, workload, &cluster.nodes, &[leader], || _ = cluster.await_caught_up().unwrap()).await
 }
 
 async fn run(
     args: &Args,
-    shape: Shape,
+    workload: Workload,
     nodes: &[Node],
     endpoints: &[Endpoint],
     settle: impl Fn(),
-) -> Run {
+) -> RunResult {
     let mut producers = Vec::new();
     for endpoint in endpoints {
-        create_topic(&endpoint.root().await, args.producers).await;
+        create_topic(&endpoint.root_client().await, args.producers).await;
         for partition in 0..args.producers {
-            let (client, mut batch) = (endpoint.root().await, batch(shape));
+            let (client, mut batch) = (endpoint.root_client().await, batch(workload));
             // Opens the partition.
             send(&client, partition, &mut batch).await.unwrap();
             producers.push((client, partition, batch));
         }
     }
     settle();
-    let written = || nodes.iter().map(|node| device_written_bytes(node.pid().unwrap()));
-    let before: Vec<u64> = written().collect();
-    let each = shape.batches.div_ceil(args.producers);
+    let write_amplification = || nodes.iter().map(|node| device_written_bytes(node.pid().unwrap()));
+    let before: Vec<u64> = write_amplification().collect();
+    let each = workload.batches.div_ceil(args.producers);
     let begin = Instant::now();
     let mut tasks = JoinSet::new();
     for (client, partition, mut batch) in producers {
@@ -102,15 +109,17 @@ async fn run(
     let seconds = begin.elapsed().as_secs_f64();
     // Writes that follow the acknowledgements count as well.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let bytes = f64::from(each * args.producers) * (shape.messages * shape.payload) as f64;
-    let mut written: Vec<f64> =
-        written().zip(before).map(|(after, before)| (after - before) as f64 / bytes).collect();
-    written.sort_by(f64::total_cmp);
-    Run { speed: bytes / seconds / 1e6, written }
+    let bytes = f64::from(each * args.producers) * (workload.messages * workload.payload) as f64;
+    let mut write_amplification: Vec<f64> = write_amplification()
+        .zip(before)
+        .map(|(after, before)| (after - before) as f64 / bytes)
+        .collect();
+    write_amplification.sort_by(f64::total_cmp);
+    RunResult { megabytes_per_second: bytes / seconds / 1e6, write_amplification }
 }
 
-fn batch(shape: Shape) -> Vec<IggyMessage> {
-    let payload: Vec<u8> = (0..shape.payload).map(|at| (at % 251) as u8).collect();
+fn batch(workload: Workload) -> Vec<IggyMessage> {
+    let payload: Vec<u8> = (0..workload.payload).map(|at| (at % 251) as u8).collect();
     let message = |_| IggyMessage::builder().payload(payload.clone().into()).build().unwrap();
-    (0..shape.messages).map(message).collect()
+    (0..workload.messages).map(message).collect()
 }

@@ -41,7 +41,7 @@ pub struct Args {
     pub cases: Vec<Case>,
     pub canary: Option<&'static str>,
     /// How the canary's violation begins.
-    pub expected: &'static str,
+    pub expected_violation: &'static str,
 }
 
 impl Args {
@@ -56,7 +56,7 @@ impl Args {
                 Some(("--only", names)) => only = Some(names.to_owned()),
                 Some(("--canary", name)) => {
                     let (name, kinds, expected) = CANARIES.into_iter().find(|it| it.0 == name)?;
-                    (args.canary, args.expected) = (Some(name), expected);
+                    (args.canary, args.expected_violation) = (Some(name), expected);
                     only.get_or_insert(kinds.to_owned());
                 }
                 _ => numbers.push(word.parse::<u64>().ok()?),
@@ -78,8 +78,8 @@ impl Args {
     }
 
     /// Whether these violations decide the campaign.
-    pub fn ends_with(&self, violations: &[String]) -> bool {
-        violations.iter().any(|what| what.starts_with(self.expected))
+    pub fn is_decided_by(&self, violations: &[String]) -> bool {
+        violations.iter().any(|what| what.starts_with(self.expected_violation))
     }
 
     fn select(&mut self, name: &str) -> Option<()> {

@@ -5,35 +5,35 @@ use iggy::prelude::*;
 
 use crate::churn::Model;
 use crate::session::{HELD, PARTITIONS, STREAM, Shared};
-use crate::traffic::{PLAIN, READER, contents, poll};
+use crate::traffic::{PLAIN_CONSUMER, READER, contents, poll};
 
 /// Records violations under the name `place`, and returns the catalog as lines of text.
 pub async fn audit(
     endpoint: &Endpoint,
-    place: &str,
+    location: &str,
     shared: &Shared,
     model: &Model,
 ) -> Result<Vec<String>, IggyError> {
     let client = endpoint.login(USER, PASSWORD).await?;
     for (at, (topic, partition)) in PARTITIONS.into_iter().enumerate() {
-        let place = (place, topic, partition);
+        let location = (location, topic, partition);
         let mut end = shared.ledger(at).bounds().start;
         loop {
             let bounds = shared.ledger(at).bounds();
             let polled = poll(&client, STREAM, (topic, partition), end, 200).await?;
-            shared.check(place, shared.ledger(at).polled(end, bounds, contents(&polled)));
+            shared.check(location, shared.ledger(at).check_poll(end, bounds, contents(&polled)));
             let Some(last) = polled.messages.last() else { break };
             end = last.header.offset + 1;
         }
-        shared.check(place, shared.ledger(at).complete(end));
+        shared.check(location, shared.ledger(at).check_complete(end));
         let reader = Consumer::new(id(READER));
-        let found = stored(&client, &reader, &id(STREAM), &id(topic), partition).await?;
-        shared.check(place, shared.ledger(at).found_stored(found));
+        let found = stored_offset(&client, &reader, &id(STREAM), &id(topic), partition).await?;
+        shared.check(location, shared.ledger(at).check_stored_offset(found));
     }
-    shared.check(place, model.check(&client).await?);
+    shared.check(location, model.check(&client).await?);
     for user in model.users() {
         let login = endpoint.login(user, user).await.map(drop);
-        shared.check(place, login.map_err(|error| format!("{user} cannot log in: {error}")));
+        shared.check(location, login.map_err(|error| format!("{user} cannot log in: {error}")));
     }
     catalog(&client).await
 }
@@ -50,7 +50,7 @@ async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
             let count = (name != PARTITIONS[HELD].0).then_some(messages_count);
             lines.push(format!("topic {number} {name} {created_at:?} {count:?} {options:?}"));
             let topic = id(&name);
-            let mut consumers = vec![Consumer::new(id(READER)), Consumer::new(id(PLAIN))];
+            let mut consumers = vec![Consumer::new(id(READER)), Consumer::new(id(PLAIN_CONSUMER))];
             for group in client.get_consumer_groups(&stream, &topic).await? {
                 lines.push(format!("group {} {} of {name}", group.id, group.name));
                 consumers.push(Consumer::group(id(&group.name)));
@@ -60,7 +60,7 @@ async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
                 let Partition { id: number, created_at, current_offset, .. } = partition;
                 let mut offsets = Vec::new();
                 for consumer in &consumers {
-                    offsets.push(stored(client, consumer, &stream, &topic, number).await?);
+                    offsets.push(stored_offset(client, consumer, &stream, &topic, number).await?);
                 }
                 lines.push(format!(
                     "partition {number} of {name} {created_at:?} at {current_offset}, {offsets:?}"
@@ -74,7 +74,7 @@ async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
     Ok(lines)
 }
 
-async fn stored(
+async fn stored_offset(
     client: &IggyClient,
     consumer: &Consumer,
     stream: &Identifier,

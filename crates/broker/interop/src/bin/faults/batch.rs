@@ -7,7 +7,7 @@ use corelog_io::sim::Rng;
 use iggy::prelude::*;
 
 /// A payload begins with its batch's number, count and length, and its own index.
-const HEAD: usize = 32;
+const PAYLOAD_HEADER_LEN: usize = 32;
 
 /// The rest of a payload is a part of this.
 static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| {
@@ -37,13 +37,13 @@ impl Batch {
         Batch {
             number: random.next_u64(),
             count: count as u64,
-            len: (bytes / count).max(HEAD) as u64,
+            len: (bytes / count).max(PAYLOAD_HEADER_LEN) as u64,
         }
     }
 
     /// A batch of `count` messages of `len` bytes.
     pub fn sized(number: u64, count: u64, len: u64) -> Batch {
-        Batch { number, count, len: len.max(HEAD as u64) }
+        Batch { number, count, len: len.max(PAYLOAD_HEADER_LEN as u64) }
     }
 
     pub fn bytes(self) -> u64 {
@@ -56,8 +56,8 @@ impl Batch {
     }
 
     /// The batch that a payload is from and its index there, unless it is damaged.
-    pub fn of(payload: &[u8]) -> Option<(Batch, u64)> {
-        let head = payload.get(..HEAD)?;
+    pub fn identify(payload: &[u8]) -> Option<(Batch, u64)> {
+        let head = payload.get(..PAYLOAD_HEADER_LEN)?;
         let [number, count, len, index] =
             [0, 8, 16, 24].map(|at| u64::from_le_bytes(head[at..at + 8].try_into().unwrap()));
         let batch = Batch { number, count, len };
@@ -67,7 +67,7 @@ impl Batch {
 
     fn payload(self, index: u64) -> Vec<u8> {
         let mut payload = [self.number, self.count, self.len, index].map(u64::to_le_bytes).concat();
-        let rest = self.len as usize - HEAD;
+        let rest = self.len as usize - PAYLOAD_HEADER_LEN;
         let from = Rng::new(self.number ^ index).within(0..FILLER.len() - rest);
         payload.extend_from_slice(&FILLER[from..from + rest]);
         payload

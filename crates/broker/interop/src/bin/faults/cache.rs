@@ -10,7 +10,7 @@ use corelog_io::sim::Rng;
 use corelog_testkit::block::{Completion, Medium};
 
 /// Bytes of the device, and of a sector, which is written whole or not at all.
-pub const BYTES: u64 = 2 << 30;
+pub const DEVICE_BYTES: u64 = 2 << 30;
 pub const SECTOR: usize = 4096;
 
 struct Sectors {
@@ -56,7 +56,7 @@ impl Medium for CachedImage {
     const SECTOR: usize = SECTOR;
 
     fn bytes(&self) -> u64 {
-        BYTES
+        DEVICE_BYTES
     }
 
     fn read(&self, offset: u64, into: &mut [u8]) {

@@ -18,7 +18,7 @@ use crate::traffic::{GROUP, READER, contents, poll};
 pub const STREAM: &str = "churn";
 
 /// Topics, and users, that exist at a time.
-const KEPT: usize = 4;
+const KEPT_NAMES: usize = 4;
 
 /// Names of one kind that have not been deleted for certain.
 #[derive(Default)]
@@ -28,14 +28,14 @@ struct Names {
 }
 
 impl Names {
-    fn created<T>(&mut self, name: &str, result: &Result<T, IggyError>) {
+    fn record_creation<T>(&mut self, name: &str, result: &Result<T, IggyError>) {
         let names = if result.is_ok() { &mut self.present } else { &mut self.unknown };
         names.insert(name.to_owned());
     }
 
     /// Takes the oldest name for deletion, if there are too many.
-    fn surplus(&mut self) -> Option<String> {
-        let name = (self.present.len() > KEPT).then(|| self.present.pop_first())??;
+    fn take_surplus(&mut self) -> Option<String> {
+        let name = (self.present.len() > KEPT_NAMES).then(|| self.present.pop_first())??;
         self.unknown.insert(name.clone());
         Some(name)
     }
@@ -81,7 +81,7 @@ impl Model {
                 if polled.messages.is_empty() {
                     break;
                 }
-                found.extend(contents(&polled).map(|(at, payload)| (at, Batch::of(payload))));
+                found.extend(contents(&polled).map(|(at, payload)| (at, Batch::identify(payload))));
             }
             if found != expected {
                 return Ok(Err(format!("{topic} holds {found:?} instead of {batches:?}")));
@@ -98,14 +98,14 @@ impl Model {
 pub async fn run(mut session: Session) -> Model {
     let shared = session.shared.clone();
     let mut model = Model::default();
-    for number in (0..).take_while(|_| shared.goes_on()) {
+    for number in (0..).take_while(|_| shared.is_running()) {
         while shared.is_churn_paused.load(Relaxed) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let name = format!("name-{number:06}");
         // An error leaves the rest undone, and the model knows it.
         let _ = add_topic(&mut session, &mut model, &name).await;
-        if let Some(old) = model.topics.surplus() {
+        if let Some(old) = model.topics.take_surplus() {
             model.batches.remove(&old);
             let delete =
                 async |client: &IggyClient| client.delete_topic(&id(STREAM), &id(&old)).await;
@@ -117,9 +117,9 @@ pub async fn run(mut session: Session) -> Model {
             let create = async |client: &IggyClient| {
                 client.create_user(&name, &name, UserStatus::Active, None).await
             };
-            model.users.created(&name, &change(&mut session, create).await);
+            model.users.record_creation(&name, &change(&mut session, create).await);
         }
-        if let Some(old) = model.users.surplus()
+        if let Some(old) = model.users.take_surplus()
             && change(&mut session, async |client| client.delete_user(&id(&old)).await)
                 .await
                 .is_ok()
@@ -139,7 +139,7 @@ async fn add_topic(session: &mut Session, model: &mut Model, name: &str) -> Resu
     let (stream, topic, reader) = (id(STREAM), id(name), Consumer::new(id(READER)));
     let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
     let created = change(session, async |c| c.create_topic(&stream, name, &options).await).await;
-    model.topics.created(name, &created);
+    model.topics.record_creation(name, &created);
     created?;
     let mut batches = fill(session, &topic).await?;
     change(session, async |c| c.create_consumer_group(&stream, &topic, GROUP).await).await?;

@@ -11,29 +11,30 @@ use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
 use crate::disk::run;
+use crate::harness::{Harness, ProcessState};
 use crate::logs::{self, ENTRY_LOG};
 use crate::matrix::{self, Case, Damage};
 use crate::random::RngExt;
 use crate::remedy::{UNREPAIRED, recover};
-use crate::rig::{Condition, Rig};
-use crate::session::{HELD, PARTITIONS, directory};
+use crate::session::{HELD, PARTITIONS, partition_directory};
 
 /// Applies the next case of the matrix for which some node has a file.
-pub fn next_case(rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
-    for _ in 0..2 * rig.cases.len() {
-        let case = rig.cases[0];
-        rig.cases.rotate_left(1);
-        let pairs = rig.all().into_iter().map(|n| (0..PARTITIONS.len()).map(move |at| (n, at)));
+pub fn apply_next_case(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
+    for _ in 0..2 * harness.cases.len() {
+        let case = harness.cases[0];
+        harness.cases.rotate_left(1);
+        let pairs = harness.all().into_iter().map(|n| (0..PARTITIONS.len()).map(move |at| (n, at)));
         let mut pairs: Vec<_> = pairs.flatten().collect();
         random.shuffle(&mut pairs);
         let found = pairs.into_iter().find_map(|(node, at)| {
-            let (data, bucket) = (&rig.cluster.nodes[node].data, rig.buckets[node].as_deref());
-            Some((node, at, case.find(data, bucket, &directory(at), random)?))
+            let (data, bucket) =
+                (&harness.cluster.nodes[node].data, harness.buckets[node].as_deref());
+            Some((node, at, case.find(data, bucket, &partition_directory(at), random)?))
         });
         let Some((node, at, path)) = found else { continue };
-        rig.note(&format!("  node {node}: {case}, {}", path.display()));
-        if apply(rig, case, node, at, &path, random).map_err(|why| format!("{why} ({case})"))? {
-            rig.shared.count(&format!("damage: {case}"), 1);
+        harness.log(&format!("  node {node}: {case}, {}", path.display()));
+        if apply(harness, case, node, at, &path, random).map_err(|why| format!("{why} ({case})"))? {
+            harness.shared.count(&format!("damage: {case}"), 1);
             return Ok(());
         }
     }
@@ -42,112 +43,118 @@ pub fn next_case(rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
 
 /// Returns false if the file was deleted or emptied before it could be damaged.
 fn apply(
-    rig: &mut Rig,
+    harness: &mut Harness,
     case: Case,
     node: usize,
     at: usize,
     path: &Path,
     random: &mut Rng,
 ) -> Result<bool, String> {
-    let older = rig.directory.join("older");
+    let older = harness.directory.join("older");
     let copy = |from: &Path, to: &Path| run(Command::new("cp").arg("-a").args([from, to]));
     if case.damage == Damage::Older {
-        rig.strike(&[node], Condition::Frozen)?;
+        harness.signal(&[node], ProcessState::Frozen)?;
         // Writes in flight complete.
         sleep(Duration::from_millis(100));
         matrix::remove(&older);
         let copied = copy(path, &older);
-        rig.revive(node, true)?;
+        harness.revive(node, true)?;
         if copied.is_err() {
             return Ok(false);
         }
         // Often enough to seal and upload a segment.
         for _ in 0..random.within(1..16) {
-            rig.operator.send(at, true)?;
+            harness.operator.send(at, true)?;
         }
         sleep(random.millis(200..2000));
     }
-    rig.halt(&[node], random.pick(&[Condition::Dead, Condition::Stopping]))?;
+    harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
     // An older state looks like a crash, so it is safe only once the others have a leader.
-    rig.check_service()?;
-    rig.is_damaged[node] = true;
-    let position = matrix::used_byte(path, random);
-    rig.note(&format!("  damaged; byte {position:?} of {:?}", path.metadata().map(|it| it.len())));
+    harness.check_service()?;
+    harness.is_damaged[node] = true;
+    let position = matrix::pick_used_byte(path, random);
+    harness
+        .log(&format!("  damaged; byte {position:?} of {:?}", path.metadata().map(|it| it.len())));
     let applied = match case.damage {
         Damage::Lost => matrix::remove(path),
-        Damage::Flipped => position.and_then(|at| matrix::flip(path, at, random)),
+        Damage::Flipped => position.and_then(|at| matrix::flip_bit(path, at, random)),
         Damage::Truncated => position.map(|len| {
             File::options().write(true).open(path).unwrap().set_len(len as u64).unwrap();
         }),
         Damage::Older => matrix::remove(path).map(|()| drop(copy(&older, path).unwrap())),
     };
-    rig.disks.get(node).map(|disk| disk.sync()).transpose()?;
-    rig.revive(node, !random.once_in(4))?;
+    harness.disks.get(node).map(|disk| disk.sync()).transpose()?;
+    harness.revive(node, !random.once_in(4))?;
     if case.is_latent() {
-        rig.elect(node)?;
-        rig.operator.read(at).map_err(|why| format!("{UNREPAIRED}: {why}"))?;
+        harness.elect(node)?;
+        harness.operator.read_all(at).map_err(|why| format!("{UNREPAIRED}: {why}"))?;
     }
-    recover(rig, node, case.is_self_healing)?;
+    recover(harness, node, case.is_self_healing)?;
     if random.once_in(4) {
-        rig.elect(node)?;
-        rig.operator.read(at)?;
+        harness.elect(node)?;
+        harness.operator.read_all(at)?;
     }
     Ok(applied.is_some())
 }
 
 /// Flips a bit on each of `nodes`, in different batches of one partition. Consumers must get past
 /// them before any scrub.
-pub fn rot(rig: &mut Rig, nodes: &[usize], random: &mut Rng) -> Result<(), String> {
+pub fn inject_bit_rot(
+    harness: &mut Harness,
+    nodes: &[usize],
+    random: &mut Rng,
+) -> Result<(), String> {
     let (at, mut taken) = (random.within(0..HELD), Vec::new());
     for _ in 0..nodes.len() + 2 {
-        rig.operator.send(at, true)?;
+        harness.operator.send(at, true)?;
     }
-    let end = rig.shared.ledger(at).end();
+    let end = harness.shared.ledger(at).end();
     // Keeps the damage out of the block that a running node rewrites.
-    rig.operator.send(at, true)?;
+    harness.operator.send(at, true)?;
     if nodes.len() > 1 && random.once_in(2) {
-        rig.halt(nodes, Condition::Dead)?;
+        harness.halt(nodes, ProcessState::Dead)?;
     }
     for &node in nodes {
-        let mut batches = stored(&rig.cluster.nodes[node].data.join(directory(at)));
+        let mut batches =
+            stored_batches(&harness.cluster.nodes[node].data.join(partition_directory(at)));
         batches.pop();
         batches.retain(|(_, batch)| batch.offsets.end <= end && !taken.contains(&batch.offsets));
         random.shuffle(&mut batches);
         for (path, batch) in batches {
             let byte = random.within(batch.bytes);
-            if matrix::flip(&path, byte, random).is_some() {
-                rig.note(&format!("  {:?}: byte {byte} of {}", batch.offsets, path.display()));
-                rig.shared.count("batches with a flipped bit", 1);
+            if matrix::flip_bit(&path, byte, random).is_some() {
+                harness.log(&format!("  {:?}: byte {byte} of {}", batch.offsets, path.display()));
+                harness.shared.count("batches with a flipped bit", 1);
                 taken.push(batch.offsets);
                 break;
             }
         }
     }
-    rig.heal(random)?;
-    rig.check_service()?;
-    rig.operator.read(at).map_err(|why| format!("{UNREPAIRED}: {why}"))?;
-    nodes.iter().try_for_each(|&node| recover(rig, node, true))
+    harness.heal(random)?;
+    harness.check_service()?;
+    harness.operator.read_all(at).map_err(|why| format!("{UNREPAIRED}: {why}"))?;
+    nodes.iter().try_for_each(|&node| recover(harness, node, true))
 }
 
 /// Commits batches on a bare majority, damages one in the entry log of `voter`, and offers `voter`
 /// an election with the nodes that never had them.
-pub fn damage_voter(rig: &mut Rig, voter: usize, random: &mut Rng) -> Result<(), String> {
+pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Result<(), String> {
     // A checkpoint would make the entries unnecessary.
-    rig.halt(&[voter], Condition::Dead)?;
-    rig.revive(voter, false)?;
-    let (leader, mut behind) = (rig.cluster.ready()?, rig.all());
-    behind.retain(|node| ![leader, voter].contains(node));
-    behind.truncate(rig.all().len() / 2);
-    rig.halt(&behind, Condition::Dead)?;
+    harness.halt(&[voter], ProcessState::Dead)?;
+    harness.revive(voter, false)?;
+    let (leader, mut lagging) = (harness.cluster.await_ready()?, harness.all());
+    lagging.retain(|node| ![leader, voter].contains(node));
+    lagging.truncate(harness.all().len() / 2);
+    harness.halt(&lagging, ProcessState::Dead)?;
     let at = random.within(0..HELD);
     // Few, so that they often stay above the durable mark, where damage resembles a torn write.
     let sent = (0..random.within(1..6))
-        .map(|_| rig.operator.send(at, false))
+        .map(|_| harness.operator.send(at, false))
         .collect::<Result<Vec<_>, _>>()?;
-    rig.halt(&rig.running(), Condition::Dead)?;
+    harness.halt(&harness.running(), ProcessState::Dead)?;
     // A node that lacks the first of them has no reason to refuse its vote.
     let batch = if random.once_in(3) { random.pick(&sent) } else { sent[0] };
-    let segments = logs::files(&rig.cluster.nodes[voter].data.join(ENTRY_LOG), "log");
+    let segments = logs::files(&harness.cluster.nodes[voter].data.join(ENTRY_LOG), "log");
     let found = segments.iter().rev().find_map(|path| {
         let bytes = fs::read(path).unwrap();
         let used = &bytes[..logs::batches(&bytes).last()?.bytes.end];
@@ -155,22 +162,22 @@ pub fn damage_voter(rig: &mut Rig, voter: usize, random: &mut Rng) -> Result<(),
     });
     // A node that was catching up may have received the batch in a snapshot.
     if let Some((path, byte)) = found {
-        rig.note(&format!("  byte {byte} of {}", path.display()));
-        rig.is_damaged[voter] = matrix::flip(path, byte, random).is_some();
-        rig.shared.count("entries with a flipped bit", 1);
+        harness.log(&format!("  byte {byte} of {}", path.display()));
+        harness.is_damaged[voter] = matrix::flip_bit(path, byte, random).is_some();
+        harness.shared.count("entries with a flipped bit", 1);
     }
-    behind.iter().chain([&voter]).try_for_each(|&node| rig.revive(node, true))?;
-    behind.iter().try_for_each(|&node| rig.cluster.nodes[node].listening())?;
-    if wait_for("an election", Duration::from_secs(6), || rig.leader()).is_ok() {
-        rig.operator.read(at)?;
+    lagging.iter().chain([&voter]).try_for_each(|&node| harness.revive(node, true))?;
+    lagging.iter().try_for_each(|&node| harness.cluster.nodes[node].await_listening())?;
+    if wait_for("an election", Duration::from_secs(6), || harness.leader()).is_ok() {
+        harness.operator.read_all(at)?;
     }
-    rig.heal(random)?;
-    rig.operator.read(at)?;
-    recover(rig, voter, true)
+    harness.heal(random)?;
+    harness.operator.read_all(at)?;
+    recover(harness, voter, true)
 }
 
 /// The batches in a partition's local segments.
-fn stored(partition: &Path) -> Vec<(PathBuf, logs::Stored)> {
+fn stored_batches(partition: &Path) -> Vec<(PathBuf, logs::StoredBatch)> {
     let of = |path: PathBuf| {
         let batches = logs::batches(&fs::read(&path).unwrap_or_default());
         batches.into_iter().map(move |batch| (path.clone(), batch))

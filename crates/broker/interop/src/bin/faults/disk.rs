@@ -9,26 +9,26 @@ use std::process::Command;
 use corelog_io::sim::Rng;
 use corelog_testkit::block::BlockDevice;
 
-use crate::cache::{BYTES, CachedImage, SECTOR};
+use crate::cache::{CachedImage, DEVICE_BYTES, SECTOR};
 
 /// Set in the program that runs in its own mount namespace.
-const APART: &str = "CORELOG_FAULTS_APART";
+const IN_NAMESPACE_VARIABLE: &str = "CORELOG_FAULTS_APART";
 
 /// Runs this program anew in a private mount namespace, unless it is in one. `unshare` stays as its
 /// parent, so the last unmount never falls to the process that serves the devices.
 pub fn enter_namespace() -> Result<(), String> {
-    if std::env::var_os(APART).is_some() {
+    if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return Ok(());
     }
     let mut unshare = Command::new("unshare");
     unshare.args(["--mount", "--propagation", "private", "--kill-child", "--"]);
     unshare.arg(std::env::current_exe().unwrap()).args(std::env::args_os().skip(1));
-    Err(format!("unshare: {}", unshare.env(APART, "1").exec()))
+    Err(format!("unshare: {}", unshare.env(IN_NAMESPACE_VARIABLE, "1").exec()))
 }
 
 /// A mounted file system. Its image stays when this is dropped.
 pub struct Disk {
-    point: PathBuf,
+    mount_point: PathBuf,
     medium: CachedImage,
     device: BlockDevice,
 }
@@ -41,13 +41,13 @@ impl Disk {
             fs::create_dir_all(directory).unwrap();
         }
         let file = File::create_new(&image).unwrap();
-        file.set_len(BYTES).unwrap();
+        file.set_len(DEVICE_BYTES).unwrap();
         let mut mkfs = Command::new("mkfs.ext4");
         mkfs.args(["-q", "-b", "4096", "-m", "0", "-J", "size=16"]);
         run(mkfs.args(["-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(&image))?;
         let medium = CachedImage::new(file);
         let device = mount(&medium, point)?;
-        Ok(Disk { point: point.to_owned(), medium, device })
+        Ok(Disk { mount_point: point.to_owned(), medium, device })
     }
 
     pub fn cut_power(&self, random: &mut Rng) {
@@ -58,14 +58,14 @@ impl Disk {
     pub fn restore_power(&mut self) -> Result<(), String> {
         self.device.detach().map_err(|trouble| trouble.to_string())?;
         self.medium.restore_power();
-        self.device = mount(&self.medium, &self.point)?;
+        self.device = mount(&self.medium, &self.mount_point)?;
         Ok(())
     }
 
     /// Takes all free space.
     pub fn fill(&self) {
         // It may be full already.
-        let Ok(file) = File::options().create(true).append(true).open(self.filler()) else {
+        let Ok(file) = File::options().create(true).append(true).open(self.filler_path()) else {
             return;
         };
         let mut end = file.metadata().unwrap().len() as i64;
@@ -78,39 +78,42 @@ impl Disk {
     }
 
     /// Takes the free space beyond `bytes`.
-    pub fn leave(&self, bytes: u64) {
-        let taken = self.filler().metadata().map_or(0, |filler| filler.len());
+    pub fn leave_free(&self, bytes: u64) {
+        let taken = self.filler_path().metadata().map_or(0, |filler| filler.len());
         let len = taken + self.space().0.saturating_sub(bytes);
-        run(Command::new("fallocate").arg(format!("--length={}", len.max(1))).arg(self.filler()))
-            .unwrap();
+        run(Command::new("fallocate")
+            .arg(format!("--length={}", len.max(1)))
+            .arg(self.filler_path()))
+        .unwrap();
     }
 
     /// The free and the total bytes.
     pub fn space(&self) -> (u64, u64) {
         let printed =
-            run(Command::new("stat").args(["-f", "-c", "%a %b %S"]).arg(&self.point)).unwrap();
+            run(Command::new("stat").args(["-f", "-c", "%a %b %S"]).arg(&self.mount_point))
+                .unwrap();
         let numbers: Vec<u64> = printed.split(' ').map(|it| it.parse().unwrap()).collect();
         (numbers[0] * numbers[2], numbers[1] * numbers[2])
     }
 
     /// Undoes [`Disk::fill`] and [`Disk::leave`], durably.
     pub fn free(&self) {
-        if fs::remove_file(self.filler()).is_ok() {
-            File::open(&self.point).unwrap().sync_all().unwrap();
+        if fs::remove_file(self.filler_path()).is_ok() {
+            File::open(&self.mount_point).unwrap().sync_all().unwrap();
         }
     }
 
     pub fn is_full(&self) -> bool {
-        self.filler().exists()
+        self.filler_path().exists()
     }
 
     /// Makes changes to a stopped node's files durable.
     pub fn sync(&self) -> Result<(), String> {
-        run(Command::new("sync").arg("--file-system").arg(&self.point)).map(drop)
+        run(Command::new("sync").arg("--file-system").arg(&self.mount_point)).map(drop)
     }
 
-    fn filler(&self) -> PathBuf {
-        self.point.join("filler")
+    fn filler_path(&self) -> PathBuf {
+        self.mount_point.join("filler")
     }
 }
 

@@ -10,10 +10,10 @@ use corelog_io::sim::Rng;
 
 use crate::backup::{self, Backup};
 use crate::clock::YEAR;
+use crate::harness::{Harness, ProcessState, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
 use crate::network::Link;
 use crate::operator::Retention;
 use crate::random::RngExt;
-use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
 use crate::{damage, deletion, retention, volumes};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,7 +116,7 @@ pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Rng) -> Vec<Vec
         let fits = |episode: &Vec<Fault>| {
             // After two nodes are down, a third fault still finds one that runs.
             let is_last = matches!(episode.last(), Some(Fault::KillAll | Fault::PowerCutAll));
-            episode.len() < 3 && !is_last && !fault.needs_health()
+            episode.len() < 3 && !is_last && !fault.needs_healthy_cluster()
         };
         match episodes.last_mut() {
             Some(episode) if fits(episode) && !random.once_in(8) => episode.push(fault),
@@ -142,7 +142,7 @@ impl Fault {
     }
 
     /// Whether it needs a leader, and so begins an episode.
-    fn needs_health(self) -> bool {
+    fn needs_healthy_cluster(self) -> bool {
         use Fault::*;
         let overlaps = matches!(
             self,
@@ -152,110 +152,116 @@ impl Fault {
     }
 
     /// Makes the fault, and leaves it in effect for a while.
-    pub fn inject(self, rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
-        let leader = if self.needs_health() { Some(rig.cluster.ready()?) } else { rig.leader() };
-        rig.note(&format!("{self:?}, leader {leader:?}"));
-        let any = random.pick(&rig.running());
+    pub fn inject(self, harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
+        let leader = if self.needs_healthy_cluster() {
+            Some(harness.cluster.await_ready()?)
+        } else {
+            harness.leader()
+        };
+        harness.log(&format!("{self:?}, leader {leader:?}"));
+        let any = random.pick(&harness.running());
         let leader = leader.unwrap_or(any);
-        let follower = random.pick(&rig.others(leader));
+        let follower = random.pick(&harness.others(leader));
         let cut = random.pick(&[Link::Closed, Link::Stalled]);
         match self {
-            Fault::KillOne => rig.strike(&[any], Condition::Dead)?,
-            Fault::KillLeader => rig.strike(&[leader], Condition::Dead)?,
-            Fault::KillAll => rig.strike(&rig.all(), Condition::Dead)?,
-            Fault::Freeze => rig.strike(&[any], Condition::Frozen)?,
-            Fault::Restart => rig.strike(&[any], Condition::Stopping)?,
-            Fault::CutOneWay if random.once_in(3) => rig.set_link(follower, leader, cut),
-            Fault::CutOneWay => rig.set_link(leader, follower, cut),
+            Fault::KillOne => harness.signal(&[any], ProcessState::Dead)?,
+            Fault::KillLeader => harness.signal(&[leader], ProcessState::Dead)?,
+            Fault::KillAll => harness.signal(&harness.all(), ProcessState::Dead)?,
+            Fault::Freeze => harness.signal(&[any], ProcessState::Frozen)?,
+            Fault::Restart => harness.signal(&[any], ProcessState::Stopping)?,
+            Fault::CutOneWay if random.once_in(3) => harness.set_link(follower, leader, cut),
+            Fault::CutOneWay => harness.set_link(leader, follower, cut),
             Fault::LoseReplies => {
-                rig.set_link(leader, follower, Link::Deaf);
+                harness.set_link(leader, follower, Link::Deaf);
                 if random.once_in(2) {
-                    for other in rig.others(leader) {
-                        rig.set_link(leader, other, Link::Deaf);
+                    for other in harness.others(leader) {
+                        harness.set_link(leader, other, Link::Deaf);
                     }
                 }
             }
             Fault::IsolateLeader => {
-                rig.set_links(leader, cut);
+                harness.set_links(leader, cut);
                 sleep(random.millis(1500..3500));
             }
             Fault::IsolateAndKillLeader => {
-                rig.set_links(leader, Link::Closed);
+                harness.set_links(leader, Link::Closed);
                 sleep(random.millis(400..1000));
-                rig.strike(&[leader], Condition::Dead)?;
+                harness.signal(&[leader], ProcessState::Dead)?;
                 // Its log must lose against a successor's.
-                rig.cluster.nodes[leader].kill();
-                rig.cluster.ready()?;
+                harness.cluster.nodes[leader].kill();
+                harness.cluster.await_ready()?;
             }
             Fault::PurgeWhileLagging => {
-                let [_, follower] = force_snapshot(rig, random)?;
-                let installed = || rig.cluster.nodes[follower].metric("snapshots_total");
+                let [_, follower] = force_snapshot(harness, random)?;
+                let installed = || harness.cluster.nodes[follower].metric("snapshots_total");
                 let some = || installed().filter(|&count| count > 0);
                 wait_for("a snapshot in the metrics", Duration::from_secs(60), some)?;
             }
-            Fault::KillDuringSnapshot => kill_during_snapshot(rig, random)?,
-            Fault::Replace => rig.replace(any, random.once_in(2))?,
-            Fault::PowerCutOne => cut_power(rig, &[any], random)?,
-            Fault::PowerCutAll => cut_power(rig, &rig.all(), random)?,
+            Fault::KillDuringSnapshot => kill_during_snapshot(harness, random)?,
+            Fault::Replace => harness.replace(any, random.once_in(2))?,
+            Fault::PowerCutOne => cut_power(harness, &[any], random)?,
+            Fault::PowerCutAll => cut_power(harness, &harness.all(), random)?,
             Fault::FullDisk => {
-                rig.note(&format!("  node {any}: disk full"));
-                rig.disks[any].fill();
+                harness.log(&format!("  node {any}: disk full"));
+                harness.disks[any].fill();
                 // The node has freed its ballast by then.
                 sleep(Duration::from_millis(300));
-                rig.disks[any].fill();
+                harness.disks[any].fill();
                 sleep(random.millis(500..1500));
             }
             Fault::SlowLinks => {
-                rig.set_links(any, Link::Slow);
+                harness.set_links(any, Link::Slow);
                 sleep(random.millis(500..1500));
             }
             Fault::Backup => {
-                rig.note(&format!("  node {any}: backup"));
-                let path = rig.directory.join("backup");
-                rig.backup = Some(Backup::start(rig.command(any), path, &rig.shared));
+                harness.log(&format!("  node {any}: backup"));
+                let path = harness.directory.join("backup");
+                harness.backup = Some(Backup::start(harness.command(any), path, &harness.shared));
             }
             Fault::ChangeRetention => {
-                rig.set_retention(random.pick(&[
+                harness.set_retention(random.pick(&[
                     Retention::Long,
                     Retention::Short,
                     Retention::BySize,
                 ]))?;
             }
             Fault::Depose => {
-                rig.elect(follower)?;
-                rig.shared.all_progress()?;
+                harness.elect(follower)?;
+                harness.shared.await_progress_of_all_clients()?;
             }
             Fault::ClockJump => {
                 let node = random.pick(&[leader, follower]);
-                rig.shift_clock(node, random.pick(&[-YEAR, -3600, -10, 10, 3600, YEAR]));
+                harness.shift_clock(node, random.pick(&[-YEAR, -3600, -10, 10, 3600, YEAR]));
                 sleep(random.millis(500..3000));
-                rig.check_service()?;
+                harness.check_service()?;
                 // With a second fault, no majority could contradict this clock.
-                rig.shift_clock(node, 0);
-                rig.cluster.ready()?;
+                harness.shift_clock(node, 0);
+                harness.cluster.await_ready()?;
             }
-            Fault::ExpireByClock => retention::expire_by_clock(rig, follower)?,
-            Fault::MissLongerExpiry => retention::miss_longer_expiry(rig, follower)?,
-            Fault::MissDeletion => retention::miss_deletion(rig, follower)?,
-            Fault::JoinWhileHeld => retention::join_while_held(rig, follower)?,
-            Fault::UnequalDisks => deletion::unequal_disks(rig, leader, random)?,
-            Fault::EmptyStreams => volumes::empty_streams(rig, random)?,
-            Fault::FullFollower => volumes::full_follower(rig, follower, random)?,
-            Fault::FullVolume => volumes::full_volume(rig, any, random)?,
-            Fault::StaleVolume => volumes::stale_volume(rig, 0, random)?,
-            Fault::StaleVolumeWithLaterSends => volumes::stale_volume(rig, 10, random)?,
-            Fault::LostBesideFull => volumes::lost_beside_full(rig, random)?,
-            Fault::BackupWhileRefilling => backup::while_refilling(rig, follower, random)?,
+            Fault::ExpireByClock => retention::expire_by_clock(harness, follower)?,
+            Fault::MissLongerExpiry => retention::miss_longer_expiry(harness, follower)?,
+            Fault::MissDeletion => retention::miss_deletion(harness, follower)?,
+            Fault::JoinWhileHeld => retention::join_while_held(harness, follower)?,
+            Fault::UnequalDisks => deletion::unequal_disks(harness, leader, random)?,
+            Fault::EmptyStreams => volumes::empty_streams(harness, random)?,
+            Fault::FullFollower => volumes::full_follower(harness, follower, random)?,
+            Fault::FullVolume => volumes::full_volume(harness, any, random)?,
+            Fault::StaleVolume => volumes::stale_volume(harness, 0, random)?,
+            Fault::StaleVolumeWithLaterSends => volumes::stale_volume(harness, 10, random)?,
+            Fault::LostBesideFull => volumes::lose_disk_while_others_are_full(harness, random)?,
+            Fault::BackupWhileRefilling => {
+                backup::back_up_while_refilling(harness, follower, random)?
+            }
             Fault::SwapAddresses => {
-                rig.swap_addresses(any, random.pick(&rig.others(any)), random)?
+                harness.swap_addresses(any, random.pick(&harness.others(any)), random)?
             }
-            Fault::RestartDuringGrace => deletion::restart_during_grace(rig, random)?,
-            Fault::RotLeader => damage::rot(rig, &[leader], random)?,
-            Fault::RotEverywhere => damage::rot(rig, &rig.all(), random)?,
-            Fault::DamageVoter => damage::damage_voter(rig, follower, random)?,
-            Fault::Damage => damage::next_case(rig, random)?,
+            Fault::RestartDuringGrace => deletion::restart_during_grace(harness, random)?,
+            Fault::RotLeader => damage::inject_bit_rot(harness, &[leader], random)?,
+            Fault::RotEverywhere => damage::inject_bit_rot(harness, &harness.all(), random)?,
+            Fault::DamageVoter => damage::damage_voter(harness, follower, random)?,
+            Fault::Damage => damage::apply_next_case(harness, random)?,
         }
-        rig.check_logs()?;
+        harness.check_logs()?;
         // Some last longer than an election.
         let is_long = random.once_in(12);
         sleep(random.millis(if is_long { 2000..4000 } else { 0..500 }));
@@ -264,28 +270,28 @@ impl Fault {
 }
 
 /// Restarts leaders until one has the short checkpoint interval, and returns it.
-fn purging_leader(rig: &mut Rig) -> Result<usize, String> {
+fn leader_with_short_checkpoints(harness: &mut Harness) -> Result<usize, String> {
     loop {
-        let leader = rig.cluster.ready()?;
-        if rig.purges_soon[leader] {
+        let leader = harness.cluster.await_ready()?;
+        if harness.has_short_checkpoints[leader] {
             return Ok(leader);
         }
-        rig.strike(&[leader], Condition::Stopping)?;
-        rig.revive(leader, true)?;
+        harness.signal(&[leader], ProcessState::Stopping)?;
+        harness.revive(leader, true)?;
     }
 }
 
 /// Cuts a follower off until the log has been purged past it. Returns the leader and the follower
 /// as soon as the snapshot has begun to arrive.
-fn force_snapshot(rig: &mut Rig, random: &mut Rng) -> Result<[usize; 2], String> {
+fn force_snapshot(harness: &mut Harness, random: &mut Rng) -> Result<[usize; 2], String> {
     // Three checkpoint intervals suffice, unless the machine is busy.
     for lag in [3, 6, 12] {
-        let leader = purging_leader(rig)?;
-        let follower = random.pick(&rig.others(leader));
-        rig.set_links(follower, Link::Closed);
+        let leader = leader_with_short_checkpoints(harness)?;
+        let follower = random.pick(&harness.others(leader));
+        harness.set_links(follower, Link::Closed);
         sleep(Duration::from_secs(lag));
-        let started = logged(rig, follower, SNAPSHOT_STARTED);
-        rig.set_links(follower, Link::Open);
+        let started = watch_log(harness, follower, SNAPSHOT_STARTED);
+        harness.set_links(follower, Link::Open);
         if started() {
             return Ok([leader, follower]);
         }
@@ -294,20 +300,20 @@ fn force_snapshot(rig: &mut Rig, random: &mut Rng) -> Result<[usize; 2], String>
 }
 
 /// Kills the follower or the leader during a snapshot's transfer, or during its installation.
-fn kill_during_snapshot(rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
-    let [leader, follower] = force_snapshot(rig, random)?;
+fn kill_during_snapshot(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
+    let [leader, follower] = force_snapshot(harness, random)?;
     let victim = if random.once_in(4) { leader } else { follower };
     let delay = random.millis(0..60);
     if random.once_in(2) {
-        logged(rig, follower, SNAPSHOT_RECEIVED)();
+        watch_log(harness, follower, SNAPSHOT_RECEIVED)();
     }
     sleep(delay);
-    rig.strike(&[victim], Condition::Dead)
+    harness.signal(&[victim], ProcessState::Dead)
 }
 
 /// Returns a function that waits a while for a node to log `event` after this call.
-fn logged(rig: &Rig, node: usize, event: &'static str) -> impl FnOnce() -> bool + use<> {
-    let mut log = File::open(&rig.cluster.nodes[node].log).unwrap();
+fn watch_log(harness: &Harness, node: usize, event: &'static str) -> impl FnOnce() -> bool + use<> {
+    let mut log = File::open(&harness.cluster.nodes[node].log).unwrap();
     log.seek(SeekFrom::End(0)).unwrap();
     move || {
         let (begin, mut bytes) = (Instant::now(), Vec::new());
@@ -324,11 +330,11 @@ fn logged(rig: &Rig, node: usize, event: &'static str) -> impl FnOnce() -> bool 
 }
 
 /// The processes go first: none may acknowledge a sync that its disk has ignored.
-fn cut_power(rig: &mut Rig, nodes: &[usize], random: &mut Rng) -> Result<(), String> {
-    rig.strike(nodes, Condition::Unpowered)?;
+fn cut_power(harness: &mut Harness, nodes: &[usize], random: &mut Rng) -> Result<(), String> {
+    harness.signal(nodes, ProcessState::Unpowered)?;
     // SIGKILL takes a moment to reach threads on other CPUs.
     sleep(Duration::from_millis(1));
-    nodes.iter().for_each(|&node| rig.disks[node].cut_power(random));
+    nodes.iter().for_each(|&node| harness.disks[node].cut_power(random));
     Ok(())
 }
 
@@ -337,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_plan_has_every_kind_and_follows_from_its_seed() {
+    fn a_short_plan_has_every_fault_kind_and_is_determined_by_its_seed() {
         let kinds = [TRANSIENT, SCENARIOS].concat();
         let plan = || plan(kinds.len(), &kinds, &mut Rng::new(7)).concat();
         assert!(kinds.iter().all(|(fault, _)| plan().contains(fault)));

@@ -20,12 +20,12 @@ enum Outcome {
     Acknowledged,
 }
 
-struct Send {
+struct SendRecord {
     batch: Batch,
     outcome: Outcome,
-    at: Instant,
+    sent_at: Instant,
     /// The ledger's end before it was sent.
-    floor: u64,
+    min_offset: u64,
     /// Its base offset, once a confirmation or a poll has shown it.
     base: Option<u64>,
 }
@@ -33,25 +33,25 @@ struct Send {
 /// The record of one partition. Methods return the promise that was broken, if any.
 #[derive(Default)]
 pub struct Ledger {
-    sends: HashMap<u64, Send>,
+    sends: HashMap<u64, SendRecord>,
     /// Batches by base offset.
-    placed: BTreeMap<u64, Batch>,
+    by_offset: BTreeMap<u64, Batch>,
     /// The consumer offset whose store was last acknowledged.
     stored: Option<u64>,
     /// Stores without an answer. They may take effect at any later time.
-    unanswered: BTreeSet<u64>,
+    unacknowledged_stores: BTreeSet<u64>,
     /// The highest start that a poll has shown.
     start: u64,
     /// The shortest time for which the options that may be in effect keep a batch.
-    kept_for: Option<Duration>,
+    min_retention: Option<Duration>,
     /// Earlier options allowed the deletion of what was sent before this.
-    expired: Option<Instant>,
+    expired_before: Option<Instant>,
 }
 
 impl Ledger {
     /// The end of what has been acknowledged or polled.
     pub fn end(&self) -> u64 {
-        self.placed.last_key_value().map_or(0, |(base, batch)| base + batch.count)
+        self.by_offset.last_key_value().map_or(0, |(base, batch)| base + batch.count)
     }
 
     /// The offsets that have been acknowledged or polled, and were not found deleted.
@@ -60,41 +60,41 @@ impl Ledger {
     }
 
     /// Options that keep batches for this long, or for ever, are about to be requested.
-    pub fn changing_retention(&mut self, kept_for: Option<Duration>) {
-        self.kept_for = self.kept_for.into_iter().chain(kept_for).min();
+    pub fn begin_retention_change(&mut self, kept_for: Option<Duration>) {
+        self.min_retention = self.min_retention.into_iter().chain(kept_for).min();
     }
 
     /// Those options were acknowledged.
-    pub fn changed_retention(&mut self, kept_for: Option<Duration>) {
-        (self.expired, self.kept_for) = (self.expired(), kept_for);
+    pub fn finish_retention_change(&mut self, kept_for: Option<Duration>) {
+        (self.expired_before, self.min_retention) = (self.expired_before(), kept_for);
     }
 
-    pub fn sending(&mut self, batch: Batch) {
-        let send = Send {
+    pub fn record_send(&mut self, batch: Batch) {
+        let send = SendRecord {
             batch,
             outcome: Outcome::Unknown,
-            at: Instant::now(),
-            floor: self.end(),
+            sent_at: Instant::now(),
+            min_offset: self.end(),
             base: None,
         };
         self.sends.insert(batch.number, send);
     }
 
     /// The send was answered with status 58.
-    pub fn refused(&mut self, batch: Batch) -> Result<(), String> {
-        let send = self.send(batch)?;
+    pub fn record_refusal(&mut self, batch: Batch) -> Result<(), String> {
+        let send = self.find_send(batch)?;
         send.outcome = Outcome::Refused;
         send.base.map_or(Ok(()), |base| Err(format!("{batch:?} was refused but is at {base}")))
     }
 
     /// The send succeeded. The answer to a repeated request may lack the offset.
-    pub fn acknowledged(&mut self, batch: Batch, base: Option<u64>) -> Result<(), String> {
-        self.send(batch)?.outcome = Outcome::Acknowledged;
-        base.map_or(Ok(()), |base| self.place(batch, base))
+    pub fn record_ack(&mut self, batch: Batch, base: Option<u64>) -> Result<(), String> {
+        self.find_send(batch)?.outcome = Outcome::Acknowledged;
+        base.map_or(Ok(()), |base| self.record_base_offset(batch, base))
     }
 
     /// A poll from offset `from`, begun when the ledger had `bounds`, returned these messages.
-    pub fn polled<'a>(
+    pub fn check_poll<'a>(
         &mut self,
         from: u64,
         bounds: Range<u64>,
@@ -107,7 +107,7 @@ impl Ledger {
         }
         let begin = first.unwrap_or(bounds.end).max(from);
         if begin > from {
-            self.skipped(from..begin).map_err(|why| match first {
+            self.check_skipped(from..begin).map_err(|why| match first {
                 Some(first) => format!("{why}; a poll returned offset {first} instead of {from}"),
                 None => format!("{why}; a poll from {from} was empty"),
             })?;
@@ -116,61 +116,67 @@ impl Ledger {
             if offset != next {
                 return Err(format!("a poll returned offset {offset} instead of {next}"));
             }
-            let origin = Batch::of(payload).filter(|(_, index)| *index <= offset);
+            let origin = Batch::identify(payload).filter(|(_, index)| *index <= offset);
             let (batch, index) = origin.ok_or_else(|| format!("message {offset} is damaged"))?;
-            self.place(batch, offset - index)?;
+            self.record_base_offset(batch, offset - index)?;
         }
         Ok(())
     }
 
     /// The whole log has been polled, and ends at `end`.
-    pub fn complete(&self, end: u64) -> Result<(), String> {
-        let is_missing = |send: &&Send| match send.base {
+    pub fn check_complete(&self, end: u64) -> Result<(), String> {
+        let is_missing = |send: &&SendRecord| match send.base {
             Some(base) => base + send.batch.count > end.max(self.start),
             None => {
                 send.outcome == Outcome::Acknowledged
-                    && !(send.floor < self.start && Some(send.at) < self.expired())
+                    && !(send.min_offset < self.start && Some(send.sent_at) < self.expired_before())
             }
         };
         let missing = self.sends.values().filter(is_missing);
         match missing.max_by_key(|send| send.outcome == Outcome::Acknowledged) {
-            Some(send) => Err(format!("{}; the log ends at {end} without it", send.loss())),
+            Some(send) => {
+                Err(format!("{}; the log ends at {end} without it", send.describe_loss()))
+            }
             None => Ok(()),
         }
     }
 
-    pub fn storing(&mut self, offset: u64) {
-        self.unanswered.insert(offset);
+    pub fn begin_offset_store(&mut self, offset: u64) {
+        self.unacknowledged_stores.insert(offset);
     }
 
     pub fn stored(&mut self, offset: u64) {
-        self.unanswered.remove(&offset);
+        self.unacknowledged_stores.remove(&offset);
         self.stored = Some(offset);
     }
 
     /// The consumer's offset was read.
-    pub fn found_stored(&self, found: Option<u64>) -> Result<(), String> {
-        if found == self.stored || found.is_some_and(|offset| self.unanswered.contains(&offset)) {
+    pub fn check_stored_offset(&self, found: Option<u64>) -> Result<(), String> {
+        if found == self.stored
+            || found.is_some_and(|offset| self.unacknowledged_stores.contains(&offset))
+        {
             return Ok(());
         }
         Err(format!("the stored offset is {found:?}, but {:?} was acknowledged", self.stored))
     }
 
     /// Retention may have deleted what was sent before this.
-    fn expired(&self) -> Option<Instant> {
-        let now = self.kept_for.map(|time| Instant::now() - time.saturating_sub(CLOCK_TOLERANCE));
-        self.expired.max(now)
+    fn expired_before(&self) -> Option<Instant> {
+        let now =
+            self.min_retention.map(|time| Instant::now() - time.saturating_sub(CLOCK_TOLERANCE));
+        self.expired_before.max(now)
     }
 
     /// A poll has passed over these offsets, which only retention can justify.
-    fn skipped(&mut self, offsets: Range<u64>) -> Result<(), String> {
-        let (expired, unanswered) = (self.expired(), self.unanswered.last().copied());
+    fn check_skipped(&mut self, offsets: Range<u64>) -> Result<(), String> {
+        let (expired, unanswered) =
+            (self.expired_before(), self.unacknowledged_stores.last().copied());
         let unread = self.stored.map_or(u64::MAX, |stored| stored.max(unanswered.unwrap_or(0)) + 1);
-        let ends = self.placed.range(..offsets.end).rev().map(|(at, it)| (at + it.count, it));
+        let ends = self.by_offset.range(..offsets.end).rev().map(|(at, it)| (at + it.count, it));
         for (end, batch) in ends.take_while(|(end, _)| *end > offsets.start.max(self.start)) {
             let send = &self.sends[&batch.number];
-            if end > unread || Some(send.at) > expired {
-                return Err(send.loss());
+            if end > unread || Some(send.sent_at) > expired {
+                return Err(send.describe_loss());
             }
         }
         if expired.is_none() {
@@ -180,13 +186,13 @@ impl Ledger {
         Ok(())
     }
 
-    fn send(&mut self, batch: Batch) -> Result<&mut Send, String> {
+    fn find_send(&mut self, batch: Batch) -> Result<&mut SendRecord, String> {
         let send = self.sends.get_mut(&batch.number).filter(|send| send.batch == batch);
         send.ok_or_else(|| format!("{batch:?} was never sent here"))
     }
 
-    fn place(&mut self, batch: Batch, base: u64) -> Result<(), String> {
-        let send = self.send(batch)?;
+    fn record_base_offset(&mut self, batch: Batch, base: u64) -> Result<(), String> {
+        let send = self.find_send(batch)?;
         match send.base {
             Some(known) if known == base => return Ok(()),
             Some(known) => return Err(format!("{batch:?} is both at {known} and at {base}")),
@@ -195,22 +201,25 @@ impl Ledger {
             }
             None => {}
         }
-        let floor = send.floor;
-        let before = self.placed.range(..base + batch.count).next_back();
+        let floor = send.min_offset;
+        let before = self.by_offset.range(..base + batch.count).next_back();
         if let Some((_, other)) = before.filter(|(at, other)| *at + other.count > base) {
-            return Err(format!("{}; {batch:?} is at {base}", self.sends[&other.number].loss()));
+            return Err(format!(
+                "{}; {batch:?} is at {base}",
+                self.sends[&other.number].describe_loss()
+            ));
         }
         if base < floor {
             return Err(format!("{batch:?} is at {base}, but was sent after offset {floor}"));
         }
-        self.placed.insert(base, batch);
-        self.send(batch)?.base = Some(base);
+        self.by_offset.insert(base, batch);
+        self.find_send(batch)?.base = Some(base);
         Ok(())
     }
 }
 
-impl Send {
-    fn loss(&self) -> String {
+impl SendRecord {
+    fn describe_loss(&self) -> String {
         let what = if self.outcome == Outcome::Acknowledged { LOST } else { "lost a polled batch" };
         format!("{what}: {:?} at {:?}", self.batch, self.base)
     }
@@ -224,14 +233,14 @@ mod tests {
     fn two_sends() -> (Ledger, Batch, Batch) {
         let (mut ledger, mut random) = (Ledger::default(), Rng::new(1));
         let [a, b] = [false, true].map(|is_large| Batch::new(&mut random, is_large));
-        ledger.sending(a);
-        ledger.sending(b);
+        ledger.record_send(a);
+        ledger.record_send(b);
         (ledger, a, b)
     }
 
     fn poll(ledger: &mut Ledger, batch: Batch, base: u64) -> Result<(), String> {
         let messages = batch.messages();
-        ledger.polled(
+        ledger.check_poll(
             base,
             ledger.bounds(),
             (base..).zip(messages.iter().map(|message| &message.payload[..])),
@@ -239,69 +248,74 @@ mod tests {
     }
 
     #[test]
-    fn a_send_without_an_answer_may_be_present_or_absent() {
+    fn an_unacknowledged_send_may_be_present_or_absent() {
         let (mut ledger, a, b) = two_sends();
-        ledger.acknowledged(a, Some(0)).unwrap();
-        assert_eq!(poll(&mut ledger, a, 0).and(ledger.complete(a.count)), Ok(()));
-        assert_eq!(poll(&mut ledger, b, a.count).and(ledger.complete(a.count + b.count)), Ok(()));
+        ledger.record_ack(a, Some(0)).unwrap();
+        assert_eq!(poll(&mut ledger, a, 0).and(ledger.check_complete(a.count)), Ok(()));
+        assert_eq!(
+            poll(&mut ledger, b, a.count).and(ledger.check_complete(a.count + b.count)),
+            Ok(())
+        );
     }
 
     #[test]
-    fn an_acknowledged_batch_that_is_replaced_or_missing_is_lost() {
+    fn a_replaced_or_missing_acknowledged_batch_is_reported_as_lost() {
         let (mut ledger, a, b) = two_sends();
-        ledger.acknowledged(a, None).unwrap();
-        assert!(ledger.complete(0).unwrap_err().starts_with(LOST));
-        ledger.acknowledged(a, Some(0)).unwrap();
-        assert!(ledger.complete(a.count - 1).unwrap_err().starts_with(LOST));
+        ledger.record_ack(a, None).unwrap();
+        assert!(ledger.check_complete(0).unwrap_err().starts_with(LOST));
+        ledger.record_ack(a, Some(0)).unwrap();
+        assert!(ledger.check_complete(a.count - 1).unwrap_err().starts_with(LOST));
         assert!(poll(&mut ledger, b, 0).unwrap_err().starts_with(LOST));
     }
 
     #[test]
-    fn wrong_polls_are_reported() {
+    fn inconsistent_poll_results_are_reported() {
         let (mut ledger, a, b) = two_sends();
         poll(&mut ledger, a, 0).unwrap();
         assert!(poll(&mut ledger, b, 0).unwrap_err().contains("lost a polled batch"));
         assert!(poll(&mut ledger, a, a.count).unwrap_err().contains("both"));
-        ledger.refused(b).unwrap();
+        ledger.record_refusal(b).unwrap();
         assert!(poll(&mut ledger, b, a.count).unwrap_err().contains("refused"));
-        assert!(ledger.polled(0, ledger.bounds(), []).unwrap_err().contains("empty"));
+        assert!(ledger.check_poll(0, ledger.bounds(), []).unwrap_err().contains("empty"));
         let mut payload = a.messages()[0].payload.to_vec();
-        assert!(ledger.polled(0, 0..0, [(1, &payload[..])]).unwrap_err().contains("instead"));
+        assert!(ledger.check_poll(0, 0..0, [(1, &payload[..])]).unwrap_err().contains("instead"));
         *payload.last_mut().unwrap() ^= 1;
-        assert!(ledger.polled(0, 0..0, [(0, &payload[..])]).unwrap_err().contains("damaged"));
+        assert!(ledger.check_poll(0, 0..0, [(0, &payload[..])]).unwrap_err().contains("damaged"));
     }
 
     #[test]
-    fn retention_deletes_only_what_is_expired_and_read_and_never_returns_it() {
+    fn retention_may_delete_only_expired_and_consumed_batches_and_permanently() {
         let (mut ledger, a, _) = two_sends();
-        let is_lost =
-            |it: &mut Ledger| it.polled(0, it.bounds(), []).is_err_and(|why| why.starts_with(LOST));
-        ledger.acknowledged(a, Some(0)).unwrap();
-        ledger.changing_retention(Some(Duration::from_secs(60)));
+        let is_lost = |it: &mut Ledger| {
+            it.check_poll(0, it.bounds(), []).is_err_and(|why| why.starts_with(LOST))
+        };
+        ledger.record_ack(a, Some(0)).unwrap();
+        ledger.begin_retention_change(Some(Duration::from_secs(60)));
         assert!(is_lost(&mut ledger), "it is too young");
-        ledger.changing_retention(Some(Duration::ZERO));
-        ledger.changed_retention(None);
+        ledger.begin_retention_change(Some(Duration::ZERO));
+        ledger.finish_retention_change(None);
         ledger.stored(a.count - 2);
         assert!(is_lost(&mut ledger), "its last message is unread");
-        ledger.storing(a.count - 1);
-        assert_eq!(ledger.polled(0, ledger.bounds(), []).and(ledger.complete(0)), Ok(()));
+        ledger.begin_offset_store(a.count - 1);
+        assert_eq!(ledger.check_poll(0, ledger.bounds(), []).and(ledger.check_complete(0)), Ok(()));
         assert!(poll(&mut ledger, a, 0).unwrap_err().contains("returned after"));
         let later = Batch::new(&mut Rng::new(2), false);
-        ledger.sending(later);
-        ledger.acknowledged(later, Some(a.count)).unwrap();
+        ledger.record_send(later);
+        ledger.record_ack(later, Some(a.count)).unwrap();
         ledger.stored(ledger.end() - 1);
         assert!(is_lost(&mut ledger), "it was sent under the longer retention");
     }
 
     #[test]
-    fn a_stored_offset_is_the_acknowledged_one_or_an_unanswered_one() {
+    fn a_stored_offset_must_be_the_last_acknowledged_one_or_an_unacknowledged_one() {
         let mut ledger = Ledger::default();
         for offset in [1, 2] {
-            ledger.storing(offset);
+            ledger.begin_offset_store(offset);
             ledger.stored(offset);
         }
-        ledger.storing(3);
-        let allowed = [None, Some(1), Some(2), Some(3)].map(|at| ledger.found_stored(at).is_ok());
+        ledger.begin_offset_store(3);
+        let allowed =
+            [None, Some(1), Some(2), Some(3)].map(|at| ledger.check_stored_offset(at).is_ok());
         assert_eq!(allowed, [false, false, true, true]);
     }
 }

@@ -17,12 +17,12 @@ const INCARNATION: usize = 32;
 pub const ENTRY_LOG: &str = "cluster/log/streams/0/topics/0/partitions/0";
 
 /// A batch in a segment.
-pub struct Stored {
+pub struct StoredBatch {
     pub offsets: Range<u64>,
     pub bytes: Range<usize>,
 }
 
-impl Stored {
+impl StoredBatch {
     /// The offsets and payloads of a batch whose messages have one length and no user headers.
     pub fn messages<'a>(&self, log: &'a [u8]) -> impl Iterator<Item = (u64, &'a [u8])> + use<'a> {
         let frames = &log[self.bytes.clone()][BATCH_HEADER..];
@@ -32,15 +32,15 @@ impl Stored {
 }
 
 /// The whole batches at the beginning of `log`.
-pub fn batches(log: &[u8]) -> Vec<Stored> {
+pub fn batches(log: &[u8]) -> Vec<StoredBatch> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some(header) = log.get(at..at + BATCH_HEADER) {
-        let (base, len) = (field(header, BASE_OFFSET), field(header, BATCH_LENGTH) as usize);
+        let (base, len) = (read_u64(header, BASE_OFFSET), read_u64(header, BATCH_LENGTH) as usize);
         if !(BATCH_HEADER..=log.len() - at).contains(&len) {
             break;
         }
-        let offsets = base..base.saturating_add(field(header, MESSAGE_COUNT));
-        found.push(Stored { offsets, bytes: at..at + len });
+        let offsets = base..base.saturating_add(read_u64(header, MESSAGE_COUNT));
+        found.push(StoredBatch { offsets, bytes: at..at + len });
         at += len;
     }
     found
@@ -90,7 +90,7 @@ pub fn log(partition: &Path, start: u64) -> Vec<u8> {
 }
 
 /// The first segment of a partition without retention that does not continue the ones before it.
-pub fn after_hole(partition: &Path) -> Option<PathBuf> {
+pub fn segment_after_hole(partition: &Path) -> Option<PathBuf> {
     let mut next = 0;
     files(partition, "log").into_iter().find(|path| {
         let is_next = path.ends_with(format!("{next:020}.log"));
@@ -100,9 +100,9 @@ pub fn after_hole(partition: &Path) -> Option<PathBuf> {
 }
 
 /// A partition's directory in `bucket`.
-pub fn prefix(partition: &Path, bucket: &Path) -> Option<PathBuf> {
+pub fn bucket_prefix(partition: &Path, bucket: &Path) -> Option<PathBuf> {
     let manifest = fs::read(partition.join("manifest")).ok()?;
-    let incarnation = manifest.chunks_exact(4096).map(|slot| field(slot, INCARNATION)).max()?;
+    let incarnation = manifest.chunks_exact(4096).map(|slot| read_u64(slot, INCARNATION)).max()?;
     Some(bucket.join(incarnation.to_string()))
 }
 
@@ -117,7 +117,7 @@ fn entries(directory: &Path) -> BTreeSet<PathBuf> {
     fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path()).collect()
 }
 
-fn field(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap())
 }
 
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn boundaries_and_deleted_prefixes_may_differ_but_retained_bytes_may_not() {
+    fn segment_boundaries_and_deleted_prefixes_may_differ_but_retained_bytes_may_not() {
         let first = node(&["ab", "c"]);
         let against = |segments, start| {
             compare(&[first.path(), node(segments).path()], &[(PARTITION.into(), start)].into())

@@ -34,6 +34,7 @@ mod damage;
 mod deletion;
 mod disk;
 mod fault;
+mod harness;
 mod ledger;
 mod logs;
 mod matrix;
@@ -42,7 +43,6 @@ mod operator;
 mod random;
 mod remedy;
 mod retention;
-mod rig;
 mod round;
 mod scratch;
 mod session;
@@ -57,10 +57,10 @@ use args::{Args, USAGE};
 use corelog_interop::directory_for_data;
 use corelog_io::sim::Rng;
 use round::Round;
-use session::{Shared, Tally};
+use session::{Counters, Shared};
 
 /// Faults that one cluster gets.
-const ROUND: usize = 100;
+const FAULTS_PER_ROUND: usize = 100;
 
 fn main() -> ExitCode {
     let Some(args) = Args::parse() else {
@@ -73,22 +73,23 @@ fn main() -> ExitCode {
         eprintln!("{why}");
         return ExitCode::FAILURE;
     }
-    let (begin, mut tally) = (Instant::now(), Tally::new());
+    let (begin, mut counters) = (Instant::now(), Counters::new());
     let mut violations = Vec::new();
-    for (seed, done) in (args.seed..).zip((0..args.faults).step_by(ROUND)) {
-        violations = round(&args, ROUND.min(args.faults - done), seed, &mut tally);
+    for (seed, done) in (args.seed..).zip((0..args.faults).step_by(FAULTS_PER_ROUND)) {
+        violations =
+            run_round(&args, FAULTS_PER_ROUND.min(args.faults - done), seed, &mut counters);
         if !violations.is_empty() {
             break;
         }
     }
-    for (what, count) in tally {
+    for (what, count) in counters {
         println!("{count:12}  {what}");
     }
     violations.sort_by_key(|what| !what.starts_with(ledger::LOST));
     for what in violations.iter().take(10) {
         println!("violation: {what}");
     }
-    let (verdict, code) = match (args.canary.is_some(), args.ends_with(&violations)) {
+    let (verdict, code) = match (args.canary.is_some(), args.is_decided_by(&violations)) {
         (false, false) => ("passed", ExitCode::SUCCESS),
         (false, true) => ("FAILED", ExitCode::FAILURE),
         (true, true) => ("passed: the canary was caught", ExitCode::SUCCESS),
@@ -99,7 +100,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs a round and returns its violations. Its directory stays if they are unexpected.
-fn round(args: &Args, faults: usize, seed: u64, tally: &mut Tally) -> Vec<String> {
+fn run_round(args: &Args, faults: usize, seed: u64, counters: &mut Counters) -> Vec<String> {
     let directory = tempfile::Builder::new().prefix("faults-").tempdir_in(directory_for_data());
     let directory = directory.unwrap().keep().canonicalize().unwrap();
     println!("{faults} faults with seed {seed}, in {}", directory.display());
@@ -111,12 +112,12 @@ fn round(args: &Args, faults: usize, seed: u64, tally: &mut Tally) -> Vec<String
     let result = round.run(&episodes, &mut random);
     let Round { shared, runtime, .. } = round;
     drop(runtime);
-    for (what, count) in shared.tally.lock().unwrap().iter() {
-        *tally.entry(what.clone()).or_default() += count;
+    for (what, count) in shared.counters.lock().unwrap().iter() {
+        *counters.entry(what.clone()).or_default() += count;
     }
     let mut violations = shared.violations.lock().unwrap().clone();
     violations.extend(result.err());
-    if violations.is_empty() || (args.canary.is_some() && args.ends_with(&violations)) {
+    if violations.is_empty() || (args.canary.is_some() && args.is_decided_by(&violations)) {
         std::fs::remove_dir_all(&directory).unwrap();
     } else {
         std::fs::write(directory.join("violations.log"), violations.join("\n") + "\n").unwrap();

@@ -78,7 +78,7 @@ const SELF_HEALING: &[Target] = &[
 ];
 
 /// For these it may name a remedy instead.
-const OTHERS: &[Target] = &[
+const MAY_NEED_OPERATOR: &[Target] = &[
     ("data", Data, Whole, DIRECTORY),
     ("owner", Data, Named("tier-owner"), MUTABLE),
     ("origin", Data, Named("tier-owner.origin"), WRITTEN_ONCE),
@@ -101,7 +101,7 @@ pub struct Case {
 /// All cases, in a fixed order that mixes the targets.
 pub fn cases() -> Vec<Case> {
     let mut cases = Vec::new();
-    for (targets, is_self_healing) in [(SELF_HEALING, true), (OTHERS, false)] {
+    for (targets, is_self_healing) in [(SELF_HEALING, true), (MAY_NEED_OPERATOR, false)] {
         for target in targets {
             cases.extend(target.3.iter().map(|&damage| Case { target, damage, is_self_healing }));
         }
@@ -130,7 +130,7 @@ impl Case {
             Entries => data.join(ENTRY_LOG),
             Partition => data.join(partition),
             Bucket => bucket?.to_owned(),
-            Prefix => logs::prefix(&data.join(partition), bucket?)?,
+            Prefix => logs::bucket_prefix(&data.join(partition), bucket?)?,
         };
         let mut paths = match self.target.2 {
             Whole => vec![directory],
@@ -152,7 +152,7 @@ impl fmt::Display for Case {
 
 /// The position of a byte that is not zero, because most zeros are padding. Half are near the end,
 /// where damage resembles a torn write.
-pub fn used_byte(path: &Path, random: &mut Rng) -> Option<usize> {
+pub fn pick_used_byte(path: &Path, random: &mut Rng) -> Option<usize> {
     const SECTOR: usize = 512;
     let bytes = fs::read(path).ok()?;
     let is_used = |(_, sector): &(usize, &[u8])| **sector != [0; SECTOR][..sector.len()];
@@ -165,7 +165,7 @@ pub fn used_byte(path: &Path, random: &mut Rng) -> Option<usize> {
 }
 
 /// Flips a bit of the byte at `at`, durably. Returns `None` if that byte is gone.
-pub fn flip(path: &Path, at: usize, random: &mut Rng) -> Option<()> {
+pub fn flip_bit(path: &Path, at: usize, random: &mut Rng) -> Option<()> {
     let (file, mut byte) = (File::options().read(true).write(true).open(path).ok()?, [0]);
     file.read_exact_at(&mut byte, at as u64).ok()?;
     file.write_all_at(&[byte[0] ^ (1 << random.within(0..8))], at as u64).unwrap();

@@ -10,7 +10,7 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(100);
 
 /// How long a slow link holds each read of up to 64 KiB.
-const DELAY: Duration = Duration::from_millis(20);
+const SLOW_LINK_DELAY: Duration = Duration::from_millis(20);
 
 const NODES_MAX: usize = 5;
 
@@ -32,40 +32,40 @@ pub enum Link {
 }
 
 #[derive(Default)]
-pub struct State {
+pub struct NetworkState {
     /// The id of each node.
     pub ids: [u64; NODES_MAX],
     /// By source and target.
     pub links: [[Link; NODES_MAX]; NODES_MAX],
     /// The node behind each proxy, with the address that it listens on.
     routes: Vec<(usize, String)>,
-    is_ended: bool,
+    is_stopped: bool,
 }
 
 /// The proxies; they end when this is dropped.
 #[derive(Default)]
 pub struct Network {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<NetworkState>>,
     addresses: Vec<String>,
 }
 
 impl Network {
     /// Starts the proxy of node `target`, which listens on `behind`, and returns its address.
-    pub fn proxy(&mut self, target: usize, behind: String) -> String {
+    pub fn proxy(&mut self, target: usize, backend: String) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let proxy = self.addresses.len();
         self.addresses.push(address.clone());
-        self.state().routes.push((target, behind));
+        self.state().routes.push((target, backend));
         let state = self.state.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                if state.lock().unwrap().is_ended {
+                if state.lock().unwrap().is_stopped {
                     return;
                 }
-                let (target, behind) = state.lock().unwrap().routes[proxy].clone();
+                let (target, backend) = state.lock().unwrap().routes[proxy].clone();
                 let state = state.clone();
-                thread::spawn(move || serve(&state, &stream, target, &behind));
+                thread::spawn(move || serve(&state, &stream, target, &backend));
             }
         });
         address
@@ -78,14 +78,14 @@ impl Network {
         routes.swap(a, b);
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, NetworkState> {
         self.state.lock().unwrap()
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.state().is_ended = true;
+        self.state().is_stopped = true;
         for address in &self.addresses {
             // Wakes the thread that accepts.
             let _ = TcpStream::connect(address);
@@ -93,7 +93,12 @@ impl Drop for Network {
     }
 }
 
-fn serve(state: &Mutex<State>, mut dialler: &TcpStream, target: usize, to: &str) -> io::Result<()> {
+fn serve(
+    state: &Mutex<NetworkState>,
+    mut dialler: &TcpStream,
+    target: usize,
+    to: &str,
+) -> io::Result<()> {
     // Eight magic bytes and the dialler's id.
     let mut hello = [0; 16];
     dialler.read_exact(&mut hello)?;
@@ -103,7 +108,7 @@ fn serve(state: &Mutex<State>, mut dialler: &TcpStream, target: usize, to: &str)
     let connection = Connection { state, id, target };
     let forward = |from: &TcpStream, to: &TcpStream, is_reply| {
         // However it ends, both sides learn of it.
-        let _ = connection.pump(from, to, is_reply);
+        let _ = connection.forward(from, to, is_reply);
         let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
     };
     thread::scope(|scope| {
@@ -114,7 +119,7 @@ fn serve(state: &Mutex<State>, mut dialler: &TcpStream, target: usize, to: &str)
 }
 
 struct Connection<'a> {
-    state: &'a Mutex<State>,
+    state: &'a Mutex<NetworkState>,
     id: u64,
     target: usize,
 }
@@ -125,7 +130,7 @@ impl Connection<'_> {
         loop {
             let state = self.state.lock().unwrap();
             match state.ids.iter().position(|id| *id == self.id && *id != 0) {
-                _ if state.is_ended => return Link::Closed,
+                _ if state.is_stopped => return Link::Closed,
                 None => return Link::Open,
                 Some(source) => match state.links[source][self.target] {
                     Link::Stalled => drop(state),
@@ -136,7 +141,7 @@ impl Connection<'_> {
         }
     }
 
-    fn pump(&self, mut from: &TcpStream, mut to: &TcpStream, is_reply: bool) -> io::Result<()> {
+    fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, is_reply: bool) -> io::Result<()> {
         from.set_read_timeout(Some(TICK))?;
         to.set_nodelay(true)?;
         let mut buffer = vec![0; 64 << 10];
@@ -153,7 +158,7 @@ impl Connection<'_> {
                 Link::Deaf if is_reply => has_lost |= len > 0,
                 Link::Closed => return Ok(()),
                 _ if has_lost => return Ok(()),
-                Link::Slow if len > 0 => thread::sleep(DELAY),
+                Link::Slow if len > 0 => thread::sleep(SLOW_LINK_DELAY),
                 Link::Throttled => thread::sleep(Duration::from_micros(len as u64 / 20)),
                 _ => {}
             }

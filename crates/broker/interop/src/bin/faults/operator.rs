@@ -38,7 +38,7 @@ impl Operator {
     }
 
     /// Polls everything that a partition had before this call.
-    pub fn read(&mut self, at: usize) -> Result<(), String> {
+    pub fn read_all(&mut self, at: usize) -> Result<(), String> {
         let (mut from, end) = (0, self.session.shared.ledger(at).end());
         while from < end {
             from = self.poll(at, from, 200)?.map_or(end, |last| last + 1);
@@ -60,7 +60,7 @@ impl Operator {
     }
 
     /// Gives the slow consumer its first offset.
-    pub fn hold(&mut self) -> Result<(), String> {
+    pub fn hold_back_retention(&mut self) -> Result<(), String> {
         self.send(HELD, false)?;
         self.retry("storing an offset", async |session| traffic::store(session, HELD, 0).await)
     }
@@ -80,14 +80,14 @@ impl Operator {
         };
         let (shared, topic) = (self.session.shared.clone(), PARTITIONS[HELD].0);
         for at in [HELD, EXPIRING] {
-            shared.ledger(at).changing_retention(kept_for);
+            shared.ledger(at).begin_retention_change(kept_for);
         }
         self.retry("a change of retention", async |session| {
             let (stream, old) = (id(STREAM), id(topic));
             session.request(async |it| it.update_topic(&stream, &old, topic, &options).await).await
         })?;
         for at in [HELD, EXPIRING] {
-            shared.ledger(at).changed_retention(kept_for);
+            shared.ledger(at).finish_retention_change(kept_for);
         }
         Ok(())
     }

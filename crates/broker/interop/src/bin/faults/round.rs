@@ -14,17 +14,17 @@ use tokio::task::JoinHandle;
 
 use crate::churn::{self, Model};
 use crate::fault::Fault;
+use crate::harness::{Harness, ProcessState, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED, SUSPECT};
 use crate::operator::Retention;
 use crate::random::RngExt;
-use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED, SUSPECT};
-use crate::session::{self, EXPIRING, HELD, RECOVER_MAX, Session, Shared, Temper};
+use crate::session::{self, EXPIRING, HELD, RECOVERY_TIMEOUT, RetryPolicy, Session, Shared};
 use crate::{Args, audit, disk, logs, traffic};
 
 /// After healing, some producer must get an acknowledgement within this time.
-const RESUME_MAX: Duration = Duration::from_secs(30);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longer than auto-commits are held back.
-const QUIET: Duration = Duration::from_millis(1500);
+const AUTO_COMMIT_WAIT: Duration = Duration::from_millis(1500);
 
 pub struct Round<'a> {
     pub args: &'a Args,
@@ -38,129 +38,149 @@ impl Round<'_> {
     /// Runs the episodes. Violations that leave the cluster working are in `shared`.
     pub fn run(&self, episodes: &[Vec<Fault>], random: &mut Rng) -> Result<(), String> {
         let runtime = self.runtime.handle().clone();
-        let mut rig = Rig::new(self.args, self.seed, self.directory, self.shared.clone(), runtime)?;
-        let endpoint = rig.cluster.endpoint(0);
-        let token = self.finish("creating the topics", async {
+        let mut harness =
+            Harness::new(self.args, self.seed, self.directory, self.shared.clone(), runtime)?;
+        let endpoint = harness.cluster.endpoint(0);
+        let token = self.block_on_with_timeout("creating the topics", async {
             let client = endpoint.login(USER, PASSWORD).await?;
             traffic::create(&client).await?;
             client.create_stream(churn::STREAM).await?;
             client.create_personal_access_token("faults", IggyExpiry::NeverExpire).await
         })?;
         self.shared.token.get_or_init(|| token.token.to_string());
-        rig.operator.hold()?;
+        harness.operator.hold_back_retention()?;
         // The first faults find sealed and evicted segments.
         for _ in 0..30 {
-            rig.operator.send(0, true)?;
+            harness.operator.send(0, true)?;
         }
-        rig.set_retention(Retention::Short)?;
-        let (clients, churn) = self.start_clients(&rig, random);
-        self.shared.all_progress()?;
+        harness.set_retention(Retention::Short)?;
+        let (clients, churn) = self.start_clients(&harness, random);
+        self.shared.await_progress_of_all_clients()?;
         for episode in episodes {
-            self.episode(&mut rig, episode, &mut random.fork())?;
-            if self.args.ends_with(&self.shared.violations.lock().unwrap()) {
+            self.run_episode(&mut harness, episode, &mut random.fork())?;
+            if self.args.is_decided_by(&self.shared.violations.lock().unwrap()) {
                 return Ok(());
             }
         }
-        rig.note("end of the faults");
-        rig.set_retention(Retention::Long)?;
-        rig.operator.check_starts()?;
-        self.shared.all_progress()?;
+        harness.log("end of the faults");
+        harness.set_retention(Retention::Long)?;
+        harness.operator.check_starts()?;
+        self.shared.await_progress_of_all_clients()?;
         self.shared.is_ending.store(true, Ordering::Relaxed);
         for client in clients {
-            self.finish("a client", client)?;
+            self.block_on_with_timeout("a client", client)?;
         }
-        let model = self.finish("the churn", churn)?;
-        let (started, received) = (rig.events(SNAPSHOT_STARTED), rig.events(SNAPSHOT_RECEIVED));
+        let model = self.block_on_with_timeout("the churn", churn)?;
+        let (started, received) =
+            (harness.count_events(SNAPSHOT_STARTED), harness.count_events(SNAPSHOT_RECEIVED));
         self.shared.count("snapshots received", received);
         self.shared.count("snapshots interrupted", started - received);
-        self.shared.count("starts as a suspect", rig.events(SUSPECT));
-        self.compare(&mut rig, &model)
+        self.shared.count("starts as a suspect", harness.count_events(SUSPECT));
+        self.compare(&mut harness, &model)
     }
 
     fn start_clients(
         &self,
-        rig: &Rig,
+        harness: &Harness,
         seeds: &mut Rng,
     ) -> (Vec<JoinHandle<()>>, JoinHandle<Model>) {
-        use Temper::{Hasty, Patient};
-        let mut session = |name: &str, temper| {
-            let endpoints = rig.all().into_iter().map(|node| rig.cluster.endpoint(node)).collect();
+        use RetryPolicy::{FailFast, SdkDefault};
+        let mut session = |name: &str, retry_policy| {
+            let endpoints =
+                harness.all().into_iter().map(|node| harness.cluster.endpoint(node)).collect();
             self.shared.progress.lock().unwrap().insert(name.to_owned(), Instant::now());
-            Session::new(name.to_owned(), temper, endpoints, self.shared.clone(), seeds.fork())
+            Session::new(
+                name.to_owned(),
+                retry_policy,
+                endpoints,
+                self.shared.clone(),
+                seeds.fork(),
+            )
         };
         let runtime = &self.runtime;
         let clients = vec![
-            runtime.spawn(traffic::produce(session("producer 0", Patient))),
-            runtime.spawn(traffic::produce(session("producer 1", Patient))),
-            runtime.spawn(traffic::produce(session("producer 2", Hasty))),
-            runtime.spawn(traffic::produce(session("producer 3", Hasty))),
-            runtime.spawn(traffic::follow(session("poller 0", Patient), vec![0, 3])),
-            runtime.spawn(traffic::follow(session("poller 1", Hasty), vec![1, 2, 4, HELD])),
-            runtime.spawn(traffic::consume_alone(session("plain consumer", Patient), 3)),
-            runtime.spawn(traffic::consume(session("member 0", Patient), "persisted")),
-            runtime.spawn(traffic::consume(session("member 1", Hasty), "persisted")),
+            runtime.spawn(traffic::produce(session("producer 0", SdkDefault))),
+            runtime.spawn(traffic::produce(session("producer 1", SdkDefault))),
+            runtime.spawn(traffic::produce(session("producer 2", FailFast))),
+            runtime.spawn(traffic::produce(session("producer 3", FailFast))),
+            runtime.spawn(traffic::tail_partitions(session("poller 0", SdkDefault), vec![0, 3])),
+            runtime.spawn(traffic::tail_partitions(
+                session("poller 1", FailFast),
+                vec![1, 2, 4, HELD],
+            )),
+            runtime.spawn(traffic::consume_without_group(session("plain consumer", SdkDefault), 3)),
+            runtime.spawn(traffic::consume_in_group(session("member 0", SdkDefault), "persisted")),
+            runtime.spawn(traffic::consume_in_group(session("member 1", FailFast), "persisted")),
         ];
-        (clients, runtime.spawn(churn::run(session("churn", Hasty))))
+        (clients, runtime.spawn(churn::run(session("churn", FailFast))))
     }
 
-    fn episode(&self, rig: &mut Rig, faults: &[Fault], random: &mut Rng) -> Result<(), String> {
+    fn run_episode(
+        &self,
+        harness: &mut Harness,
+        faults: &[Fault],
+        random: &mut Rng,
+    ) -> Result<(), String> {
         for fault in faults {
-            fault.inject(rig, random)?;
+            fault.inject(harness, random)?;
             self.shared.count(&format!("faults: {fault:?}"), 1);
         }
         // The others are healed at once, which may be in the middle of an election.
-        if random.once_in(2) && rig.has_one_faulty_node() {
-            rig.check_service()?;
+        if random.once_in(2) && harness.has_one_faulty_node() {
+            harness.check_service()?;
         }
-        rig.heal(random)?;
+        harness.heal(random)?;
         let healed = Instant::now();
-        let resumed = wait_for("an acknowledged send after healing", RESUME_MAX, || {
+        let resumed = wait_for("an acknowledged send after healing", RESUME_TIMEOUT, || {
             let progress = self.shared.progress.lock().unwrap();
             progress.iter().find(|(name, at)| name.starts_with("producer") && **at > healed)?;
             Some(())
         });
-        rig.cluster.nodes.iter_mut().try_for_each(Node::alive)?;
+        harness.cluster.nodes.iter_mut().try_for_each(Node::check_alive)?;
         resumed?;
         let took = healed.elapsed();
-        rig.note(&format!("  writes resumed after {took:.1?}"));
+        harness.log(&format!("  writes resumed after {took:.1?}"));
         self.shared.count(&format!("writes resumed within {:2} s", took.as_secs() + 1), 1);
-        if let Some(backup) = rig.backup.take() {
+        if let Some(backup) = harness.backup.take() {
             backup.finish(faults.len() > 1, &self.shared)?;
         }
-        rig.operator.check_starts()?;
-        rig.check_logs()?;
+        harness.operator.check_starts()?;
+        harness.check_logs()?;
         // Lets the other clients return, and new data arrive for the next fault to meet.
         sleep(random.millis(100..700));
         Ok(())
     }
 
     /// Audits the cluster, stops it, and compares each node's files and catalog with the others'.
-    fn compare(&self, rig: &mut Rig, model: &Model) -> Result<(), String> {
-        let audit = |endpoint: &Endpoint, place: &str| {
-            let what = format!("the audit of {place}");
-            self.finish(&what, audit::audit(endpoint, place, &self.shared, model))
+    fn compare(&self, harness: &mut Harness, model: &Model) -> Result<(), String> {
+        let audit = |endpoint: &Endpoint, location: &str| {
+            let what = format!("the audit of {location}");
+            self.block_on_with_timeout(&what, audit::audit(endpoint, location, &self.shared, model))
         };
-        sleep(QUIET);
-        let expected = audit(&rig.cluster.endpoint(rig.cluster.ready()?), "the cluster")?;
-        rig.cluster.level()?;
-        rig.halt(&rig.all(), Condition::Stopping)?;
-        rig.check_logs()?;
+        sleep(AUTO_COMMIT_WAIT);
+        let expected =
+            audit(&harness.cluster.endpoint(harness.cluster.await_ready()?), "the cluster")?;
+        harness.cluster.await_caught_up()?;
+        harness.halt(&harness.all(), ProcessState::Stopping)?;
+        harness.check_logs()?;
         // These hold the evicted segments too, and open as single nodes.
         let mut copies = Vec::new();
-        for node in rig.all() {
+        for node in harness.all() {
             let copy = Node::new(&self.args.broker, self.directory, &format!("copy-{node}"));
             std::fs::create_dir_all(&copy.data).unwrap();
-            disk::run(rig.command(node).args(["--self-contained", "--backup"]).arg(&copy.data))?;
+            disk::run(
+                harness.command(node).args(["--self-contained", "--backup"]).arg(&copy.data),
+            )?;
             copies.push(copy);
         }
-        let start = |at| (session::directory(at), self.shared.ledger(at).bounds().start);
+        let start = |at| (session::partition_directory(at), self.shared.ledger(at).bounds().start);
         let starts = [HELD, EXPIRING].map(start);
         self.shared.count("messages deleted by retention", starts.iter().map(|it| it.1).sum());
         let stores: Vec<_> = copies.iter().map(|copy| copy.data.as_path()).collect();
         self.shared.count("log bytes equal on all nodes", logs::compare(&stores, &starts.into())?);
         for (node, mut copy) in copies.into_iter().enumerate() {
             copy.spawn(&[]);
-            copy.listening()?;
+            copy.await_listening()?;
             let endpoint = Endpoint { address: copy.client.address(), ca: None };
             let found = audit(&endpoint, &format!("node {node}"))?;
             if found != expected {
@@ -174,12 +194,15 @@ impl Round<'_> {
         Ok(())
     }
 
-    fn finish<T, E: std::fmt::Display>(
+    fn block_on_with_timeout<T, E: std::fmt::Display>(
         &self,
         what: &str,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<T, String> {
-        match self.runtime.block_on(async { tokio::time::timeout(2 * RECOVER_MAX, work).await }) {
+        match self
+            .runtime
+            .block_on(async { tokio::time::timeout(2 * RECOVERY_TIMEOUT, work).await })
+        {
             Ok(result) => result.map_err(|error| format!("{what} failed: {error}")),
             Err(_) => Err(format!("{what} hangs")),
         }

@@ -9,8 +9,8 @@ use corelog_io::sim::Rng;
 use iggy::prelude::*;
 
 use crate::batch::Batch;
+use crate::harness::Harness;
 use crate::ledger::Ledger;
-use crate::rig::Rig;
 use crate::session::Shared;
 use crate::traffic::{contents, poll};
 
@@ -19,7 +19,7 @@ pub const BATCH_BYTES: u64 = MIB / 4;
 pub const TOPIC: &str = "bulk";
 
 /// A stream with one partition.
-pub struct Scratch {
+pub struct ScratchStream {
     pub name: String,
     /// The partition's directory, relative to a data directory.
     pub directory: PathBuf,
@@ -28,23 +28,31 @@ pub struct Scratch {
     shared: Arc<Shared>,
 }
 
-impl Scratch {
+impl ScratchStream {
     /// Creates one with three segments of `mib` MiB.
-    pub fn create(rig: &mut Rig, mib: u64, random: &mut Rng) -> Result<Scratch, String> {
-        let stream = Scratch::empty(rig, mib, random)?;
-        (0..=3 * mib * MIB / BATCH_BYTES).try_for_each(|_| stream.send(rig, 1, BATCH_BYTES))?;
+    pub fn create(
+        harness: &mut Harness,
+        mib: u64,
+        random: &mut Rng,
+    ) -> Result<ScratchStream, String> {
+        let stream = ScratchStream::empty(harness, mib, random)?;
+        (0..=3 * mib * MIB / BATCH_BYTES).try_for_each(|_| stream.send(harness, 1, BATCH_BYTES))?;
         Ok(stream)
     }
 
     /// Creates an empty one whose segments hold `mib` MiB.
-    pub fn empty(rig: &mut Rig, mib: u64, random: &mut Rng) -> Result<Scratch, String> {
+    pub fn empty(
+        harness: &mut Harness,
+        mib: u64,
+        random: &mut Rng,
+    ) -> Result<ScratchStream, String> {
         let name = format!("scratch-{}", random.next_u64());
         let options = TopicCreateOptions {
             partitions_count: Some(1),
             segment_size: Some((mib * MIB).into()),
             ..TopicCreateOptions::default()
         };
-        let id = rig.operator.request("creating a stream", async |client| {
+        let id = harness.operator.request("creating a stream", async |client| {
             let stream = match client.get_stream(&id(&name)).await? {
                 Some(stream) => stream,
                 None => client.create_stream(&name).await?,
@@ -55,59 +63,60 @@ impl Scratch {
             Ok(stream.id)
         })?;
         let directory = format!("streams/{id}/topics/0/partitions/0").into();
-        Ok(Scratch {
+        Ok(ScratchStream {
             name,
             directory,
             ledger: RefCell::default(),
             next_batch: Cell::new(0),
-            shared: rig.shared.clone(),
+            shared: harness.shared.clone(),
         })
     }
 
     /// Sends batches of `count` messages of `len` bytes until one is acknowledged.
-    pub fn send(&self, rig: &mut Rig, count: u64, len: u64) -> Result<(), String> {
-        rig.operator.request("a send", async |client| self.append(client, count, len).await)
+    pub fn send(&self, harness: &mut Harness, count: u64, len: u64) -> Result<(), String> {
+        harness.operator.request("a send", async |client| self.append(client, count, len).await)
     }
 
     /// Sends one message of `len` bytes, and returns whether it was acknowledged.
-    pub fn send_once(&self, rig: &mut Rig, len: u64) -> bool {
-        let sent = rig.operator.session.request(async |client| self.append(client, 1, len).await);
-        rig.operator.runtime.block_on(sent).is_ok()
+    pub fn send_once(&self, harness: &mut Harness, len: u64) -> bool {
+        let sent =
+            harness.operator.session.request(async |client| self.append(client, 1, len).await);
+        harness.operator.runtime.block_on(sent).is_ok()
     }
 
     async fn append(&self, client: &IggyClient, count: u64, len: u64) -> Result<(), IggyError> {
         let batch = Batch::sized(self.next_batch.replace(self.next_batch.get() + 1), count, len);
-        self.ledger.borrow_mut().sending(batch);
+        self.ledger.borrow_mut().record_send(batch);
         let (stream, to) = (id(&self.name), Partitioning::partition_id(0));
         let reply = client.send_messages(&stream, &id(TOPIC), &to, &mut batch.messages()).await?;
         let base = reply.confirmations.first().map(|confirmed| confirmed.base_offset);
-        self.shared.check(&self.name, self.ledger.borrow_mut().acknowledged(batch, base));
+        self.shared.check(&self.name, self.ledger.borrow_mut().record_ack(batch, base));
         Ok(())
     }
 
     /// Polls all messages and checks them against the acknowledgements.
-    pub fn check(&self, rig: &mut Rig) -> Result<(), String> {
+    pub fn check(&self, harness: &mut Harness) -> Result<(), String> {
         let (mut ledger, mut from) = (self.ledger.borrow_mut(), 0);
         loop {
             let (what, bounds) = (format!("a poll of {} from {from}", self.name), ledger.bounds());
             let read = async |it: &IggyClient| poll(it, &self.name, (TOPIC, 0), from, 200).await;
-            let polled = rig.operator.request(&what, read)?;
-            ledger.polled(from, bounds, contents(&polled))?;
-            let Some(last) = polled.messages.last() else { return ledger.complete(from) };
+            let polled = harness.operator.request(&what, read)?;
+            ledger.check_poll(from, bounds, contents(&polled))?;
+            let Some(last) = polled.messages.last() else { return ledger.check_complete(from) };
             from = last.header.offset + 1;
         }
     }
 
-    pub fn store_offset(&self, rig: &mut Rig) -> Result<(), String> {
+    pub fn store_offset(&self, harness: &mut Harness) -> Result<(), String> {
         let (consumer, name) = (Consumer::default(), id(&self.name));
-        rig.operator.request("storing an offset", async |client| {
+        harness.operator.request("storing an offset", async |client| {
             client.store_consumer_offset(&consumer, &name, &id(TOPIC), Some(0), 1).await
         })
     }
 
-    pub fn delete(&self, rig: &mut Rig) -> Result<(), String> {
+    pub fn delete(&self, harness: &mut Harness) -> Result<(), String> {
         let name = id(&self.name);
-        rig.operator.request("deleting a stream", async |client| {
+        harness.operator.request("deleting a stream", async |client| {
             match client.get_stream(&name).await? {
                 Some(_) => client.delete_stream(&name).await,
                 None => Ok(()),

@@ -32,29 +32,29 @@ pub const HELD: usize = 5;
 pub const EXPIRING: usize = 6;
 
 /// The directory of an entry of [`PARTITIONS`], relative to a data directory.
-pub fn directory(at: usize) -> PathBuf {
+pub fn partition_directory(at: usize) -> PathBuf {
     let topic = PARTITIONS[..=at].chunk_by(|a, b| a.0 == b.0).count() - 1;
     format!("streams/0/topics/{topic}/partitions/{}", PARTITIONS[at].1).into()
 }
 
 /// After healing, every client must get a response within this time. It allows for one of the SDK's
 /// deadlines of 30 s.
-pub const RECOVER_MAX: Duration = Duration::from_secs(60);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counters by name.
-pub type Tally = BTreeMap<String, u64>;
+pub type Counters = BTreeMap<String, u64>;
 
 /// What the clients of a round have seen.
 #[derive(Default)]
 pub struct Shared {
     ledgers: [Mutex<Ledger>; PARTITIONS.len()],
     pub violations: Mutex<Vec<String>>,
-    pub tally: Mutex<Tally>,
+    pub counters: Mutex<Counters>,
     /// When each background client began its last successful request.
     pub progress: Mutex<BTreeMap<String, Instant>>,
     pub is_ending: AtomicBool,
     /// Whether the slow consumer stands still.
-    pub is_holding: AtomicBool,
+    pub is_slow_consumer_paused: AtomicBool,
     /// Whether changes of topics and users are paused.
     pub is_churn_paused: AtomicBool,
     /// Root's access token. Frequent logins use it, because a password costs a hash.
@@ -73,40 +73,40 @@ impl Shared {
     }
 
     pub fn count(&self, what: &str, more: u64) {
-        *self.tally.lock().unwrap().entry(what.to_owned()).or_default() += more;
+        *self.counters.lock().unwrap().entry(what.to_owned()).or_default() += more;
     }
 
     /// Records the violation, if there is one.
-    pub fn check(&self, place: impl std::fmt::Debug, result: Result<(), String>) {
+    pub fn check(&self, location: impl std::fmt::Debug, result: Result<(), String>) {
         if let Err(what) = result {
-            self.violations.lock().unwrap().push(format!("{what} (in {place:?})"));
+            self.violations.lock().unwrap().push(format!("{what} (in {location:?})"));
         }
     }
 
     /// Waits until every client has had a request succeed.
-    pub fn all_progress(&self) -> Result<(), String> {
+    pub fn await_progress_of_all_clients(&self) -> Result<(), String> {
         let since = Instant::now();
         let stuck = || -> Vec<String> {
             let progress = self.progress.lock().unwrap();
             progress.iter().filter(|(_, at)| **at < since).map(|(name, _)| name.clone()).collect()
         };
-        wait_for("every client's progress", RECOVER_MAX, || stuck().is_empty().then_some(()))
+        wait_for("every client's progress", RECOVERY_TIMEOUT, || stuck().is_empty().then_some(()))
             .map_err(|why| format!("{why}: {:?}", stuck()))
     }
 
-    pub fn goes_on(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         !self.is_ending.load(Ordering::Relaxed)
     }
 }
 
 /// How a client deals with trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Temper {
+pub enum RetryPolicy {
     /// Leaves it to the SDK and its defaults.
-    Patient,
+    SdkDefault,
     /// Abandons a slow or failed request and connects to any node, so that it soon finds a new
     /// leader, or an old one that has not noticed yet.
-    Hasty,
+    FailFast,
 }
 
 /// One client.
@@ -114,7 +114,7 @@ pub struct Session {
     pub shared: Arc<Shared>,
     pub random: Rng,
     name: String,
-    temper: Temper,
+    retry_policy: RetryPolicy,
     endpoints: Vec<Endpoint>,
     client: Option<IggyClient>,
 }
@@ -122,12 +122,12 @@ pub struct Session {
 impl Session {
     pub fn new(
         name: String,
-        temper: Temper,
+        retry_policy: RetryPolicy,
         endpoints: Vec<Endpoint>,
         shared: Arc<Shared>,
         random: Rng,
     ) -> Session {
-        Session { shared, random, name, temper, endpoints, client: None }
+        Session { shared, random, name, retry_policy, endpoints, client: None }
     }
 
     /// Waits between two requests.
@@ -140,16 +140,16 @@ impl Session {
         &mut self,
         request: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
     ) -> Result<T, IggyError> {
-        let client = self.connected().await?;
+        let client = self.take_or_connect().await?;
         let begin = Instant::now();
-        let result = match self.temper {
-            Temper::Patient => request(&client).await,
-            Temper::Hasty => {
-                let answer = timeout(Duration::from_millis(1500), request(&client)).await;
-                answer.unwrap_or(Err(IggyError::TaskTimeout))
+        let result = match self.retry_policy {
+            RetryPolicy::SdkDefault => request(&client).await,
+            RetryPolicy::FailFast => {
+                let reply = timeout(Duration::from_millis(1500), request(&client)).await;
+                reply.unwrap_or(Err(IggyError::TaskTimeout))
             }
         };
-        if result.is_ok() || self.temper == Temper::Patient {
+        if result.is_ok() || self.retry_policy == RetryPolicy::SdkDefault {
             self.client = Some(client);
         }
         match &result {
@@ -165,14 +165,14 @@ impl Session {
         result
     }
 
-    async fn connected(&mut self) -> Result<IggyClient, IggyError> {
+    async fn take_or_connect(&mut self) -> Result<IggyClient, IggyError> {
         if let Some(client) = self.client.take() {
             return Ok(client);
         }
-        while self.shared.goes_on() {
+        while self.shared.is_running() {
             let endpoint = &self.endpoints[self.random.within(0..self.endpoints.len())];
             let login = async {
-                if self.temper == Temper::Hasty {
+                if self.retry_policy == RetryPolicy::FailFast {
                     return match self.shared.token.get().filter(|_| !self.random.once_in(16)) {
                         Some(token) => endpoint.login_with_token(token).await,
                         None => endpoint.login(USER, PASSWORD).await,

@@ -14,7 +14,7 @@ use crate::session::{HELD, PARTITIONS, STREAM, Session};
 pub const READER: &str = "reader";
 pub const GROUP: &str = "group";
 /// The consumer outside a group that commits automatically.
-pub const PLAIN: &str = "plain";
+pub const PLAIN_CONSUMER: &str = "plain";
 
 /// Creates the topics, with segments so small that they are sealed and tiered all the time.
 pub async fn create(client: &IggyClient) -> Result<(), IggyError> {
@@ -38,7 +38,7 @@ pub async fn create(client: &IggyClient) -> Result<(), IggyError> {
 
 /// Sends to all partitions, at about 250 kB/s at the full pace.
 pub async fn produce(mut session: Session) {
-    while session.shared.goes_on() {
+    while session.shared.is_running() {
         let at = session.random.within(0..PARTITIONS.len());
         let is_large = session.random.once_in(8);
         // The ledger has the outcome.
@@ -55,16 +55,16 @@ pub async fn send(session: &mut Session, at: usize, is_large: bool) -> Result<Ba
     let (shared, batch) = (session.shared.clone(), Batch::new(&mut session.random, is_large));
     let (topic, partition) = PARTITIONS[at];
     let send = async |client: &IggyClient| {
-        shared.ledger(at).sending(batch);
+        shared.ledger(at).record_send(batch);
         let to = Partitioning::partition_id(partition);
         client.send_messages(&id(STREAM), &id(topic), &to, &mut batch.messages()).await
     };
     let reply = session.request(send).await;
     if matches!(reply, Err(IggyError::TransientNotAccepted)) {
-        shared.check(PARTITIONS[at], shared.ledger(at).refused(batch));
+        shared.check(PARTITIONS[at], shared.ledger(at).record_refusal(batch));
     }
     let base = reply?.confirmations.first().map(|confirmed| confirmed.base_offset);
-    shared.check(PARTITIONS[at], shared.ledger(at).acknowledged(batch, base));
+    shared.check(PARTITIONS[at], shared.ledger(at).record_ack(batch, base));
     shared.count("acknowledged batches", 1);
     shared.count("acknowledged bytes", batch.bytes());
     shared.count("acknowledged messages", batch.count);
@@ -82,7 +82,7 @@ pub async fn read(
     let bounds = shared.ledger(at).bounds();
     let polled =
         session.request(async |it| poll(it, STREAM, PARTITIONS[at], from, count).await).await?;
-    shared.check(PARTITIONS[at], shared.ledger(at).polled(from, bounds, contents(&polled)));
+    shared.check(PARTITIONS[at], shared.ledger(at).check_poll(from, bounds, contents(&polled)));
     shared.count("polled messages", polled.messages.len() as u64);
     let Some(last) = polled.messages.last().map(|last| &last.header) else { return Ok(None) };
     let latest = SystemTime::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(60);
@@ -95,7 +95,7 @@ pub async fn read(
 /// Stores the offset of [`READER`], and records the outcome.
 pub async fn store(session: &mut Session, at: usize, offset: u64) -> Result<(), IggyError> {
     let (reader, (topic, partition)) = (Consumer::new(id(READER)), PARTITIONS[at]);
-    session.shared.ledger(at).storing(offset);
+    session.shared.ledger(at).begin_offset_store(offset);
     let store = async |it: &IggyClient| {
         it.store_consumer_offset(&reader, &id(STREAM), &id(topic), Some(partition), offset).await
     };
@@ -107,17 +107,17 @@ pub async fn store(session: &mut Session, at: usize, offset: u64) -> Result<(), 
 
 /// Follows the given entries of [`PARTITIONS`], stores its offsets and reads them back. In
 /// [`HELD`] it advances only for 3 s in every 15, which is longer than the short expiry.
-pub async fn follow(mut session: Session, partitions: Vec<usize>) {
+pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
     let (shared, begin) = (session.shared.clone(), Instant::now());
     let (stream, reader) = (id(STREAM), Consumer::new(id(READER)));
     let mut next = [0; PARTITIONS.len()];
-    while shared.goes_on() {
+    while shared.is_running() {
         session.pause(10..40).await;
         let at = session.random.pick(&partitions);
         let (topic, partition) = (id(PARTITIONS[at].0), Some(PARTITIONS[at].1));
-        let rests =
-            begin.elapsed().as_secs() % 15 < 12 || shared.is_holding.load(Ordering::Relaxed);
-        if at == HELD && rests {
+        let is_paused = begin.elapsed().as_secs() % 15 < 12
+            || shared.is_slow_consumer_paused.load(Ordering::Relaxed);
+        if at == HELD && is_paused {
             continue;
         }
         let is_replay = session.random.once_in(20);
@@ -134,7 +134,7 @@ pub async fn follow(mut session: Session, partitions: Vec<usize>) {
         };
         if let Ok(found) = session.request(get).await {
             let found = found.map(|info| info.stored_offset);
-            shared.check(PARTITIONS[at], shared.ledger(at).found_stored(found));
+            shared.check(PARTITIONS[at], shared.ledger(at).check_stored_offset(found));
         }
         // The ledger has the outcome.
         let _ = store(&mut session, at, offset).await;
@@ -143,10 +143,11 @@ pub async fn follow(mut session: Session, partitions: Vec<usize>) {
 
 /// Polls an entry of [`PARTITIONS`] with auto-commit and sends nothing else, so that no other
 /// request takes the SDK to a new leader.
-pub async fn consume_alone(mut session: Session, at: usize) {
+pub async fn consume_without_group(mut session: Session, at: usize) {
     let (shared, (topic, partition)) = (session.shared.clone(), PARTITIONS[at]);
-    let (stream, plain, next) = (id(STREAM), Consumer::new(id(PLAIN)), PollingStrategy::next());
-    while shared.goes_on() {
+    let (stream, plain, next) =
+        (id(STREAM), Consumer::new(id(PLAIN_CONSUMER)), PollingStrategy::next());
+    while shared.is_running() {
         session.pause(40..120).await;
         let poll = async |client: &IggyClient| {
             client
@@ -155,18 +156,18 @@ pub async fn consume_alone(mut session: Session, at: usize) {
         };
         let Ok(polled) = session.request(poll).await else { continue };
         let Some((first, _)) = contents(&polled).next() else { continue };
-        shared.check(PARTITIONS[at], shared.ledger(at).polled(first, 0..0, contents(&polled)));
+        shared.check(PARTITIONS[at], shared.ledger(at).check_poll(first, 0..0, contents(&polled)));
         shared.count("polled messages, by the plain consumer", polled.messages.len() as u64);
     }
 }
 
 /// Polls as a member of the group, with auto-commit. A lost reply skips messages and a failover
 /// repeats some, so only their offsets and content are checked.
-pub async fn consume(mut session: Session, topic: &'static str) {
+pub async fn consume_in_group(mut session: Session, topic: &'static str) {
     let shared = session.shared.clone();
     let (stream, group, next) = (id(STREAM), Consumer::group(id(GROUP)), PollingStrategy::next());
     let mut is_member = false;
-    while shared.goes_on() {
+    while shared.is_running() {
         session.pause(20..80).await;
         let poll = async |client: &IggyClient| {
             if !is_member {
@@ -178,12 +179,12 @@ pub async fn consume(mut session: Session, topic: &'static str) {
         is_member = polled.is_ok();
         let Ok(polled) = polled else { continue };
         let Some(first) = polled.messages.first() else { continue };
-        let place = (topic, polled.partition_id);
-        let result = match PARTITIONS.iter().position(|partition| *partition == place) {
-            Some(at) => shared.ledger(at).polled(first.header.offset, 0..0, contents(&polled)),
+        let location = (topic, polled.partition_id);
+        let result = match PARTITIONS.iter().position(|partition| *partition == location) {
+            Some(at) => shared.ledger(at).check_poll(first.header.offset, 0..0, contents(&polled)),
             None => Err("a poll named an unknown partition".to_owned()),
         };
-        shared.check(place, result);
+        shared.check(location, result);
         shared.count("polled messages, by the group", polled.messages.len() as u64);
     }
 }

@@ -4,18 +4,18 @@ use corelog_interop::{Broker, Endpoint, Transport, id};
 use iggy::prelude::*;
 
 use crate::Args;
-use crate::peer::Peer;
-use crate::shape::{self, Does, PAYLOAD, Shape};
-use crate::window::{Outcome, Requests, measure};
+use crate::baseline::BaselineServer;
+use crate::shape::{self, Activity, PAYLOAD, Shape};
+use crate::window::{LoadClient, Outcome, measure};
 
 /// What a producer leaves to consumers, bytes: more than any memory of the broker holds.
-const STORED: u64 = 2_000_000_000;
+const STORED_BYTES: u64 = 2_000_000_000;
 
 /// At most this many batches are stored, so that small ones do not take minutes to send.
 const STORED_BATCHES: u64 = 250_000;
 
 /// Batches at the end of a partition that are polled again and again.
-const AT_THE_END: u64 = 8;
+const TAIL_BATCHES: u64 = 8;
 
 /// A client with a stream of its own.
 struct Client {
@@ -31,14 +31,14 @@ struct Client {
     begin: u64,
     end: u64,
     sent: u64,
-    is_checked: bool,
+    checks_replies: bool,
 }
 
-impl Requests for Client {
+impl LoadClient for Client {
     async fn request(&mut self) {
-        match self.shape.does {
-            Does::Sends => self.send().await,
-            Does::Polls | Does::PollsTheEnd => self.poll().await,
+        match self.shape.activity {
+            Activity::Send => self.send().await,
+            Activity::Poll | Activity::PollTail => self.poll().await,
         }
     }
 }
@@ -46,7 +46,7 @@ impl Requests for Client {
 impl Client {
     async fn new(endpoint: &Endpoint, number: usize, shape: Shape) -> Client {
         Client {
-            client: endpoint.root().await,
+            client: endpoint.root_client().await,
             number,
             shape,
             stream: id(&format!("stream-{number}")),
@@ -56,7 +56,7 @@ impl Client {
             begin: 0,
             end: u64::MAX,
             sent: 0,
-            is_checked: true,
+            checks_replies: true,
         }
     }
 
@@ -75,8 +75,8 @@ impl Client {
     }
 
     async fn poll(&mut self) {
-        let polled = self.polled(self.next).await;
-        if self.is_checked {
+        let polled = self.poll_from(self.next).await;
+        if self.checks_replies {
             shape::check(&polled, self.next, self.number, self.shape.stored_batch);
         }
         assert_eq!(polled.messages.len(), self.shape.batch as usize, "at {}", self.next);
@@ -86,7 +86,7 @@ impl Client {
         }
     }
 
-    async fn polled(&self, offset: u64) -> PolledMessages {
+    async fn poll_from(&self, offset: u64) -> PolledMessages {
         let (me, from) = (Consumer::new(id("me")), PollingStrategy::offset(offset));
         let Client { client, stream, topic, shape, .. } = self;
         client.poll_messages(stream, topic, Some(0), &me, &from, shape.batch, false).await.unwrap()
@@ -99,7 +99,7 @@ impl Client {
         let batches = self.sent / u64::from(self.shape.batch);
         for batch in (0..batches).step_by((batches as usize / 16).max(1)) {
             let offset = batch * u64::from(self.shape.batch);
-            let polled = self.polled(offset).await;
+            let polled = self.poll_from(offset).await;
             shape::check(&polled, offset, self.number, self.shape.batch);
             assert_eq!(polled.messages.len(), self.shape.batch as usize, "at {offset}");
         }
@@ -113,8 +113,8 @@ impl Client {
         }
         self.client.flush_unsaved_buffer(&self.stream, &self.topic, 0, false).await.unwrap();
         self.end = self.sent;
-        if self.shape.does == Does::PollsTheEnd {
-            self.begin = self.sent.saturating_sub(AT_THE_END * u64::from(self.shape.batch));
+        if self.shape.activity == Activity::PollTail {
+            self.begin = self.sent.saturating_sub(TAIL_BATCHES * u64::from(self.shape.batch));
             self.next = self.begin;
         }
     }
@@ -129,17 +129,18 @@ pub fn start_broker(program: &str, transport: Transport, args: &Args) -> Broker 
 }
 
 /// A shape against a broker.
-pub async fn against_broker(
+pub async fn measure_broker(
     program: &str,
     transport: Transport,
     shape: &Shape,
     args: &Args,
 ) -> Outcome {
     let broker = start_broker(program, transport, args);
-    let stored = STORED.min(STORED_BATCHES * u64::from(shape.stored_batch) * PAYLOAD as u64);
+    let stored = STORED_BYTES.min(STORED_BATCHES * u64::from(shape.stored_batch) * PAYLOAD as u64);
     let clients = clients(broker.endpoint(), *shape, stored).await;
-    let (outcome, clients) = measure(&args.limit, broker.pid(), shape.payload(), clients).await;
-    if shape.does == Does::Sends {
+    let (outcome, clients) =
+        measure(&args.limit, broker.pid(), shape.payload_bytes(), clients).await;
+    if shape.activity == Activity::Send {
         for client in &clients {
             client.check_stored().await;
         }
@@ -148,19 +149,19 @@ pub async fn against_broker(
 }
 
 /// A shape against a server that answers at once with what a broker has answered before.
-pub async fn against_nothing(shape: &Shape, args: &Args) -> Outcome {
+pub async fn measure_no_op(shape: &Shape, args: &Args) -> Outcome {
     let broker = start_broker(&args.broker, Transport::Tcp, args);
     // A topic to send to, or one with a batch to poll.
     drop(clients(broker.endpoint(), *shape, 0).await);
-    let peer = Peer::nothing(broker.address());
+    let peer = BaselineServer::no_op(broker.address());
     let endpoint = Endpoint { address: peer.address().to_owned(), ca: None };
     let mut clients = Vec::new();
     for number in 0..shape.clients {
         let mut client = Client::new(&endpoint, number, *shape).await;
-        client.is_checked = false;
+        client.checks_replies = false;
         clients.push(client);
     }
-    measure(&args.limit, peer.pid(), shape.payload(), clients).await.0
+    measure(&args.limit, peer.pid(), shape.payload_bytes(), clients).await.0
 }
 
 /// Clients with a topic each; where they poll, there are `stored` bytes or a batch more in all.
@@ -169,9 +170,9 @@ async fn clients(endpoint: &Endpoint, shape: Shape, stored: u64) -> Vec<Client> 
         let endpoint = endpoint.clone();
         tokio::spawn(async move {
             let mut client = Client::new(&endpoint, number, shape).await;
-            match shape.does {
-                Does::Sends => client.create_topic().await,
-                Does::Polls | Does::PollsTheEnd => client.fill(stored).await,
+            match shape.activity {
+                Activity::Send => client.create_topic().await,
+                Activity::Poll | Activity::PollTail => client.fill(stored).await,
             }
             client
         })

@@ -57,18 +57,18 @@ impl Load {
 
 /// Latencies count in the second half of a run, when buffers are full.
 #[derive(Clone, Copy)]
-struct Times {
+struct RunTimes {
     began: Instant,
     half: Instant,
     end: Instant,
 }
 
-impl Times {
+impl RunTimes {
     async fn record(self, latencies: &mut Histogram<u64>, request: impl Future<Output = ()>) {
-        let asked = Instant::now();
+        let started = Instant::now();
         request.await;
         if Instant::now() >= self.half {
-            latencies.record(asked.elapsed().as_micros() as u64).unwrap();
+            latencies.record(started.elapsed().as_micros() as u64).unwrap();
         }
     }
 }
@@ -117,7 +117,7 @@ async fn measure(mut broker: Broker, load: Load, time: Duration) -> String {
         clients.push(broker.client().await);
     }
     let (began, first) = (Instant::now(), device_writes());
-    let times = Times { began, half: began + time / 2, end: began + time };
+    let times = RunTimes { began, half: began + time / 2, end: began + time };
     let producers: JoinSet<_> =
         (0..).zip(clients).map(|(number, client)| produce(client, number, load, times)).collect();
     let probes = load.has_probes.then(|| tokio::spawn(probe(probers, times)));
@@ -161,7 +161,7 @@ async fn produce(
     client: IggyClient,
     number: u32,
     load: Load,
-    times: Times,
+    times: RunTimes,
 ) -> (IggyClient, u32, Histogram<u64>) {
     let mut messages = shape::messages(number as usize, load.batch);
     let (mut sends, mut latencies) = (0, Histogram::new(3).unwrap());
@@ -178,7 +178,7 @@ async fn produce(
     (client, sends, latencies)
 }
 
-async fn probe([sender, poller]: [IggyClient; 2], times: Times) -> String {
+async fn probe([sender, poller]: [IggyClient; 2], times: RunTimes) -> String {
     let [mut sends, mut polls] = [(); 2].map(|()| Histogram::new(3).unwrap());
     let (mut message, consumer) = (shape::messages(0, 1), Consumer::new(id("me")));
     sleep_until(times.half.into()).await;

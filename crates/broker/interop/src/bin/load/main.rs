@@ -13,9 +13,9 @@
 //! | `disk` | instead of the shapes: loads for a disk with few IOPS |
 //! | `report` | medians of the rounds, as a table and as JSON |
 
+mod baseline;
 mod clients;
 mod disk;
-mod peer;
 mod report;
 mod shape;
 mod storm;
@@ -65,15 +65,15 @@ struct Args {
 enum Server<'a> {
     Broker,
     Echo,
-    Nothing,
+    NoOp,
     Tls,
     Other(&'a str),
 }
 
 fn main() {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    if words.first().is_some_and(|word| word == peer::SERVE) {
-        return peer::serve(&words[1..]);
+    if words.first().is_some_and(|word| word == baseline::SERVE) {
+        return baseline::serve(&words[1..]);
     }
     let args = parse(words).unwrap_or_else(|why| {
         eprintln!("load: {why}\n{USAGE}");
@@ -90,14 +90,14 @@ fn main() {
 }
 
 async fn run(args: &Args) {
-    let asked = |shape: &&Shape| {
+    let is_selected = |shape: &&Shape| {
         args.shapes.is_empty() || args.shapes.iter().any(|name| name == shape.name)
     };
-    let shapes: Vec<&Shape> = SHAPES.iter().filter(asked).collect();
+    let shapes: Vec<&Shape> = SHAPES.iter().filter(is_selected).collect();
     let mut rows: Vec<Row> = shapes.iter().map(|shape| Row::new(shape)).collect();
     let mut servers = vec![Server::Broker];
     if !args.is_broker_only {
-        servers.extend([Server::Echo, Server::Nothing]);
+        servers.extend([Server::Echo, Server::NoOp]);
     }
     servers.extend(args.has_tls.then_some(Server::Tls));
     servers.extend(args.other.as_deref().map(Server::Other));
@@ -106,14 +106,12 @@ async fn run(args: &Args) {
             eprintln!("round {} of {}: {}", round + 1, args.rounds, shape.name);
             // What stands beside each other is measured in turns, the first one changing.
             let broker =
-                |program, transport| clients::against_broker(program, transport, shape, args);
+                |program, transport| clients::measure_broker(program, transport, shape, args);
             for turn in 0..servers.len() {
                 match servers[(turn + round) % servers.len()] {
                     Server::Broker => row.broker.push(broker(&args.broker, Transport::Tcp).await),
-                    Server::Echo => row.echo.push(peer::echo(shape, &args.limit).await),
-                    Server::Nothing => {
-                        row.nothing.push(clients::against_nothing(shape, args).await)
-                    }
+                    Server::Echo => row.echo.push(baseline::echo(shape, &args.limit).await),
+                    Server::NoOp => row.no_op.push(clients::measure_no_op(shape, args).await),
                     Server::Tls => row.tls.push(broker(&args.broker, Transport::Tls).await),
                     Server::Other(other) => row.other.push(broker(other, Transport::Tcp).await),
                 }

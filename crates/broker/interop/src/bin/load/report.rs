@@ -11,23 +11,23 @@ pub struct Row {
     batch: u32,
     pub broker: Vec<Outcome>,
     pub echo: Vec<Outcome>,
-    pub nothing: Vec<Outcome>,
+    pub no_op: Vec<Outcome>,
     pub tls: Vec<Outcome>,
     pub other: Vec<Outcome>,
 }
 
 impl Row {
     pub fn new(shape: &Shape) -> Row {
-        let (broker, echo, nothing, tls, other) = Default::default();
-        Row { name: shape.name, batch: shape.batch, broker, echo, nothing, tls, other }
+        let (broker, echo, no_op, tls, other) = Default::default();
+        Row { name: shape.name, batch: shape.batch, broker, echo, no_op, tls, other }
     }
 }
 
 /// A figure of a round.
-type Figure = fn(&Outcome) -> f64;
+type Metric = fn(&Outcome) -> f64;
 
 /// The figures, with the names they have in JSON.
-const FIGURES: [(&str, Figure); 11] = [
+const METRICS: [(&str, Metric); 11] = [
     ("mb_per_s", |outcome| outcome.bytes as f64 / 1e6 / outcome.seconds),
     ("requests_per_s", |outcome| outcome.requests as f64 / outcome.seconds),
     ("p50_us", |outcome| outcome.latencies_us.value_at_quantile(0.5) as f64),
@@ -38,13 +38,13 @@ const FIGURES: [(&str, Figure); 11] = [
     ("client_cpu_s_per_gb", |outcome| 1e9 * outcome.client_cpu / outcome.bytes as f64),
     ("read_amplification", |outcome| outcome.read_amplification),
     ("rss_mb", |outcome| outcome.memory.resident as f64 / 1e6),
-    ("rss_max_mb", |outcome| outcome.memory.most as f64 / 1e6),
+    ("rss_max_mb", |outcome| outcome.memory.peak as f64 / 1e6),
 ];
 
 /// The median of a figure, by its name; 0 where nothing was measured.
 fn median(outcomes: &[Outcome], name: &str) -> f64 {
-    let figure = FIGURES.iter().find(|(known, _)| *known == name).expect("a figure's name").1;
-    let mut values: Vec<f64> = outcomes.iter().map(figure).collect();
+    let metric = METRICS.iter().find(|(known, _)| *known == name).expect("a figure's name").1;
+    let mut values: Vec<f64> = outcomes.iter().map(metric).collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(0.0)
 }
@@ -85,7 +85,7 @@ pub fn print(rows: &[Row]) {
             of("read_amplification"),
             of("rss_mb"),
             of("rss_max_mb"),
-            beside(&row.nothing),
+            beside(&row.no_op),
             beside(&row.echo),
         );
     }
@@ -102,7 +102,7 @@ pub fn compare(rows: &[Row], [first, second]: [&str; 2], series: fn(&Row) -> [&[
             let [first, second] = series(row).map(|outcomes| median(outcomes, name));
             format!("{first:.digits$} / {second:.digits$} ({:.0} %)", 100.0 * first / second)
         };
-        let figures = [
+        let metrics = [
             ("mb_per_s", 1),
             ("p50_us", 0),
             ("p99_us", 0),
@@ -110,15 +110,15 @@ pub fn compare(rows: &[Row], [first, second]: [&str; 2], series: fn(&Row) -> [&[
             ("client_cpu_s_per_gb", 2),
             ("rss_mb", 0),
         ];
-        println!("| {} | {} |", row.name, figures.map(cell).join(" | "));
+        println!("| {} | {} |", row.name, metrics.map(cell).join(" | "));
     }
 }
 
 /// Every round.
 pub fn json(rows: &[Row]) -> String {
     let round = |outcome: &Outcome| -> Value {
-        let figure = |(name, figure): &(&str, Figure)| (name.to_string(), json!(figure(outcome)));
-        FIGURES.iter().map(figure).collect::<serde_json::Map<String, Value>>().into()
+        let metric = |(name, metric): &(&str, Metric)| (name.to_string(), json!(metric(outcome)));
+        METRICS.iter().map(metric).collect::<serde_json::Map<String, Value>>().into()
     };
     let rounds = |outcomes: &[Outcome]| outcomes.iter().map(round).collect::<Vec<Value>>();
     let row = |row: &Row| {
@@ -126,7 +126,7 @@ pub fn json(rows: &[Row]) -> String {
             "shape": row.name,
             "messages_per_request": row.batch,
             "broker": rounds(&row.broker),
-            "idle_server": rounds(&row.nothing),
+            "idle_server": rounds(&row.no_op),
             "echo": rounds(&row.echo),
             "tls": rounds(&row.tls),
             "other_broker": rounds(&row.other),

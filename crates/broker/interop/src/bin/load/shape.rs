@@ -14,13 +14,13 @@ const MESSAGE_HEADER: usize = 48;
 
 /// What clients do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Does {
+pub enum Activity {
     /// Each sends to a partition of its own, one batch after the other.
-    Sends,
+    Send,
     /// Each polls a partition of its own from its beginning to its end.
-    Polls,
+    Poll,
     /// Each polls the last batches of its partition again and again.
-    PollsTheEnd,
+    PollTail,
 }
 
 /// A number of clients that do one thing in batches of so many messages.
@@ -32,13 +32,16 @@ pub struct Shape {
     pub batch: u32,
     /// Messages per batch in the log.
     pub stored_batch: u32,
-    pub does: Does,
+    pub activity: Activity,
 }
 
 pub const SHAPES: [Shape; 15] = [
     producers("2 producers x 1,000", 2, 1000),
     consumers("2 consumers x 1,000", 2, 1000, 1000),
-    Shape { does: Does::PollsTheEnd, ..consumers("2 consumers x 1,000 in memory", 2, 1000, 1000) },
+    Shape {
+        activity: Activity::PollTail,
+        ..consumers("2 consumers x 1,000 in memory", 2, 1000, 1000)
+    },
     consumers("2 consumers x 100", 2, 100, 100),
     consumers("4 consumers x 100", 4, 100, 100),
     consumers("8 consumers x 100", 8, 100, 100),
@@ -54,26 +57,26 @@ pub const SHAPES: [Shape; 15] = [
 ];
 
 const fn producers(name: &'static str, clients: usize, batch: u32) -> Shape {
-    Shape { name, clients, batch, stored_batch: batch, does: Does::Sends }
+    Shape { name, clients, batch, stored_batch: batch, activity: Activity::Send }
 }
 
 const fn consumers(name: &'static str, clients: usize, batch: u32, stored_batch: u32) -> Shape {
-    Shape { name, clients, batch, stored_batch, does: Does::Polls }
+    Shape { name, clients, batch, stored_batch, activity: Activity::Poll }
 }
 
 impl Shape {
     /// Bytes of a request and of its reply, as they go over the wire.
-    pub fn frames(&self) -> (usize, usize) {
+    pub fn frame_sizes(&self) -> (usize, usize) {
         let batch = HEADER + self.batch as usize * (MESSAGE_HEADER + PAYLOAD);
         // Names, routing, confirmations: a few dozen.
-        match self.does {
-            Does::Sends => (HEADER + 40 + batch, HEADER + 24),
-            Does::Polls | Does::PollsTheEnd => (HEADER + 50, HEADER + 16 + batch),
+        match self.activity {
+            Activity::Send => (HEADER + 40 + batch, HEADER + 24),
+            Activity::Poll | Activity::PollTail => (HEADER + 50, HEADER + 16 + batch),
         }
     }
 
     /// Payload that one request moves, bytes.
-    pub fn payload(&self) -> u64 {
+    pub fn payload_bytes(&self) -> u64 {
         u64::from(self.batch) * PAYLOAD as u64
     }
 }

@@ -55,7 +55,7 @@ async fn storm(name: &str, broker: &Broker, count: usize) -> bool {
         seconds.last().unwrap_or(&f64::NAN),
         after.0 - before.0,
         after.1 - before.1,
-        memory(broker.pid()).most as f64 / 1e6,
+        memory(broker.pid()).peak as f64 / 1e6,
     );
     for (why, count) in &failures {
         eprintln!("{name}: {count} clients failed: {why}");

@@ -12,10 +12,10 @@ use tokio::time::{sleep, timeout};
 const WARM_UP: Duration = Duration::from_millis(700);
 
 /// Between two looks at how far the clients are.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Time after which a request that is not answered is none any more: it hangs.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the time that counts goes on: until one of the two is reached.
 pub struct Limit {
@@ -24,7 +24,7 @@ pub struct Limit {
 }
 
 /// What makes requests, one after the other.
-pub trait Requests: Send + 'static {
+pub trait LoadClient: Send + 'static {
     /// Makes one and ends when it is answered.
     fn request(&mut self) -> impl Future<Output = ()> + Send;
 }
@@ -49,8 +49,8 @@ pub struct Outcome {
 #[derive(Default)]
 struct Progress {
     requests: AtomicU64,
-    counts: AtomicBool,
-    ends: AtomicBool,
+    is_measuring: AtomicBool,
+    is_stopping: AtomicBool,
 }
 
 /// Lets `clients` make requests of `payload` bytes to process `pid` until the limit is reached, and
@@ -58,7 +58,7 @@ struct Progress {
 ///
 /// # Panics
 /// When a request is not answered.
-pub async fn measure<C: Requests>(
+pub async fn measure<C: LoadClient>(
     limit: &Limit,
     pid: u32,
     payload: u64,
@@ -69,16 +69,16 @@ pub async fn measure<C: Requests>(
         clients.into_iter().map(|client| tokio::spawn(drive(client, progress.clone()))).collect();
     sleep(WARM_UP).await;
     let requests = || progress.requests.load(Ordering::Relaxed);
-    progress.counts.store(true, Ordering::Relaxed);
+    progress.is_measuring.store(true, Ordering::Relaxed);
     let cpu = || (cpu_seconds(pid), cpu_seconds(std::process::id()));
     let (begin, before, cpu_before) = (Instant::now(), requests(), cpu());
     while begin.elapsed() < limit.time && (requests() - before) * payload < limit.bytes {
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
     }
-    progress.counts.store(false, Ordering::Relaxed);
+    progress.is_measuring.store(false, Ordering::Relaxed);
     let (seconds, requests, cpu_after) =
         (begin.elapsed().as_secs_f64(), requests() - before, cpu());
-    progress.ends.store(true, Ordering::Relaxed);
+    progress.is_stopping.store(true, Ordering::Relaxed);
     let served = progress.requests.load(Ordering::Relaxed) * payload;
     let mut outcome = Outcome {
         requests,
@@ -93,21 +93,21 @@ pub async fn measure<C: Requests>(
     let mut clients = Vec::new();
     for task in tasks {
         let (client, latencies) =
-            timeout(ANSWER_MAX, task).await.expect("a request hangs").unwrap();
+            timeout(REQUEST_TIMEOUT, task).await.expect("a request hangs").unwrap();
         outcome.latencies_us.add(latencies).unwrap();
         clients.push(client);
     }
     (outcome, clients)
 }
 
-async fn drive<C: Requests>(mut client: C, progress: Arc<Progress>) -> (C, Histogram<u64>) {
+async fn drive<C: LoadClient>(mut client: C, progress: Arc<Progress>) -> (C, Histogram<u64>) {
     let mut latencies = Histogram::new(3).unwrap();
-    while !progress.ends.load(Ordering::Relaxed) {
-        let asked = Instant::now();
+    while !progress.is_stopping.load(Ordering::Relaxed) {
+        let started = Instant::now();
         client.request().await;
         progress.requests.fetch_add(1, Ordering::Relaxed);
-        if progress.counts.load(Ordering::Relaxed) {
-            latencies.record(asked.elapsed().as_micros() as u64).unwrap();
+        if progress.is_measuring.load(Ordering::Relaxed) {
+            latencies.record(started.elapsed().as_micros() as u64).unwrap();
         }
     }
     (client, latencies)

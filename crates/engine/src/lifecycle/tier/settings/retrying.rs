@@ -16,45 +16,46 @@ use futures_timer::Delay;
 use super::Tier;
 
 /// Some stores allow one write per key per second. The probe needs several in a row.
-const WRITE_AGAIN_AFTER: Duration = Duration::from_millis(1100);
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(1100);
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Retry {
+pub(super) enum RetryPolicy {
     /// For a caller that retries by itself.
     WritesOnce,
     /// Each request, until it has failed for this long.
-    For(Duration),
+    AllFor(Duration),
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Retrying {
+pub(super) struct RetryingStore {
     store: Arc<dyn ObjectStore + Send + Sync>,
-    rule: Retry,
+    policy: RetryPolicy,
     first_response_timeout: Duration,
     has_responded: Arc<AtomicBool>,
 }
 
-impl Retrying {
-    pub(super) fn new(tier: &Tier, rule: Retry) -> Self {
+impl RetryingStore {
+    pub(super) fn new(tier: &Tier, policy: RetryPolicy) -> Self {
         let (store, first_response_timeout) =
             (Arc::clone(&tier.store), tier.first_response_timeout);
-        Retrying { store, rule, first_response_timeout, has_responded: Arc::default() }
+        RetryingStore { store, policy, first_response_timeout, has_responded: Arc::default() }
     }
 
     /// The pause before the next attempt, if there is one.
-    fn pause(&self, repeats: u32, failing_for: Duration) -> Option<Duration> {
-        let Retry::For(timeout) = self.rule else {
-            return (repeats == 0).then_some(WRITE_AGAIN_AFTER);
+    fn retry_delay(&self, repeats: u32, failing_for: Duration) -> Option<Duration> {
+        let RetryPolicy::AllFor(timeout) = self.policy else {
+            return (repeats == 0).then_some(WRITE_RETRY_DELAY);
         };
-        (failing_for < timeout).then(|| failing_for.clamp(PAUSE_MIN, PAUSE_MAX))
+        (failing_for < timeout).then(|| failing_for.clamp(BACKOFF_MIN, BACKOFF_MAX))
     }
 
     /// Ends if the store misses the timeout for its first response, and otherwise never.
     async fn first_response_missed(&self) {
-        let is_awaited =
-            || self.rule != Retry::WritesOnce && !self.has_responded.load(Ordering::Relaxed);
+        let is_awaited = || {
+            self.policy != RetryPolicy::WritesOnce && !self.has_responded.load(Ordering::Relaxed)
+        };
         // The first request may be a long download over a slow link, so a short one is tried as well.
         let probe = async {
             Delay::new(self.first_response_timeout / 2).await;
@@ -83,7 +84,9 @@ impl Retrying {
                 let (since, mut result, mut repeats) = (Instant::now(), first.await, 0);
                 while result.as_ref().is_err_and(|error| error.kind == StoreErrorKind::Unavailable)
                 {
-                    let Some(pause) = this.pause(repeats, since.elapsed()) else { return result };
+                    let Some(pause) = this.retry_delay(repeats, since.elapsed()) else {
+                        return result;
+                    };
                     last_error.set(result.err());
                     Delay::new(pause).await;
                     (result, repeats) = (request(&*this.store, &key).await, repeats + 1);
@@ -101,29 +104,29 @@ impl Retrying {
         })
     }
 
-    fn read<T: 'static>(
+    fn retry_read<T: 'static>(
         &self,
         key: &str,
         request: impl Fn(&dyn ObjectStore, &str) -> Request<T> + 'static,
     ) -> Request<T> {
-        match self.rule {
-            Retry::WritesOnce => request(&*self.store, key),
-            Retry::For(_) => self.retry(key, request),
+        match self.policy {
+            RetryPolicy::WritesOnce => request(&*self.store, key),
+            RetryPolicy::AllFor(_) => self.retry(key, request),
         }
     }
 }
 
-impl ObjectStore for Retrying {
+impl ObjectStore for RetryingStore {
     fn location(&self) -> &str {
         self.store.location()
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.read(key, |store, key| store.get(key))
+        self.retry_read(key, |store, key| store.get(key))
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        self.read(key, move |store, key| store.get_range(key, range.clone()))
+        self.retry_read(key, move |store, key| store.get_range(key, range.clone()))
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
@@ -134,7 +137,7 @@ impl ObjectStore for Retrying {
         let (sent, expected) = (bytes.clone(), expected.cloned());
         let written =
             self.retry(key, move |store, key| store.put_if(key, sent.clone(), expected.as_ref()));
-        if self.rule == Retry::WritesOnce {
+        if self.policy == RetryPolicy::WritesOnce {
             return written;
         }
         let (this, key) = (self.clone(), key.to_owned());
@@ -160,6 +163,6 @@ impl ObjectStore for Retrying {
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.read(directory, |store, directory| store.list(directory))
+        self.retry_read(directory, |store, directory| store.list(directory))
     }
 }

@@ -7,34 +7,34 @@ use corelog_io::store::{StoreErrorKind, Version};
 use corelog_storage::TierError;
 
 use super::report::{Divergence, TakeOverError};
-use super::survey::Copies;
-use super::{ATTEMPTS, OnDivergence};
-use crate::lifecycle::tier::compare::{Verdict, compare};
+use super::survey::PartitionCopies;
+use super::{OnDivergence, WRITE_ATTEMPTS_MAX};
+use crate::lifecycle::tier::compare::{LogComparison, compare_logs};
 use crate::lifecycle::tier::local_log::LocalLog;
-use crate::lifecycle::tier::read_only::{Stored, preview_claim, read_manifest};
+use crate::lifecycle::tier::read_only::{StoredObject, preview_claim, read_manifest};
 use crate::lifecycle::tier::settings::Tier;
 
 /// A partition's manifest in the bucket, compared with the local log.
 #[derive(Clone)]
-pub(super) struct Claim {
+pub(super) struct ManifestClaim {
     pub(super) manifest: RemoteManifest,
-    pub(super) verdict: Verdict,
+    pub(super) comparison: LogComparison,
     version: Option<Version>,
 }
 
-impl Claim {
+impl ManifestClaim {
     /// Changes nothing.
-    pub(super) async fn examine(
+    pub(super) async fn prepare(
         tier: &Tier,
         incarnation: u64,
         log: Option<&LocalLog>,
-        Stored { value, version }: Stored<RemoteManifest>,
-    ) -> Result<Claim, TierError> {
+        StoredObject { value, version }: StoredObject<RemoteManifest>,
+    ) -> Result<ManifestClaim, TierError> {
         let manifest = match value {
             // The evicted segments were deleted with the partition.
             Some(tombstone) if tombstone.is_ended => RemoteManifest {
                 is_ended: false,
-                start: log.map_or(0, |log| log.first),
+                start: log.map_or(0, |log| log.local_start),
                 ..tombstone
             },
             stored => {
@@ -44,22 +44,23 @@ impl Claim {
                 // A listing does not prove a trim.
                 if let Some(log) = log.filter(|_| stored.is_none()) {
                     let first = listed.segments.first().map_or(0, |first| first.base);
-                    let before = log.known.segments.iter().filter(|known| known.end <= first);
+                    let before =
+                        log.manifest_copy.segments.iter().filter(|known| known.end <= first);
                     listed.segments.splice(..0, before.copied());
                     listed.start = listed.start.min(log.start);
                 }
                 listed
             }
         };
-        let verdict = match log {
-            Some(log) => compare(&*tier.store, log, &manifest).await?,
-            None => Verdict::Unproven,
+        let comparison = match log {
+            Some(log) => compare_logs(&*tier.store, log, &manifest).await?,
+            None => LogComparison::Inconclusive,
         };
-        Ok(Claim { manifest, verdict, version })
+        Ok(ManifestClaim { manifest, comparison, version })
     }
 
-    pub(super) fn divergence(&self, copies: &Copies) -> Option<Divergence> {
-        let Verdict::Diverged(fork) = self.verdict else { return None };
+    pub(super) fn divergence(&self, copies: &PartitionCopies) -> Option<Divergence> {
+        let LogComparison::Diverged(fork) = self.comparison else { return None };
         let (local_end, bucket_end) = (copies.log.as_ref()?.end, self.manifest.end());
         Some(Divergence { partition: copies.id, offset: fork.offset, local_end, bucket_end })
     }
@@ -69,57 +70,62 @@ impl Claim {
     pub(super) async fn store(
         mut self,
         tier: &Tier,
-        copies: &Copies,
+        copies: &PartitionCopies,
         generation: u64,
-        on: OnDivergence,
-        settle_offsets: impl Fn(&LocalLog, &RemoteManifest) -> Result<Vec<OffsetEntry>, IoError>,
-    ) -> Result<Claim, TakeOverError> {
+        on_divergence: OnDivergence,
+        merge_offsets: impl Fn(&LocalLog, &RemoteManifest) -> Result<Vec<OffsetEntry>, IoError>,
+    ) -> Result<ManifestClaim, TakeOverError> {
         let (incarnation, log, mut attempt) = (self.manifest.incarnation, copies.log.as_ref(), 0);
         loop {
             attempt += 1;
             if self.manifest.generation > generation {
                 return Err(TierError::Fenced.into());
             }
-            if let Some(divergence) = self.divergence(copies).filter(|_| on == OnDivergence::Refuse)
+            if let Some(divergence) =
+                self.divergence(copies).filter(|_| on_divergence == OnDivergence::Refuse)
             {
                 return Err(TakeOverError::Diverged(vec![divergence]));
             }
-            if let (Verdict::Diverged(fork), Some(log)) = (self.verdict, log) {
+            if let (LogComparison::Diverged(fork), Some(log)) = (self.comparison, log) {
                 let kept = kept_manifest_key(incarnation, generation);
                 tier.store.put(&kept, self.manifest.encode().into()).await?;
                 super::files::replace(&log.path.join(fork.file_name()), &[], 0o644)?;
-                cut_back(&mut self.manifest, fork.offset, log);
+                truncate_manifest(&mut self.manifest, fork.offset, log);
             }
             if let Some(log) = log {
                 // An outdated manifest lacks evicted segments.
                 let end = self.manifest.end();
-                let evicted =
-                    log.known.segments.iter().filter(|s| s.base >= end && s.end <= log.first);
+                let evicted = log
+                    .manifest_copy
+                    .segments
+                    .iter()
+                    .filter(|s| s.base >= end && s.end <= log.local_start);
                 self.manifest.segments.extend(evicted);
-                self.manifest.offsets = settle_offsets(log, &self.manifest)?;
+                self.manifest.offsets = merge_offsets(log, &self.manifest)?;
                 self.manifest.last_timestamp =
-                    self.manifest.last_timestamp.max(log.known.last_timestamp);
+                    self.manifest.last_timestamp.max(log.manifest_copy.last_timestamp);
             }
             (self.manifest.generation, self.manifest.sequence) =
                 (generation, self.manifest.sequence + 1);
             let (key, bytes) = (manifest_key(incarnation), self.manifest.encode().into());
             match tier.store.put_if(&key, bytes, self.version.as_ref()).await {
                 Ok(_) => return Ok(self),
-                Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
+                Err(error)
+                    if error.kind == StoreErrorKind::Conflict && attempt < WRITE_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error.into()),
             }
             let stored = read_manifest(tier, incarnation).await?;
-            self = Claim::examine(tier, incarnation, log, stored).await?;
+            self = ManifestClaim::prepare(tier, incarnation, log, stored).await?;
         }
     }
 }
 
 /// Drops what the other history has stored from `offset` on.
-fn cut_back(manifest: &mut RemoteManifest, offset: u64, log: &LocalLog) {
+fn truncate_manifest(manifest: &mut RemoteManifest, offset: u64, log: &LocalLog) {
     manifest.segments.retain(|segment| segment.end <= offset);
     if manifest.segments.is_empty() {
         // Its trims do not apply to the local files.
-        manifest.start = manifest.start.min(log.first);
+        manifest.start = manifest.start.min(log.local_start);
     }
     manifest.offsets.retain(|entry| entry.offset < offset);
 }

@@ -14,11 +14,11 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 
-use crate::catalog::Entry;
+use crate::catalog::PartitionEntry;
 use crate::data_dir::durable::{self, rename};
 use crate::data_dir::{DataDir, create_dirs, read_small, sync_dir};
-use crate::lifecycle::copy::{failed, write};
-use crate::lifecycle::tier::compare::Verdict;
+use crate::lifecycle::copy::{to_io_error, write_new_file};
+use crate::lifecycle::tier::compare::LogComparison;
 use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::restore::partition_files;
 
@@ -29,7 +29,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoErro
 }
 
 /// `path` followed by `.{label}-N`, for the first N that is free.
-fn unused(path: &Path, label: &str) -> PathBuf {
+fn unused_path(path: &Path, label: &str) -> PathBuf {
     let mut names = (1_u64..).map(|copy| {
         let mut name = path.as_os_str().to_owned();
         name.push(format!(".{label}-{copy}"));
@@ -40,12 +40,12 @@ fn unused(path: &Path, label: &str) -> PathBuf {
 
 fn link_or_copy(from: &Path, to: &Path) -> Result<(), IoError> {
     let copy = |_| fs::copy(from, to).and_then(|_| File::open(to)?.sync_all());
-    fs::hard_link(from, to).or_else(copy).map_err(failed(IoOp::Write, to))
+    fs::hard_link(from, to).or_else(copy).map_err(to_io_error(IoOp::Write, to))
 }
 
 /// Keeps a file that is about to be replaced, if it exists.
 pub(crate) fn keep_previous(path: &Path) -> Result<(), IoError> {
-    if path.is_file() { link_or_copy(path, &unused(path, "old")) } else { Ok(()) }
+    if path.is_file() { link_or_copy(path, &unused_path(path, "old")) } else { Ok(()) }
 }
 
 /// Moves a partition's directory to a name that nothing removes. One on another file system stays there.
@@ -54,13 +54,15 @@ pub(super) fn set_aside(
     id: PartitionId,
     incarnation: u64,
 ) -> Result<PathBuf, IoError> {
-    let (from, PartitionId { stream, topic, partition }) = (dir.partition(id), id);
-    create_dirs(&dir.trash())?;
-    let mut to =
-        unused(&dir.trash().join(format!("{stream}-{topic}-{partition}-{incarnation}")), "kept");
+    let (from, PartitionId { stream, topic, partition }) = (dir.partition_dir(id), id);
+    create_dirs(&dir.trash_dir())?;
+    let mut to = unused_path(
+        &dir.trash_dir().join(format!("{stream}-{topic}-{partition}-{incarnation}")),
+        "kept",
+    );
     match rename(&from, &to) {
         Err(error) if error.source.kind() == ErrorKind::CrossesDevices => {
-            to = unused(&from, "kept");
+            to = unused_path(&from, "kept");
             rename(&from, &to)?;
         }
         Err(error) if error.source.kind() == ErrorKind::ResourceBusy => {
@@ -73,22 +75,22 @@ pub(super) fn set_aside(
 }
 
 /// Where [`create`] prepares a partition's directory.
-pub(super) fn draft(dir: &DataDir, id: PartitionId) -> PathBuf {
-    dir.partition(id).with_extension("take-over")
+pub(super) fn draft_path(dir: &DataDir, id: PartitionId) -> PathBuf {
+    dir.partition_dir(id).with_extension("take-over")
 }
 
 /// Creates a directory that continues the bucket's log. Returns where the previous one is kept.
 ///
 /// It also gets the segments of the `previous` log. The engine removes each once it has verified or repaired its
 /// object, so the kept directory never has the only sound copy.
-pub(super) fn create(
+pub(super) fn create_partition_dir(
     dir: &DataDir,
-    entry: &Entry,
+    entry: &PartitionEntry,
     manifest: RemoteManifest,
     gaps: &[Range<u64>],
     previous: Option<&LocalLog>,
 ) -> Result<Option<PathBuf>, IoError> {
-    let (path, draft) = (dir.partition(entry.id), draft(dir, entry.id));
+    let (path, draft) = (dir.partition_dir(entry.id), draft_path(dir, entry.id));
     let _ = fs::remove_dir_all(&draft);
     create_dirs(&draft)?;
     if let Some(log) = previous {
@@ -98,7 +100,7 @@ pub(super) fn create(
         }
     }
     for (name, bytes) in partition_files(entry, manifest, gaps) {
-        write(&draft.join(name), &bytes)?;
+        write_new_file(&draft.join(name), &bytes)?;
     }
     sync_dir(&draft)?;
     let is_occupied =
@@ -109,25 +111,26 @@ pub(super) fn create(
 
 /// Makes the next opening continue `log` with `manifest`. Local segments that the bucket's start will
 /// delete are kept, unless they are known to be of its history; returns where.
-pub(super) fn adopt(
+pub(super) fn adopt_manifest(
     log: &LocalLog,
     manifest: &RemoteManifest,
-    verdict: Verdict,
+    comparison: LogComparison,
 ) -> Result<Option<PathBuf>, IoError> {
-    let is_trimmed = log.first < manifest.start.min(log.end);
-    let kept = (verdict == Verdict::Unproven && is_trimmed).then(|| log.path.join(QUARANTINE_DIR));
+    let is_trimmed = log.local_start < manifest.start.min(log.end);
+    let kept = (comparison == LogComparison::Inconclusive && is_trimmed)
+        .then(|| log.path.join(QUARANTINE_DIR));
     if let Some(kept) = &kept {
         create_dirs(kept)?;
         for base in log.segments.iter().filter(|base| **base < manifest.start) {
             let name = segment_file_name(*base);
-            link_or_copy(&log.path.join(&name), &unused(&kept.join(name), "kept"))?;
+            link_or_copy(&log.path.join(&name), &unused_path(&kept.join(name), "kept"))?;
         }
         sync_dir(kept)?;
     }
     for fork in &log.forks {
-        let is_disproved = match verdict {
-            Verdict::Diverged(_) => false,
-            Verdict::Same { end, timestamp } if fork.excludes(end, timestamp) => true,
+        let is_disproved = match comparison {
+            LogComparison::Diverged(_) => false,
+            LogComparison::Same { end, timestamp } if fork.excludes(end, timestamp) => true,
             // No offset was issued again.
             _ => (log.end..manifest.end()).contains(&fork.offset),
         };
@@ -135,7 +138,7 @@ pub(super) fn adopt(
             durable::remove(&log.path.join(fork.file_name()))?;
         }
     }
-    if manifest.segments != log.known.segments || manifest.start > log.start {
+    if manifest.segments != log.manifest_copy.segments || manifest.start > log.start {
         let copy = RemoteManifest { offsets: Vec::new(), ..manifest.clone() };
         replace(&log.path.join(MANIFEST_COPY_FILE), &copy.encode(), 0o644)?;
     }
@@ -143,7 +146,7 @@ pub(super) fn adopt(
 }
 
 /// Moves the start of `log` back to the bucket's, so that what it has trimmed on its own counts as evicted.
-pub(super) fn withdraw_trims(log: &LocalLog, manifest: &RemoteManifest) -> Result<(), IoError> {
+pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Result<(), IoError> {
     if manifest.segments.first().is_none_or(|first| first.base.max(manifest.start) >= log.start) {
         return Ok(());
     }
@@ -155,7 +158,7 @@ pub(super) fn withdraw_trims(log: &LocalLog, manifest: &RemoteManifest) -> Resul
     if manifest.end() < log.start {
         // These messages were trimmed before they were uploaded.
         replace(&log.path.join(gap_file_name(&(manifest.end()..log.start))), &[], 0o644)?;
-        if log.first == log.start {
+        if log.local_start == log.start {
             // The bucket's log ends with its last segment, so an empty one must stand for the gap.
             // Otherwise a restore would issue these offsets again.
             if !log.segments.contains(&manifest.end()) {
@@ -173,7 +176,7 @@ pub(super) fn withdraw_trims(log: &LocalLog, manifest: &RemoteManifest) -> Resul
 }
 
 /// The partition's consumer offsets; `None` if their file is missing or damaged.
-pub(super) fn offsets(
+pub(super) fn read_offsets(
     log: &LocalLog,
     incarnation: u64,
 ) -> Result<Option<Vec<OffsetEntry>>, IoError> {
@@ -191,7 +194,7 @@ pub(super) fn store_offsets(
     incarnation: u64,
     entries: &[OffsetEntry],
 ) -> Result<(), IoError> {
-    if offsets(log, incarnation)?.unwrap_or_default() == entries {
+    if read_offsets(log, incarnation)?.unwrap_or_default() == entries {
         return Ok(());
     }
     let (path, entries) = (log.path.join(OFFSETS_FILE), entries.to_vec());

@@ -22,19 +22,19 @@ use corelog_shard::ShardThread;
 use corelog_storage::probe_store;
 use futures_lite::future::block_on;
 
-use self::plan::Plan;
+use self::plan::TakeOverPlan;
 use self::report::{TakeOverError, TakenOver};
 use super::settings::Tier;
 use super::{lost_catalog, owner_file, restore};
-use crate::catalog::Side;
+use crate::catalog::MergeSide;
 use crate::data_dir::lock::DirLock;
 use crate::data_dir::{DataDir, read_small};
 use crate::lifecycle::backup;
 use crate::lifecycle::error::OpenError;
 
-pub(super) const MARKER: &str = "TAKE-OVER-INCOMPLETE";
+pub(super) const INCOMPLETE_MARKER: &str = "TAKE-OVER-INCOMPLETE";
 /// Attempts at a conditional write that a running owner keeps winning.
-const ATTEMPTS: usize = 20;
+const WRITE_ATTEMPTS_MAX: usize = 20;
 
 /// What [`take_over`] does if the directory and the bucket have different messages at the same offsets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -63,38 +63,40 @@ pub fn take_over(
     tier: &Tier,
     on_divergence: OnDivergence,
 ) -> Result<TakenOver, TakeOverError> {
-    let (dir, _lock) = lock(path.as_ref())?;
-    let tier = &tier.for_procedure();
+    let (dir, _lock) = lock_data_dir(path.as_ref())?;
+    let tier = &tier.with_retries();
     let store = &*tier.store;
-    let (id, marker, mut attempt) = (owner_file::new_id(&dir)?, dir.root().join(MARKER), 0);
+    let (id, marker, mut attempt) =
+        (owner_file::new_id(&dir)?, dir.root().join(INCOMPLETE_MARKER), 0);
     let recorded = Precedence::decode(&read_small(&marker, 4096)?);
-    let mut plan = Plan::make(&dir, tier, on_divergence, recorded)?;
+    let mut plan = TakeOverPlan::prepare(&dir, tier, on_divergence, recorded)?;
     block_on(probe_store(store, id))?;
     files::replace(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
     let catalog = loop {
         attempt += 1;
-        let (catalog, before) = (plan.catalog(id), &plan.survey.catalog);
+        let (catalog, before) = (plan.bucket_catalog(id), &plan.survey.catalog);
         if before.value.is_none()
             || plan.report.is_copy_overruled
             || !plan.report.unlisted.is_empty()
         {
-            block_on(lost_catalog::keep_catalog(tier, catalog.generation))?;
+            block_on(lost_catalog::back_up_catalog(tier, catalog.generation))?;
         }
         match block_on(store.put_if(CATALOG_KEY, catalog.encode().into(), before.version.as_ref()))
         {
             Ok(_) => break catalog,
-            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS => {}
+            Err(error)
+                if error.kind == StoreErrorKind::Conflict && attempt < WRITE_ATTEMPTS_MAX => {}
             Err(error) => return Err(error.into()),
         }
-        plan = Plan::make(&dir, tier, on_divergence, Some(plan.precedence))?;
+        plan = TakeOverPlan::prepare(&dir, tier, on_divergence, Some(plan.precedence))?;
     };
-    let report = plan.carry_out(&catalog)?;
+    let report = plan.execute(&catalog)?;
     owner_file::claim(&dir, &Owner { id, sequence: catalog.sequence, is_claimed: true })?;
-    owner_file::remove(&dir, MARKER)?;
+    owner_file::remove(&dir, INCOMPLETE_MARKER)?;
     Ok(report)
 }
 
-fn lock(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
+fn lock_data_dir(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
     if ShardThread::is_current() {
         return Err(OpenError::OnShard.into());
     }
@@ -103,7 +105,7 @@ fn lock(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
         return Err(TakeOverError::NoData { path: path.to_owned() });
     }
     let dir = DataDir::create(path)?;
-    let lock = DirLock::take(&dir)?;
+    let lock = DirLock::acquire(&dir)?;
     backup::refuse_incomplete(&dir)?;
     match restore::refuse_incomplete(&dir) {
         Ok(()) | Err(OpenError::IncompleteTakeOver { .. }) => Ok((dir, lock)),
@@ -115,14 +117,14 @@ fn lock(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
 #[derive(Clone, Copy)]
 struct Precedence {
     /// The side whose names, options, groups and embedder's files apply.
-    newer: Side,
+    newer: MergeSide,
     /// The bucket's last writer was a copy that the operator has not confirmed.
     is_unconfirmed: bool,
 }
 
 impl Precedence {
     fn encode(self) -> String {
-        let newer = if self.newer == Side::Local { "directory" } else { "bucket" };
+        let newer = if self.newer == MergeSide::Local { "directory" } else { "bucket" };
         format!(
             "This take-over is incomplete. Run it again.\nnewer: {newer}\nunconfirmed: {}\n",
             self.is_unconfirmed
@@ -131,7 +133,7 @@ impl Precedence {
 
     fn decode(marker: &[u8]) -> Option<Precedence> {
         let of = |newer| [false, true].map(|is_unconfirmed| Precedence { newer, is_unconfirmed });
-        [Side::Local, Side::Bucket]
+        [MergeSide::Local, MergeSide::Bucket]
             .into_iter()
             .flat_map(of)
             .find(|it| it.encode().as_bytes() == marker)

@@ -9,54 +9,57 @@ use corelog_io::IoError;
 use corelog_shard::PartitionId;
 use corelog_storage::recorded_gaps;
 
-use super::claim::Claim;
+use super::claim::ManifestClaim;
 use super::files;
 use super::report::{Adjustment, TakeOverError, TakenOver};
-use super::survey::Survey;
+use super::survey::TakeOverSurvey;
 use super::{OnDivergence, Precedence};
-use crate::catalog::{CatalogCopy, Ended, Entry, Merged, Model, Side, now_us};
-use crate::data_dir::{Contents, DataDir, read_small};
+use crate::catalog::{
+    CatalogCopy, CatalogModel, EndedIncarnation, MergeSide, MergedCatalog, PartitionEntry, now_us,
+};
+use crate::data_dir::{DataDir, DirContents, read_small};
 use crate::groups::GroupId;
-use crate::lifecycle::tier::compare::Verdict;
+use crate::lifecycle::tier::compare::LogComparison;
 use crate::lifecycle::tier::local_log::LocalLog;
-use crate::lifecycle::tier::read_only::{for_all, is_lost};
-use crate::lifecycle::tier::settings::{Tier, is_embedders};
+use crate::lifecycle::tier::read_only::{is_manifest_unusable, try_map_concurrently};
+use crate::lifecycle::tier::settings::{Tier, is_embedder_file_name};
 
-pub(super) struct Plan<'a> {
+pub(super) struct TakeOverPlan<'a> {
     dir: &'a DataDir,
     tier: &'a Tier,
-    on: OnDivergence,
+    on_divergence: OnDivergence,
     pub(super) precedence: Precedence,
-    pub(super) survey: Survey,
-    merged: Merged,
-    live: HashMap<u64, PartitionId>,
-    claims: Vec<(Entry, Claim)>,
+    pub(super) survey: TakeOverSurvey,
+    merged: MergedCatalog,
+    live_incarnations: HashMap<u64, PartitionId>,
+    claims: Vec<(PartitionEntry, ManifestClaim)>,
     pub(super) report: TakenOver,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> TakeOverPlan<'a> {
     /// Changes nothing. `recorded` is what an interrupted attempt has decided.
-    pub(super) fn make(
+    pub(super) fn prepare(
         dir: &'a DataDir,
         tier: &'a Tier,
-        on: OnDivergence,
+        on_divergence: OnDivergence,
         recorded: Option<Precedence>,
-    ) -> Result<Plan<'a>, TakeOverError> {
-        let survey = Survey::take(dir, tier)?;
-        survey.check_related(dir, on)?;
+    ) -> Result<TakeOverPlan<'a>, TakeOverError> {
+        let survey = TakeOverSurvey::collect(dir, tier)?;
+        survey.check_related(dir, on_divergence)?;
         let precedence = recorded.unwrap_or_else(|| survey.precedence());
         let newer = precedence.newer;
-        let (mut merged, mut diverged) = survey.merge(newer, on)?;
-        if survey.local.applied.is_some() {
-            if survey.is_behind() {
+        let (mut merged, mut diverged) = survey.merge(newer, on_divergence)?;
+        if survey.local.applied_index.is_some() {
+            if survey.is_local_behind() {
                 return Err(TakeOverError::OutdatedMember);
             }
-            merged = survey.local.merge(&Model::default(), newer, &mut |_| Side::Local)?;
+            merged =
+                survey.local.merge(&CatalogModel::default(), newer, &mut |_| MergeSide::Local)?;
         }
-        let (entries, live) = (merged.model.entries(), merged.model.incarnations());
-        let examined = for_all(&entries, async |entry| {
+        let (entries, live_incarnations) = (merged.model.entries(), merged.model.incarnations());
+        let examined = try_map_concurrently(&entries, async |entry| {
             let copies = &survey.copies[&entry.incarnation];
-            match Claim::examine(
+            match ManifestClaim::prepare(
                 tier,
                 entry.incarnation,
                 copies.log.as_ref(),
@@ -64,17 +67,17 @@ impl<'a> Plan<'a> {
             )
             .await
             {
-                Err(error) if !is_lost(&error) => Err(error),
+                Err(error) if !is_manifest_unusable(&error) => Err(error),
                 examined => Ok(examined),
             }
         })?;
-        let placeholders = survey.orphans.iter().flat_map(Model::stream_infos);
+        let placeholders = survey.orphans.iter().flat_map(CatalogModel::stream_infos);
         let mut report = TakenOver {
             partitions: entries.len(),
             renamed: std::mem::take(&mut merged.renamed),
-            unlisted: survey.unlisted(&merged.model),
+            unlisted: survey.unlisted_incarnations(&merged.model),
             placeholder_streams: placeholders.map(|stream| stream.id).collect(),
-            is_copy_overruled: precedence.is_unconfirmed && newer == Side::Local,
+            is_copy_overruled: precedence.is_unconfirmed && newer == MergeSide::Local,
             ..TakenOver::default()
         };
         let mut claims = Vec::new();
@@ -87,49 +90,62 @@ impl<'a> Plan<'a> {
                 Err(lost) => report.changes.push((entry.id, Adjustment::Unreadable(lost))),
             }
         }
-        if on == OnDivergence::Refuse && !diverged.is_empty() {
+        if on_divergence == OnDivergence::Refuse && !diverged.is_empty() {
             diverged.sort_by_key(|divergence| divergence.partition);
             return Err(TakeOverError::Diverged(diverged));
         }
-        Ok(Plan { dir, tier, on, precedence, survey, merged, live, claims, report })
+        Ok(TakeOverPlan {
+            dir,
+            tier,
+            on_divergence,
+            precedence,
+            survey,
+            merged,
+            live_incarnations,
+            claims,
+            report,
+        })
     }
 
     /// The bucket's next catalog.
-    pub(super) fn catalog(&self, owner: u64) -> RemoteCatalog {
+    pub(super) fn bucket_catalog(&self, owner: u64) -> RemoteCatalog {
         let RemoteCatalog { sequence, mut ended, mut files, .. } =
             self.survey.catalog.value.clone().unwrap_or_default();
-        ended.retain(|incarnation| !self.live.contains_key(incarnation));
+        ended.retain(|incarnation| !self.live_incarnations.contains_key(incarnation));
         files.retain(|(name, bytes)| {
-            is_embedders(name) && self.tier.checks.get(name).is_none_or(|is_sound| is_sound(bytes))
+            is_embedder_file_name(name)
+                && self.tier.file_checks.get(name).is_none_or(|is_sound| is_sound(bytes))
         });
-        let generation = (self.survey.generation() + 1).max(now_us() / 1_000_000);
-        let merged = CatalogCopy::of(&self.merged.model).to_remote();
+        let generation = (self.survey.highest_generation() + 1).max(now_us() / 1_000_000);
+        let merged = CatalogCopy::from_model(&self.merged.model).to_remote();
         RemoteCatalog { owner, generation, sequence: sequence + 1, ended, files, ..merged }
     }
 
     /// Claims the manifests and changes the directory, after `catalog` was stored.
-    pub(super) fn carry_out(mut self, catalog: &RemoteCatalog) -> Result<TakenOver, TakeOverError> {
+    pub(super) fn execute(mut self, catalog: &RemoteCatalog) -> Result<TakenOver, TakeOverError> {
         let (dir, local) = (self.dir, &self.survey.local);
-        for Entry { id, incarnation, .. } in local.entries() {
-            if !self.live.contains_key(&incarnation)
+        for PartitionEntry { id, incarnation, .. } in local.entries() {
+            if !self.live_incarnations.contains_key(&incarnation)
                 && self.survey.copies[&incarnation].log.is_some()
             {
                 let kept = files::set_aside(dir, id, incarnation)?;
                 self.report.changes.push((id, Adjustment::SetAside(kept)));
             }
         }
-        let changes = for_all(&self.claims, async |(entry, claim)| {
+        let changes = try_map_concurrently(&self.claims, async |(entry, claim)| {
             let copies = &self.survey.copies[&entry.incarnation];
-            let settle = |log: &LocalLog, manifest: &RemoteManifest| {
-                self.settle_offsets(entry, log, manifest)
+            let merge_offsets = |log: &LocalLog, manifest: &RemoteManifest| {
+                self.merge_offsets(entry, log, manifest)
             };
-            let claim =
-                claim.clone().store(self.tier, copies, catalog.generation, self.on, settle).await?;
+            let claim = claim
+                .clone()
+                .store(self.tier, copies, catalog.generation, self.on_divergence, merge_offsets)
+                .await?;
             let gaps = match claim.manifest.end() > copies.log.as_ref().map_or(0, |log| log.end) {
                 true => recorded_gaps(&*self.tier.store, entry.incarnation).await?,
                 false => Vec::new(),
             };
-            Ok::<_, TakeOverError>((entry.id, self.adjust(entry, claim, &gaps)?))
+            Ok::<_, TakeOverError>((entry.id, self.adjust_partition(entry, claim, &gaps)?))
         })?;
         for (id, changes) in changes {
             self.report.changes.extend(changes.into_iter().map(|change| (id, change)));
@@ -138,44 +154,46 @@ impl<'a> Plan<'a> {
         for (name, bytes) in &catalog.files {
             let path = dir.root().join(name);
             let ours = read_small(&path, bytes.len() + 1)?;
-            if ours != *bytes && (self.precedence.newer == Side::Bucket || !path.exists()) {
+            if ours != *bytes && (self.precedence.newer == MergeSide::Bucket || !path.exists()) {
                 files::keep_previous(&path)?;
                 // They may hold credentials.
                 files::replace(&path, bytes, 0o600)?;
                 self.report.files.push(name.clone());
             }
         }
-        if CatalogCopy::of(local).to_remote().rows != catalog.rows {
-            files::keep_previous(&dir.catalog())?;
+        if CatalogCopy::from_model(local).to_remote().rows != catalog.rows {
+            files::keep_previous(&dir.catalog_path())?;
         }
-        self.merged.model.write(&dir.catalog(), catalog)?;
+        self.merged.model.write(&dir.catalog_path(), catalog)?;
         Ok(self.report)
     }
 
     /// Makes a partition's directory continue its claimed manifest.
-    fn adjust(
+    fn adjust_partition(
         &self,
-        entry: &Entry,
-        claim: Claim,
+        entry: &PartitionEntry,
+        claim: ManifestClaim,
         gaps: &[Range<u64>],
     ) -> Result<Vec<Adjustment>, IoError> {
-        let (Claim { manifest, verdict, .. }, incarnation) = (claim, entry.incarnation);
+        let (ManifestClaim { manifest, comparison, .. }, incarnation) = (claim, entry.incarnation);
         let Some(log) = &self.survey.copies[&incarnation].log else {
-            return self.add(entry, manifest, gaps);
+            return self.add_partition(entry, manifest, gaps);
         };
         let is_extended = manifest.end() > log.end;
         // A repair could not fill the local files across an accepted gap.
         let kept = match gaps.iter().any(|gap| log.end < gap.end && gap.end <= manifest.end()) {
-            true => files::create(self.dir, entry, manifest.clone(), gaps, Some(log))?,
+            true => {
+                files::create_partition_dir(self.dir, entry, manifest.clone(), gaps, Some(log))?
+            }
             false => {
                 files::store_offsets(log, incarnation, &manifest.offsets)?;
-                let kept = files::adopt(log, &manifest, verdict)?;
-                let was_outdated = self.precedence.newer == Side::Bucket
+                let kept = files::adopt_manifest(log, &manifest, comparison)?;
+                let was_outdated = self.precedence.newer == MergeSide::Bucket
                     || is_extended
-                    || matches!(verdict, Verdict::Diverged(_));
+                    || matches!(comparison, LogComparison::Diverged(_));
                 // A member's start was decided by its cluster.
-                if was_outdated && self.survey.local.applied.is_none() {
-                    files::withdraw_trims(log, &manifest)?;
+                if was_outdated && self.survey.local.applied_index.is_none() {
+                    files::undo_local_trims(log, &manifest)?;
                 }
                 kept
             }
@@ -185,7 +203,7 @@ impl<'a> Plan<'a> {
         if self.survey.is_ended(incarnation) {
             changes.push(Adjustment::Revived(log.start.max(manifest.start)));
         }
-        if let Verdict::Diverged(fork) = verdict {
+        if let LogComparison::Diverged(fork) = comparison {
             let kept = kept_manifest_key(incarnation, manifest.generation);
             changes.push(Adjustment::Forked { offset: fork.offset, kept });
         }
@@ -193,45 +211,48 @@ impl<'a> Plan<'a> {
     }
 
     /// Gives a partition its directory, unless it should have one.
-    fn add(
+    fn add_partition(
         &self,
-        entry: &Entry,
+        entry: &PartitionEntry,
         manifest: RemoteManifest,
         gaps: &[Range<u64>],
     ) -> Result<Vec<Adjustment>, IoError> {
-        let (&Entry { id, incarnation, .. }, local) = (entry, &self.survey.local);
+        let (&PartitionEntry { id, incarnation, .. }, local) = (entry, &self.survey.local);
         let is_listed = local.incarnation(id) == Some(incarnation);
         let mut changes = vec![Adjustment::Added(manifest.start..manifest.end())];
         match self.dir.contents(id)? {
-            Contents::Nothing if !is_listed || files::draft(self.dir, id).exists() => {}
-            Contents::Nothing if !local.was_created(incarnation) && manifest.end() == 0 => {
+            DirContents::Empty if !is_listed || files::draft_path(self.dir, id).exists() => {}
+            DirContents::Empty
+                if !local.was_directory_created(incarnation) && manifest.end() == 0 =>
+            {
                 return Ok(Vec::new());
             }
-            Contents::Nothing if !local.was_created(incarnation) => {}
-            Contents::Incarnation(found)
-                if !self.live.contains_key(&found)
+            DirContents::Empty if !local.was_directory_created(incarnation) => {}
+            DirContents::Incarnation(found)
+                if !self.live_incarnations.contains_key(&found)
                     && (found < incarnation
-                        || local.is_deleted(Ended { id, incarnation: found })) =>
+                        || local.has_tombstone(EndedIncarnation { id, incarnation: found })) =>
             {
                 changes.insert(0, Adjustment::SetAside(files::set_aside(self.dir, id, found)?));
             }
-            _ => return Ok(vec![Adjustment::Unavailable(self.dir.partition(id))]),
+            _ => return Ok(vec![Adjustment::Unavailable(self.dir.partition_dir(id))]),
         }
-        files::create(self.dir, entry, manifest, gaps, None)?;
+        files::create_partition_dir(self.dir, entry, manifest, gaps, None)?;
         Ok(changes)
     }
 
     /// The consumer offsets with which both sides continue. If the bucket's log is longer, its offsets are
     /// the later ones. Otherwise the higher ones count.
-    fn settle_offsets(
+    fn merge_offsets(
         &self,
-        entry: &Entry,
+        entry: &PartitionEntry,
         log: &LocalLog,
         manifest: &RemoteManifest,
     ) -> Result<Vec<OffsetEntry>, IoError> {
-        let (ours, is_longer) = (files::offsets(log, entry.incarnation)?, manifest.end() > log.end);
+        let (ours, is_longer) =
+            (files::read_offsets(log, entry.incarnation)?, manifest.end() > log.end);
         let Precedence { newer, is_unconfirmed } = self.precedence;
-        if newer == Side::Local && (is_unconfirmed || (!is_longer && ours.is_some())) {
+        if newer == MergeSide::Local && (is_unconfirmed || (!is_longer && ours.is_some())) {
             return Ok(ours.unwrap_or_default());
         }
         let keyed = ours.into_iter().flatten().map(|ours| ((ours.kind.code(), ours.id), ours));
@@ -239,11 +260,12 @@ impl<'a> Plan<'a> {
         let is_group = |stored: &OffsetEntry| stored.kind == ConsumerKind::ConsumerGroup;
         let has_lost = |stored: &OffsetEntry, side| {
             let group = GroupId::new(entry.id.stream, entry.id.topic, stored.id);
-            is_group(stored) && side != newer && self.merged.contested.contains(&group)
+            is_group(stored) && side != newer && self.merged.conflicting_groups.contains(&group)
         };
-        offsets.retain(|_, ours| !has_lost(ours, Side::Local));
-        for theirs in manifest.offsets.iter().filter(|theirs| !has_lost(theirs, Side::Bucket)) {
-            if is_group(theirs) && !entry.follow.groups.contains(&theirs.id) {
+        offsets.retain(|_, ours| !has_lost(ours, MergeSide::Local));
+        for theirs in manifest.offsets.iter().filter(|theirs| !has_lost(theirs, MergeSide::Bucket))
+        {
+            if is_group(theirs) && !entry.topic_state.groups.contains(&theirs.id) {
                 continue;
             }
             // Higher offsets refer to messages that were never uploaded.

@@ -14,7 +14,7 @@ use crate::data_dir::lock::LockError;
 use crate::lifecycle::error::OpenError;
 
 /// Divergences that an error's message names.
-const NAMED_MAX: usize = 20;
+const LISTED_DIVERGENCES_MAX: usize = 20;
 
 /// A completed take-over.
 #[derive(Debug, Default)]
@@ -138,7 +138,7 @@ pub enum TakeOverError {
         "the directory and the bucket have diverged, and both are kept:\n{}\
          To continue with the bucket's messages, run `corelog-broker tier restore` with a new directory. \
          To continue with this directory's, run `corelog-broker tier take-over --keep-local`",
-        lines(.0)
+        format_divergences(.0)
     )]
     Diverged(Vec<Divergence>),
     /// The directory is a cluster member's, which takes messages and topics only from its cluster.
@@ -170,12 +170,13 @@ impl From<StoreError> for TakeOverError {
     }
 }
 
-fn lines(all: &[Divergence]) -> String {
+fn format_divergences(all: &[Divergence]) -> String {
     let line = |Divergence { partition, offset, local_end, bucket_end }: &Divergence| {
         format!(
             "{partition}: differs from offset {offset}; next offset {local_end} here, {bucket_end} in the bucket\n"
         )
     };
-    let rest = (all.len() > NAMED_MAX).then(|| format!("and {} more\n", all.len() - NAMED_MAX));
-    all.iter().take(NAMED_MAX).map(line).chain(rest).collect()
+    let rest = (all.len() > LISTED_DIVERGENCES_MAX)
+        .then(|| format!("and {} more\n", all.len() - LISTED_DIVERGENCES_MAX));
+    all.iter().take(LISTED_DIVERGENCES_MAX).map(line).chain(rest).collect()
 }

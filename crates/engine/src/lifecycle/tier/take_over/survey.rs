@@ -8,55 +8,55 @@ use futures_lite::future::block_on;
 
 use super::report::{Divergence, TakeOverError};
 use super::{OnDivergence, Precedence};
-use crate::catalog::{Clash, Merged, Model, Side};
-use crate::data_dir::{Contents, DataDir};
-use crate::lifecycle::tier::local_log::{LocalLog, journaled};
+use crate::catalog::{CatalogModel, IdConflict, MergeSide, MergedCatalog};
+use crate::data_dir::{DataDir, DirContents};
+use crate::lifecycle::tier::local_log::{LocalLog, journaled_batches};
 use crate::lifecycle::tier::read_only::{
-    Stored, for_all, is_unconfirmed, read_catalog, read_manifest,
+    StoredObject, is_unconfirmed, read_catalog, read_manifest, try_map_concurrently,
 };
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::{lost_catalog, owner_file};
 use crate::topic::STREAMS_MAX;
 
 /// One incarnation that either catalog lists.
-pub(super) struct Copies {
+pub(super) struct PartitionCopies {
     pub(super) id: PartitionId,
     /// `None` if the directory with that id is missing or another incarnation's.
     pub(super) log: Option<LocalLog>,
-    pub(super) manifest: Stored<RemoteManifest>,
+    pub(super) manifest: StoredObject<RemoteManifest>,
 }
 
-impl Copies {
+impl PartitionCopies {
     fn bucket_end(&self) -> u64 {
         self.manifest.value.as_ref().map_or(0, RemoteManifest::end)
     }
 
-    fn is_behind(&self) -> bool {
+    fn is_local_behind(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.end < self.bucket_end())
     }
 }
 
-pub(super) struct Survey {
-    pub(super) local: Model,
+pub(super) struct TakeOverSurvey {
+    pub(super) local: CatalogModel,
     /// Empty if the bucket's catalog is missing or damaged.
-    remote: Model,
+    remote: CatalogModel,
     /// Placeholder streams for the partitions that only their objects show.
-    pub(super) orphans: Option<Model>,
-    pub(super) catalog: Stored<RemoteCatalog>,
-    pub(super) copies: HashMap<u64, Copies>,
+    pub(super) orphans: Option<CatalogModel>,
+    pub(super) catalog: StoredObject<RemoteCatalog>,
+    pub(super) copies: HashMap<u64, PartitionCopies>,
     /// The incarnations with segments, and their generations.
-    pub(super) found: BTreeMap<u64, u64>,
-    ended: HashSet<u64>,
+    pub(super) uploaded_incarnations: BTreeMap<u64, u64>,
+    ended_incarnations: HashSet<u64>,
     /// The id under which the directory last owned a bucket, and the sequence that it reached.
     owner: Option<(u64, u64)>,
 }
 
-impl Survey {
-    pub(super) fn take(dir: &DataDir, tier: &Tier) -> Result<Survey, TakeOverError> {
-        let local = Model::read(dir)?;
+impl TakeOverSurvey {
+    pub(super) fn collect(dir: &DataDir, tier: &Tier) -> Result<TakeOverSurvey, TakeOverError> {
+        let local = CatalogModel::read(dir)?;
         let mut catalog = block_on(read_catalog(tier))?;
         let mut ids = local.incarnations();
-        let remote = catalog.value.as_ref().map(|catalog| Model::from_remote(&catalog.rows));
+        let remote = catalog.value.as_ref().map(|catalog| CatalogModel::from_remote(&catalog.rows));
         let mut remote = remote.transpose()?.unwrap_or_default();
         // A restore without a catalog has given the partitions other ids.
         if remote.incarnations().iter().any(|(one, id)| ids.get(one).is_some_and(|ours| ours != id))
@@ -65,17 +65,21 @@ impl Survey {
         }
         ids.extend(remote.incarnations());
         // Even a sound catalog may be outdated, or have been written by this directory after a loss.
-        let found = block_on(lost_catalog::incarnations(tier))?;
-        let mut ended: HashSet<u64> =
+        let uploaded_incarnations = block_on(lost_catalog::list_incarnations(tier))?;
+        let mut ended_incarnations: HashSet<u64> =
             catalog.value.iter().flat_map(|it| it.ended.clone()).collect();
-        let unknown = found.keys().filter(|one| !ids.contains_key(one) && !ended.contains(one));
-        let orphans = place_orphans(dir, tier, &local, &remote, unknown.copied().collect())?;
-        ids.extend(orphans.iter().flat_map(Model::incarnations));
-        let (ids, journaled) = (Vec::from_iter(ids), journaled(dir)?);
-        let copies = for_all(&ids, async |&(incarnation, id)| {
+        let unknown = uploaded_incarnations
+            .keys()
+            .filter(|one| !ids.contains_key(one) && !ended_incarnations.contains(one));
+        let orphans = catalog_for_orphans(dir, tier, &local, &remote, unknown.copied().collect())?;
+        ids.extend(orphans.iter().flat_map(CatalogModel::incarnations));
+        let (ids, journaled) = (Vec::from_iter(ids), journaled_batches(dir)?);
+        let copies = try_map_concurrently(&ids, async |&(incarnation, id)| {
             let is_here = match dir.contents(id)? {
-                Contents::Nothing => false,
-                Contents::Incarnation(found) => found == incarnation,
+                DirContents::Empty => false,
+                DirContents::Incarnation(uploaded_incarnations) => {
+                    uploaded_incarnations == incarnation
+                }
                 _ => local.incarnation(id).is_none_or(|listed| listed == incarnation),
             };
             let journaled = journaled.get(&incarnation).cloned().unwrap_or_default();
@@ -84,21 +88,21 @@ impl Survey {
                 false => None,
             };
             let manifest = read_manifest(tier, incarnation).await?;
-            Ok::<_, TakeOverError>((incarnation, Copies { id, log, manifest }))
+            Ok::<_, TakeOverError>((incarnation, PartitionCopies { id, log, manifest }))
         })?;
         let manifests = copies.iter().filter_map(|(_, copies)| copies.manifest.value.as_ref());
-        let buried = manifests.filter(|manifest| manifest.is_ended).map(|it| it.incarnation);
-        ended.extend(buried);
+        let tombstoned = manifests.filter(|manifest| manifest.is_ended).map(|it| it.incarnation);
+        ended_incarnations.extend(tombstoned);
         let recorded = local.claim().map(|claim| (claim.owner, claim.sequence));
         let owner = owner_file::read(dir)?.map(|owner| (owner.id, owner.sequence)).or(recorded);
-        Ok(Survey {
+        Ok(TakeOverSurvey {
             local,
             remote,
             orphans,
             catalog,
             copies: copies.into_iter().collect(),
-            found,
-            ended,
+            uploaded_incarnations,
+            ended_incarnations,
             owner,
         })
     }
@@ -107,31 +111,35 @@ impl Survey {
     pub(super) fn check_related(
         &self,
         dir: &DataDir,
-        on: OnDivergence,
+        on_divergence: OnDivergence,
     ) -> Result<(), TakeOverError> {
-        let is_shared = |(&one, copies): (&u64, &Copies)| {
+        let is_shared = |(&one, copies): (&u64, &PartitionCopies)| {
             let is_local = self.local.incarnation(copies.id) == Some(one)
-                || dir.contents(copies.id).is_ok_and(|found| found == Contents::Incarnation(one));
+                || dir
+                    .contents(copies.id)
+                    .is_ok_and(|found| found == DirContents::Incarnation(one));
             is_local
                 && (self.remote.incarnation(copies.id) == Some(one)
-                    || self.found.contains_key(&one)
+                    || self.uploaded_incarnations.contains_key(&one)
                     || copies.manifest.version.is_some())
         };
         let is_related = match &self.catalog.value {
             _ if self.copies.iter().any(is_shared) => true,
             Some(catalog) => {
-                self.local.has_origin_of(&self.remote)
+                self.local.has_same_origin(&self.remote)
                     || self.owner.is_some_and(|(id, _)| id == catalog.owner)
             }
-            None if !self.found.is_empty() => false,
-            None if self.catalog.version.is_some() || on == OnDivergence::KeepLocal => true,
+            None if !self.uploaded_incarnations.is_empty() => false,
+            None if self.catalog.version.is_some() || on_divergence == OnDivergence::KeepLocal => {
+                true
+            }
             None => return Err(TakeOverError::EmptyBucket),
         };
         is_related.then_some(()).ok_or(TakeOverError::Unrelated)
     }
 
     pub(super) fn precedence(&self) -> Precedence {
-        Precedence { newer: self.newer(), is_unconfirmed: self.is_unconfirmed() }
+        Precedence { newer: self.newer_side(), is_unconfirmed: self.is_unconfirmed() }
     }
 
     fn is_unconfirmed(&self) -> bool {
@@ -140,22 +148,22 @@ impl Survey {
 
     /// True if the bucket records that the partition was deleted or purged.
     pub(super) fn is_ended(&self, incarnation: u64) -> bool {
-        self.ended.contains(&incarnation)
+        self.ended_incarnations.contains(&incarnation)
     }
 
     /// True if the bucket has partitions or messages that the directory has never had.
-    pub(super) fn is_behind(&self) -> bool {
-        self.has_older_catalog() || self.copies.values().any(Copies::is_behind)
+    pub(super) fn is_local_behind(&self) -> bool {
+        self.has_older_catalog() || self.copies.values().any(PartitionCopies::is_local_behind)
     }
 
     fn has_older_catalog(&self) -> bool {
-        self.remote.incarnations().into_keys().any(|one| self.local.is_newer(one))
+        self.remote.incarnations().into_keys().any(|one| self.local.was_issued_later(one))
     }
 
-    fn newer(&self) -> Side {
-        let Some(catalog) = &self.catalog.value else { return Side::Local };
+    fn newer_side(&self) -> MergeSide {
+        let Some(catalog) = &self.catalog.value else { return MergeSide::Local };
         let is_local = match self.owner {
-            _ if self.local.applied.is_some() => true,
+            _ if self.local.applied_index.is_some() => true,
             Some((id, sequence)) if id == catalog.owner && sequence >= catalog.sequence => {
                 let is_stale = self.local.claim().is_some_and(|it| it.sequence < catalog.sequence);
                 !is_stale && !self.has_older_catalog()
@@ -164,43 +172,49 @@ impl Survey {
             // This includes a self-contained backup, which has no record of ownership.
             _ => false,
         };
-        if is_local { Side::Local } else { Side::Bucket }
+        if is_local { MergeSide::Local } else { MergeSide::Bucket }
     }
 
     /// The merged catalog, and the partitions of the bucket whose ids hold other messages here.
     pub(super) fn merge(
         &self,
-        newer: Side,
-        on: OnDivergence,
-    ) -> Result<(Merged, Vec<Divergence>), TakeOverError> {
+        newer: MergeSide,
+        on_divergence: OnDivergence,
+    ) -> Result<(MergedCatalog, Vec<Divergence>), TakeOverError> {
         let mut diverged = Vec::new();
-        let mut merged = self.local.merge(&self.remote, newer, &mut |clash| {
-            self.decide(clash, newer, on).unwrap_or_else(|| {
-                diverged.extend(clash.remote.iter().map(|theirs| self.divergence(*theirs)));
-                Side::Local
+        let mut merged = self.local.merge(&self.remote, newer, &mut |conflict| {
+            self.resolve_conflict(conflict, newer, on_divergence).unwrap_or_else(|| {
+                diverged.extend(conflict.remote.iter().map(|theirs| self.divergence(*theirs)));
+                MergeSide::Local
             })
         })?;
         if let Some(orphans) = &self.orphans {
-            merged.model = merged.model.merge(orphans, Side::Local, &mut |_| Side::Local)?.model;
+            merged.model =
+                merged.model.merge(orphans, MergeSide::Local, &mut |_| MergeSide::Local)?.model;
         }
         Ok((merged, diverged))
     }
 
     /// `None` if both sides have messages and no recorded decision has replaced either.
-    fn decide(&self, clash: &Clash, newer: Side, on: OnDivergence) -> Option<Side> {
+    fn resolve_conflict(
+        &self,
+        conflict: &IdConflict,
+        newer: MergeSide,
+        on_divergence: OnDivergence,
+    ) -> Option<MergeSide> {
         let is_unused = |one: &u64| {
-            let Copies { log, manifest, .. } = &self.copies[one];
+            let PartitionCopies { log, manifest, .. } = &self.copies[one];
             manifest.value.as_ref().map_or(manifest.version.is_none(), |it| it.end() == 0)
                 && log.as_ref().is_none_or(|log| log.end == 0)
         };
-        let is_trusted = newer == Side::Bucket && !self.is_unconfirmed();
-        let is_replaced = clash.local.iter().any(|one| self.is_ended(*one))
-            || (is_trusted && (clash.is_purge || clash.local.iter().all(is_unused)));
+        let is_trusted = newer == MergeSide::Bucket && !self.is_unconfirmed();
+        let is_replaced = conflict.local.iter().any(|one| self.is_ended(*one))
+            || (is_trusted && (conflict.is_purge || conflict.local.iter().all(is_unused)));
         let (keeps_local, is_empty) =
-            (on == OnDivergence::KeepLocal, clash.remote.iter().all(is_unused));
+            (on_divergence == OnDivergence::KeepLocal, conflict.remote.iter().all(is_unused));
         match is_replaced && !(keeps_local && is_empty) {
-            true => Some(Side::Bucket),
-            false => (keeps_local || is_empty).then_some(Side::Local),
+            true => Some(MergeSide::Bucket),
+            false => (keeps_local || is_empty).then_some(MergeSide::Local),
         }
     }
 
@@ -211,51 +225,55 @@ impl Survey {
     }
 
     /// The incarnations with segments that are neither in `merged` nor recorded as deleted.
-    pub(super) fn unlisted(&self, merged: &Model) -> Vec<u64> {
+    pub(super) fn unlisted_incarnations(&self, merged: &CatalogModel) -> Vec<u64> {
         let listed = self.copies.iter().filter(|(_, copies)| copies.bucket_end() > 0);
         let mut all: BTreeSet<u64> =
-            listed.map(|(one, _)| one).chain(self.found.keys()).copied().collect();
-        let (live, deleted) = (merged.incarnations(), merged.ended().collect::<HashSet<_>>());
+            listed.map(|(one, _)| one).chain(self.uploaded_incarnations.keys()).copied().collect();
+        let (live, deleted) =
+            (merged.incarnations(), merged.bucket_tombstones().collect::<HashSet<_>>());
         all.retain(|one| !live.contains_key(one) && !self.is_ended(*one) && !deleted.contains(one));
         all.into_iter().collect()
     }
 
     /// The highest generation in the bucket.
-    pub(super) fn generation(&self) -> u64 {
+    pub(super) fn highest_generation(&self) -> u64 {
         let manifests = self.copies.values().filter_map(|copies| copies.manifest.value.as_ref());
-        let all = manifests.map(|manifest| manifest.generation).chain(self.found.values().copied());
+        let all = manifests
+            .map(|manifest| manifest.generation)
+            .chain(self.uploaded_incarnations.values().copied());
         all.chain(self.catalog.value.as_ref().map(|catalog| catalog.generation)).max().unwrap_or(0)
     }
 }
 
 /// A catalog for those of the `unknown` incarnations that are newer than the directory. They get new streams,
 /// because the permissions of an existing one may not have been meant for them.
-fn place_orphans(
+fn catalog_for_orphans(
     dir: &DataDir,
     tier: &Tier,
-    local: &Model,
-    remote: &Model,
+    local: &CatalogModel,
+    remote: &CatalogModel,
     mut unknown: BTreeSet<u64>,
-) -> Result<Option<Model>, TakeOverError> {
-    for discarded in local.ended() {
+) -> Result<Option<CatalogModel>, TakeOverError> {
+    for discarded in local.bucket_tombstones() {
         unknown.remove(&discarded);
     }
-    unknown.retain(|one| local.is_newer(*one));
-    if unknown.is_empty() || local.applied.is_some() {
+    unknown.retain(|one| local.was_issued_later(*one));
+    if unknown.is_empty() || local.applied_index.is_some() {
         return Ok(None);
     }
     let mut streams: BTreeSet<u32> =
         (0..STREAMS_MAX).filter(|id| !local.has_stream(*id) && !remote.has_stream(*id)).collect();
-    for id in dir.partitions().0 {
+    for id in dir.list_partitions().0 {
         streams.remove(&id.stream);
         // A rebuild lists this one under its original id.
-        if let Contents::Incarnation(one) = dir.contents(id)? {
+        if let DirContents::Incarnation(one) = dir.contents(id)? {
             unknown.remove(&one);
         }
     }
-    let layout = lost_catalog::layout(tier, &Vec::from_iter(unknown), &Vec::from_iter(streams))?;
+    let layout =
+        lost_catalog::infer_layout(tier, &Vec::from_iter(unknown), &Vec::from_iter(streams))?;
     if layout.partitions.is_empty() {
         return Ok(None);
     }
-    Ok(Some(Model::placeholder(&layout.partitions, &layout.groups)?))
+    Ok(Some(CatalogModel::placeholder(&layout.partitions, &layout.groups)?))
 }

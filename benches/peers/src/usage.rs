@@ -1,0 +1,81 @@
+//! What a log cost its process and the disk.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
+use rustix::fs::{major, minor};
+
+/// Counters at one moment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct UsageSnapshot {
+    cpu_us: i64,
+    /// Of the whole disk; None where it is not known.
+    device_written: Option<u64>,
+}
+
+/// What was used between two moments.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ResourceUsage {
+    pub(crate) cpu_s: f64,
+    /// Bytes that the disk took, by whomever; None where it is not known.
+    pub(crate) device_written: Option<u64>,
+}
+
+impl UsageSnapshot {
+    /// Of this process, and of the disk below `dir`.
+    pub(crate) fn now(dir: &Path) -> UsageSnapshot {
+        let usage = getrusage(UsageWho::RUSAGE_SELF);
+        let cpu_us = usage.map_or(0, |usage| {
+            usage.user_time().num_microseconds() + usage.system_time().num_microseconds()
+        });
+        UsageSnapshot { cpu_us, device_written: device_written(dir) }
+    }
+
+    pub(crate) fn usage_until(self, later: UsageSnapshot) -> ResourceUsage {
+        let device = later.device_written.zip(self.device_written);
+        ResourceUsage {
+            cpu_s: (later.cpu_us - self.cpu_us) as f64 / 1e6,
+            device_written: device.map(|(later, earlier)| later.saturating_sub(earlier)),
+        }
+    }
+}
+
+fn device_in_sysfs(dir: &Path) -> Option<PathBuf> {
+    let device = fs::metadata(dir).ok()?.dev();
+    fs::canonicalize(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()
+}
+
+/// Whether the ext4 that holds `dir` has a journal. `None` if unknown, and on other file systems.
+pub(crate) fn has_ext4_journal(dir: &Path) -> Option<bool> {
+    let file_system = Path::new("/sys/fs/ext4").join(device_in_sysfs(dir)?.file_name()?);
+    Some(fs::read_to_string(file_system.join("journal_task")).ok()?.trim() != "<none>")
+}
+
+/// The bytes written to the disk. The seventh field of its `stat` counts sectors of 512 bytes.
+fn device_written(dir: &Path) -> Option<u64> {
+    let text = fs::read_to_string(device_in_sysfs(dir)?.join("stat")).ok()?;
+    let sectors: u64 = text.split_whitespace().nth(6)?.parse().ok()?;
+    Some(sectors * 512)
+}
+
+/// The most memory that this process had, in bytes: `VmHWM`.
+pub(crate) fn peak_memory() -> Option<u64> {
+    let text = fs::read_to_string("/proc/self/status").ok()?;
+    let line = text.lines().find(|line| line.starts_with("VmHWM:"))?;
+    let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
+    Some(kib * 1024)
+}
+
+/// Bytes of the blocks that the files below `dir` have; holes are none.
+pub(crate) fn allocated_bytes(dir: &Path) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let one = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(data) if data.is_dir() => allocated_bytes(&entry.path()),
+        Ok(data) => data.blocks() * 512,
+        Err(_) => 0,
+    };
+    entries.map(one).sum()
+}

@@ -1,0 +1,261 @@
+//! What every log is given, and what must come back: content follows from lane and number.
+
+use std::fmt;
+
+use clap::{Args, ValueEnum, value_parser};
+use corelog_io::sim::Rng;
+
+use crate::BoxError;
+
+/// Payload bytes of a record, except in the classes of small records.
+pub(crate) const RECORD_BYTES: usize = 1000;
+
+/// Producers of [`Class::DurableSpread`].
+const SPREAD_PRODUCERS: u32 = 64;
+/// Payload bytes of a small record.
+const SMALL_RECORD_BYTES: usize = 100;
+/// Bytes that such a record takes in Corelog's journal: batch, frame and record headers come on top.
+const JOURNALED_BYTES: u64 = 256 + 48 + 48 + SMALL_RECORD_BYTES as u64;
+/// Laps of the journal in that class. Fewer would leave out much of the cost of draining it.
+const JOURNAL_LAPS: u64 = 5;
+
+/// The flags that say how much is appended, and where.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct Size {
+    /// Batches per log and round, in thousandths of the class's full count
+    #[arg(long, value_name = "PERMILLE", default_value_t = 1000)]
+    pub(crate) scale: u32,
+
+    /// Partitions or Raft groups of durable-spread; each has one producer [default: 64]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(64..=100_000))]
+    pub(crate) partitions: Option<u32>,
+
+    /// Size of Corelog's journal in durable-spread; every log gets the batches that fill it five times
+    #[arg(long, value_name = "MIB", default_value_t = 256,
+          value_parser = value_parser!(u32).range(1..=4096))]
+    pub(crate) journal_mib: u32,
+}
+
+/// Bytes of a record that say which one it is: lane and number.
+const RECORD_HEADER_BYTES: usize = 16;
+
+/// What an answer promises, and how many ask for it at once. Figures of different classes are never
+/// set side by side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum)]
+pub(crate) enum Class {
+    /// Batches survive a process crash; one producer.
+    Written,
+    /// Batches survive a process crash; eight producers.
+    WrittenMany,
+    /// Batches survive a power failure; one producer, one sync per batch.
+    Durable,
+    /// Batches survive a power failure; sixteen producers that may share a sync.
+    DurableMany,
+    /// Batches survive a power failure; 64 producers over many partitions or Raft groups.
+    DurableSpread,
+    /// Single small records, acknowledged from memory; one producer.
+    AppendedSmall,
+    /// Single small records that survive a process crash; one producer, 1,024 in flight.
+    PipelinedSmall,
+    /// Single small records that survive a power failure; one producer.
+    DurableSmall,
+}
+
+impl Class {
+    /// What it is called in a heading.
+    pub(crate) fn title(self) -> &'static str {
+        match self {
+            Class::Written => "Answered when written, one producer",
+            Class::WrittenMany => "Answered when written, 8 producers",
+            Class::Durable => "Durable before the answer, one producer",
+            Class::DurableMany => "Durable before the answer, 16 producers (group commit)",
+            Class::DurableSpread => "Durable before the answer, 64 producers, many partitions",
+            Class::AppendedSmall => "Acknowledged from memory, one producer, small records",
+            Class::PipelinedSmall => "Written, one producer with 1,024 small records in flight",
+            Class::DurableSmall => "Durable, one producer, small records",
+        }
+    }
+
+    pub(crate) fn is_durable(self) -> bool {
+        matches!(
+            self,
+            Class::Durable | Class::DurableMany | Class::DurableSpread | Class::DurableSmall
+        )
+    }
+
+    pub(crate) fn is_small(self) -> bool {
+        matches!(self, Class::AppendedSmall | Class::PipelinedSmall | Class::DurableSmall)
+    }
+
+    /// How much of it.
+    pub(crate) fn workload(self, size: Size) -> Workload {
+        let journal_bytes = u64::from(size.journal_mib) << 20;
+        let (producers, batches, records) = match self {
+            Class::Written => (1, 300, 1000),
+            Class::WrittenMany => (8, 40, 1000),
+            Class::Durable => (1, 10_000, 10),
+            Class::DurableMany => (16, 2_000, 1),
+            Class::AppendedSmall => (1, 300_000, 1),
+            Class::PipelinedSmall => (1, 1_000_000, 1),
+            Class::DurableSmall => (1, 10_000, 1),
+            Class::DurableSpread => {
+                let turn = JOURNALED_BYTES * u64::from(SPREAD_PRODUCERS);
+                (SPREAD_PRODUCERS, (JOURNAL_LAPS * journal_bytes).div_ceil(turn), 1)
+            }
+        };
+        let batches = (batches * u64::from(size.scale) / 1000).max(2);
+        let workload = Workload::new(producers, batches, records);
+        if self.is_small() {
+            return Workload { record_bytes: SMALL_RECORD_BYTES, ..workload };
+        }
+        if self != Class::DurableSpread {
+            return workload;
+        }
+        Workload {
+            record_bytes: SMALL_RECORD_BYTES,
+            lanes: size.partitions.unwrap_or(producers),
+            journal_bytes: Some(journal_bytes as usize),
+            ..workload
+        }
+    }
+}
+
+impl fmt::Display for Class {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let value = self.to_possible_value().expect("no class is hidden");
+        f.write_str(value.get_name())
+    }
+}
+
+/// Who appends how much.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Workload {
+    pub(crate) producers: u32,
+    /// Of each producer; the first one is not timed.
+    pub(crate) batches_per_producer: u64,
+    /// Of each batch.
+    pub(crate) records_per_batch: u64,
+    pub(crate) record_bytes: usize,
+    /// Sequences of records, at least one per producer. A producer appends to its own in turn.
+    pub(crate) lanes: u32,
+    /// With a journal of this size, Corelog gives each lane a partition. Otherwise all share one.
+    pub(crate) journal_bytes: Option<usize>,
+}
+
+impl Workload {
+    /// Records of [`RECORD_BYTES`], and a lane per producer.
+    pub(crate) const fn new(
+        producers: u32,
+        batches_per_producer: u64,
+        records_per_batch: u64,
+    ) -> Workload {
+        let (record_bytes, lanes) = (RECORD_BYTES, producers);
+        Workload {
+            producers,
+            batches_per_producer,
+            records_per_batch,
+            record_bytes,
+            lanes,
+            journal_bytes: None,
+        }
+    }
+
+    fn lanes_of_producer(self, producer: u32) -> u64 {
+        (self.lanes - producer).div_ceil(self.producers).into()
+    }
+
+    /// The lane of a producer's batch, and the number that its first record has there.
+    pub(crate) fn locate_batch(self, producer: u32, batch: u64) -> (u32, u64) {
+        let lanes = self.lanes_of_producer(producer);
+        (producer + (batch % lanes) as u32 * self.producers, batch / lanes * self.records_per_batch)
+    }
+
+    /// Records that a lane gets.
+    fn records_in_lane(self, lane: u32) -> u64 {
+        let (producer, turn) = (lane % self.producers, u64::from(lane / self.producers));
+        self.batches_per_producer.saturating_sub(turn).div_ceil(self.lanes_of_producer(producer))
+            * self.records_per_batch
+    }
+
+    /// Records of each producer.
+    pub(crate) fn records_per_producer(self) -> u64 {
+        self.batches_per_producer * self.records_per_batch
+    }
+
+    /// Payload bytes of all that is appended.
+    pub(crate) fn payload_bytes(self) -> u64 {
+        u64::from(self.producers) * self.records_per_producer() * self.record_bytes as u64
+    }
+
+    /// The same without each producer's first batch.
+    pub(crate) fn timed_bytes(self) -> u64 {
+        self.payload_bytes() / self.batches_per_producer * (self.batches_per_producer - 1)
+    }
+}
+
+/// Writes the record `number` of `lane` into `record`.
+pub(crate) fn fill_record(record: &mut [u8], lane: u32, number: u64) {
+    record[..8].copy_from_slice(&u64::from(lane).to_le_bytes());
+    record[8..RECORD_HEADER_BYTES].copy_from_slice(&number.to_le_bytes());
+    // Not compressible, and another one for each record.
+    Rng::new(number ^ (u64::from(lane) << 40)).fill(&mut record[RECORD_HEADER_BYTES..]);
+}
+
+/// Holds what is read back to what was appended: each record once, each lane's in order.
+#[derive(Debug)]
+pub(crate) struct Checker {
+    workload: Workload,
+    /// The next number of each lane.
+    next_numbers: Vec<u64>,
+    expected: Vec<u8>,
+    verified_bytes: u64,
+}
+
+impl Checker {
+    pub(crate) fn new(workload: Workload) -> Checker {
+        let next_numbers = vec![0; workload.lanes as usize];
+        Checker {
+            workload,
+            next_numbers,
+            expected: vec![0; workload.record_bytes],
+            verified_bytes: 0,
+        }
+    }
+
+    /// Takes the next record in the order of the log.
+    pub(crate) fn feed(&mut self, record: &[u8]) -> Result<(), BoxError> {
+        let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
+        let (Some(lane), Some(found)) = (number(0), number(8)) else {
+            return Err(format!("a record of {} bytes came back", record.len()).into());
+        };
+        let next = usize::try_from(lane).ok().and_then(|lane| self.next_numbers.get_mut(lane));
+        let Some(next) = next else {
+            return Err(format!("a record of lane {lane}, which is none, came back").into());
+        };
+        if *next != found {
+            let what = format!("lane {lane}: record {found} came back instead of {next}");
+            return Err(what.into());
+        }
+        *next += 1;
+        fill_record(&mut self.expected, lane as u32, found);
+        if record != self.expected {
+            return Err(format!("record {found} of lane {lane} differs").into());
+        }
+        self.verified_bytes += record.len() as u64;
+        Ok(())
+    }
+
+    /// All of it must have come. The payload bytes that were compared.
+    pub(crate) fn finish(self) -> Result<u64, BoxError> {
+        match (0..)
+            .zip(self.next_numbers)
+            .find(|(lane, found)| *found != self.workload.records_in_lane(*lane))
+        {
+            None => Ok(self.verified_bytes),
+            Some((lane, found)) => {
+                let all = self.workload.records_in_lane(lane);
+                Err(format!("{found} of {all} records of lane {lane} came back").into())
+            }
+        }
+    }
+}

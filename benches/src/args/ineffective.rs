@@ -1,0 +1,221 @@
+//! Which options have no effect in which combination.
+//!
+//! Released command lines must keep working, so such an option causes a warning and not an error.
+//! Each command has a table that lists all of its options, so a new option must be classified.
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+
+use super::{CeilingArgs, MovedArgs, RunArgs, VerifyArgs};
+use crate::ceiling::sweep::measurement_bytes;
+use crate::engine_adapter::Ack;
+use crate::run::Settings;
+use crate::run::preset::Step;
+
+/// Options separated by spaces, whether they lack their effect, and why, with the remedy.
+type Rule<'a> = (&'a str, bool, &'a str);
+
+/// Options that take effect or are refused in every combination.
+const fn always_effective(options: &str) -> Rule<'_> {
+    (options, false, "")
+}
+
+const COMMON_OPTIONS: Rule<'_> = always_effective("dir keep quiet json");
+const ENGINE_OPTIONS: Rule<'_> = always_effective("runtime shards seed journal journal-bytes");
+
+const WORKLOAD_OPTIONS: &str = "partitions batch-messages message-size headers ack producers in-flight \
+                        enforce-fsync segment-size messages-required-to-save \
+                        size-of-messages-required-to-save flush-after preallocate retention-size \
+                        retention-time no-verify-reads";
+const RUN_WORKLOAD_OPTIONS: &str = "verify total warm-up entropy shuffle skew consumers tail catch-up \
+                            poll-size ceiling-block ceiling-depth";
+
+/// The long options of a command, and whether each was on the command line.
+#[derive(Debug)]
+pub(crate) struct GivenOptions(Vec<(String, bool)>);
+
+impl GivenOptions {
+    pub(super) fn new(command: &clap::Command, matches: &ArgMatches) -> GivenOptions {
+        let option = |arg: &clap::Arg| {
+            let name = arg.get_long().filter(|name| *name != "help")?;
+            let source = matches.value_source(arg.get_id().as_str());
+            Some((name.to_owned(), source == Some(ValueSource::CommandLine)))
+        };
+        GivenOptions(command.get_arguments().filter_map(option).collect())
+    }
+
+    /// The warnings for `run`, which consists of `runs`. It prints a text report unless `is_quiet`.
+    pub(crate) fn run_warnings(
+        &self,
+        args: &RunArgs,
+        runs: &[Settings],
+        is_quiet: bool,
+    ) -> Vec<String> {
+        let any = |holds: &dyn Fn(&Settings) -> bool| runs.iter().any(holds);
+        let exceeds_partitions = |count| any(&|run| count > Some(run.partitions));
+        let run = &runs[0];
+        let no_append = "no effect, because this preset has no append phase; use another preset";
+        let idle = "each partition is read by one consumer, so the others are idle; raise \
+                    --partitions";
+        let [ack, buffering] = acknowledgement_rules(run);
+        self.warnings(&[
+            COMMON_OPTIONS,
+            ENGINE_OPTIONS,
+            always_effective("hdr csv html rounds duration rate arrivals burst"),
+            (WORKLOAD_OPTIONS, !run.has_step(Step::Append), no_append),
+            (RUN_WORKLOAD_OPTIONS, !run.has_step(Step::Append), no_append),
+            (
+                "durable-samples",
+                !run.has_step(Step::Durable) && run.durable_samples > 0,
+                "no effect, because this preset has no durable phase; use standard or fsync",
+            ),
+            (
+                "durable-producers durable-time",
+                !run.has_step(Step::DurableShared),
+                "no effect without concurrent durable appends; use the fsync preset",
+            ),
+            (
+                "consumers",
+                !run.has_step(Step::Poll),
+                "no effect, because this preset has no poll phase; use another preset",
+            ),
+            (
+                "poll-size no-verify-reads",
+                !run.has_step(Step::Poll) && run.tail_consumers + run.catch_up_consumers == 0,
+                "no effect, because no poll is measured; use another preset or --catch-up",
+            ),
+            ("consumers", exceeds_partitions(args.consumers), idle),
+            ("tail", exceeds_partitions(args.tail), idle),
+            ("catch-up", exceeds_partitions(args.catch_up), idle),
+            (
+                "shuffle skew",
+                runs.iter().all(|run| run.partitions == 1),
+                "no effect on a single partition; raise --partitions",
+            ),
+            (
+                "entropy",
+                run.sizes.payload.end <= 1,
+                "no effect on empty payloads; raise --message-size",
+            ),
+            (
+                "in-flight",
+                run.rate.is_some(),
+                "with --rate, the schedule decides how many appends are in flight, and this can \
+                 only raise their limit; omit --rate for a closed loop",
+            ),
+            ack,
+            buffering,
+            (
+                "retention-size retention-time",
+                run.has_step(Step::Startup),
+                "no effect, because this preset verifies that all data survives; use another preset",
+            ),
+            (
+                "retention-size",
+                runs.iter().all(seals_no_segment),
+                "no effect, because no partition fills a segment in a round; lower \
+                 --segment-size or raise --total",
+            ),
+            (
+                "percentiles",
+                args.preset.is_series(),
+                "no effect, because this preset reports no latencies; use another preset",
+            ),
+            (
+                "percentiles",
+                is_quiet,
+                "no effect without the text report; use --hdr to get any percentile from a file",
+            ),
+        ])
+    }
+
+    pub(crate) fn crash_warnings(&self, settings: &Settings) -> Vec<String> {
+        let [ack, buffering] = acknowledgement_rules(settings);
+        let others = always_effective("lives batches");
+        self.warnings(&[
+            COMMON_OPTIONS,
+            ENGINE_OPTIONS,
+            always_effective(WORKLOAD_OPTIONS),
+            others,
+            ack,
+            buffering,
+        ])
+    }
+
+    pub(crate) fn ceiling_warnings(&self, args: &CeilingArgs) -> Vec<String> {
+        let total = args.total.0;
+        self.warnings(&[
+            COMMON_OPTIONS,
+            always_effective("blocks depths rings rounds synced-samples synced-time"),
+            (
+                "total",
+                args.shapes().into_iter().all(|shape| measurement_bytes(shape, total) < total),
+                "not reached, because a measurement ends after 16,384 requests per ring; raise \
+                 --blocks or --rounds",
+            ),
+            (
+                "synced-blocks synced-depths",
+                args.synced_time.0.is_zero(),
+                "no effect, because concurrent synced writes are skipped; raise --synced-time",
+            ),
+        ])
+    }
+
+    pub(crate) fn verify_warnings(&self, args: &VerifyArgs, partitions: u32) -> Vec<String> {
+        let idle = format!("each partition has one reader; use at most {partitions}");
+        self.warnings(&[
+            always_effective("quiet json"),
+            ("readers", args.readers > partitions, &idle),
+        ])
+    }
+
+    pub(crate) fn moved_warnings(&self, args: &MovedArgs) -> Vec<String> {
+        let is_invalid = args.least.is_nan() || args.least < 0.0;
+        let least = ("least", is_invalid, "no effect; use a percentage of at least 0");
+        self.warnings(&[always_effective("confidence json"), least])
+    }
+
+    /// One warning per rule that applies to a given option. An option is named only once.
+    fn warnings(&self, rules: &[Rule<'_>]) -> Vec<String> {
+        let mut named: Vec<(&str, Vec<String>)> = Vec::new();
+        for (option, is_given) in &self.0 {
+            let lists = |rule: &&Rule<'_>| rule.0.split_whitespace().any(|name| name == option);
+            debug_assert!(rules.iter().any(|rule| lists(&rule)), "--{option} has no rule");
+            let Some((.., why)) = rules.iter().filter(lists).find(|rule| *is_given && rule.1)
+            else {
+                continue;
+            };
+            match named.iter_mut().find(|(other, _)| other == why) {
+                Some((_, options)) => options.push(format!("--{option}")),
+                None => named.push((why, vec![format!("--{option}")])),
+            }
+        }
+        named.iter().map(|(why, options)| format!("{}: {why}", options.join(", "))).collect()
+    }
+}
+
+fn acknowledgement_rules(settings: &Settings) -> [Rule<'static>; 2] {
+    let (ack, enforce_fsync) = (settings.ack, settings.log.enforce_fsync);
+    [
+        (
+            "ack",
+            enforce_fsync && ack != Ack::Durable,
+            "no effect, because --enforce-fsync makes every append durable; omit one of them",
+        ),
+        (
+            "messages-required-to-save size-of-messages-required-to-save flush-after",
+            enforce_fsync || ack != Ack::Appended,
+            "no effect, because an append that waits for its write is not buffered; use `run \
+             --ack appended` without --enforce-fsync",
+        ),
+    ]
+}
+
+/// Whether even the busiest partition stays within its first segment, which retention by size
+/// never deletes.
+fn seals_no_segment(run: &Settings) -> bool {
+    let is_even = run.skew == 0.0 && u32::from(run.producers) <= run.partitions;
+    let shares = u64::from(run.rounds) * if is_even { u64::from(run.partitions) } else { 1 };
+    let segment = run.log.segment_bytes.unwrap_or(corelog::TopicConfig::default().segment_bytes);
+    run.duration.is_none() && run.log.message_expiry.is_none() && run.total_bytes / shares < segment
+}

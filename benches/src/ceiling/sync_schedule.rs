@@ -1,0 +1,61 @@
+//! Decides which writes of a sequential baseline are followed by a sync.
+
+use super::ring::WriteSync;
+
+/// Syncs during a sequential write, apart from the final one. Writes continue during a sync.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SyncPlan {
+    /// For all rings together. A write is followed by at most one.
+    pub(crate) syncs: u64,
+    /// The most that a ring has in flight. Without a bound, they would merge into one flush.
+    pub(crate) in_flight_max: u64,
+}
+
+/// The syncs of one ring, which divide its blocks into equal parts.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct SyncSchedule {
+    ring_plan: SyncPlan,
+    started: u64,
+    pub(super) completed: u64,
+}
+
+impl SyncSchedule {
+    pub(super) fn new(all: SyncPlan, ring: usize, rings: usize, blocks: u64) -> SyncSchedule {
+        let syncs = all.syncs.saturating_sub(ring as u64).div_ceil(rings as u64).min(blocks);
+        let ring_plan = SyncPlan { syncs, in_flight_max: all.in_flight_max.max(1) };
+        SyncSchedule { ring_plan, started: 0, completed: 0 }
+    }
+
+    /// How to write block `number` of `blocks`; None if an earlier sync must complete first.
+    pub(super) fn sync_for_block(&mut self, number: u64, blocks: u64) -> Option<WriteSync> {
+        let SyncPlan { syncs, in_flight_max } = self.ring_plan;
+        if self.started == syncs || (number + 1) * (syncs + 1) < (self.started + 1) * blocks {
+            return Some(WriteSync::Unsynced);
+        }
+        (self.in_flight() < in_flight_max).then(|| {
+            self.started += 1;
+            WriteSync::LinkedFdatasync
+        })
+    }
+
+    pub(super) fn in_flight(&self) -> u64 {
+        self.started - self.completed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn syncs_are_evenly_spaced_and_only_a_due_sync_waits() {
+        let mut schedule = SyncSchedule::new(SyncPlan { syncs: 2, in_flight_max: 1 }, 0, 1, 6);
+        let (plain, synced) = (Some(WriteSync::Unsynced), Some(WriteSync::LinkedFdatasync));
+        assert_eq!(
+            [0, 1, 2, 3].map(|at| schedule.sync_for_block(at, 6)),
+            [plain, synced, plain, None]
+        );
+        schedule.completed += 1;
+        assert_eq!([3, 4, 5].map(|at| schedule.sync_for_block(at, 6)), [synced, plain, plain]);
+    }
+}

@@ -1,0 +1,330 @@
+//! The engine under `run`: its public API and nothing else.
+
+use std::future::Future;
+use std::ops::Range;
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog::error::{AppendError, PollError};
+use corelog::{Client, Limits, PartitionId, Poll, TopicConfig};
+
+use crate::engine_adapter::{
+    Ack, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions, Records, Topic,
+};
+use crate::interrupt::Interrupt;
+use crate::usage::JournalUse;
+
+/// The stream that holds both topics.
+const STREAM: u32 = 0;
+
+/// Partitions that one request creates.
+const PARTITIONS_PER_REQUEST: u32 = 50;
+
+/// The pause before a call that was refused as busy is repeated.
+const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
+
+/// Opens Corelog.
+pub(crate) struct CorelogOpener;
+
+/// An open engine and the client that producers and consumers share.
+pub(crate) struct CorelogEngine {
+    engine: corelog::Engine,
+    client: Client,
+    /// Of [`Topic::Written`].
+    ack: corelog::Ack,
+}
+
+impl CorelogEngine {
+    /// Batches that opening copied from journals to segments.
+    pub(crate) fn replayed_batches(&self) -> u64 {
+        let reports = self.engine.opened().not_clean.iter();
+        reports.filter_map(|(_, report)| Some(report.as_ref().ok()?.replayed_batches)).sum()
+    }
+}
+
+impl EngineOpener for CorelogOpener {
+    type Engine = CorelogEngine;
+
+    fn open(
+        &self,
+        dir: &Path,
+        requirements: EngineRequirements,
+        interrupt: &Interrupt,
+    ) -> Result<CorelogEngine, EngineError> {
+        let is_new = !dir.exists();
+        // Each round has a new engine, whose first page faults would count as I/O time.
+        let builder =
+            corelog::Engine::builder(dir).runtime(requirements.runtime).pin(true).prefault(true);
+        let mut builder =
+            builder.shards(requirements.shards.into()).journal(requirements.journal.is_some());
+        if let Some(bytes) = requirements.journal.and_then(|journal| journal.bytes) {
+            builder = builder.journal_bytes(bytes);
+        }
+        let engine = builder.limits(engine_limits(&requirements)).open()?;
+        for (partition, found) in &engine.opened().not_clean {
+            if requirements.after_kill && found.is_ok() {
+                continue;
+            }
+            let what = format!("{partition} changed after a clean close: {found:?}");
+            return Err(what.into());
+        }
+        let client = engine.client();
+        if requirements.journal.is_some() {
+            let shards = client.totals_blocking()?.shards;
+            if !shards.iter().all(|shard| shard.journal.is_some_and(|journal| journal.is_active)) {
+                return Err(
+                    "the journal did not start; free disk space or lower --journal-bytes".into()
+                );
+            }
+        }
+        if is_new {
+            client.catalog().create_stream("bench").wait()?;
+            // In the order of their numbers, which are the ids that they get.
+            for topic in [Topic::Written, Topic::Durable] {
+                create_topic(&client, topic, &requirements, interrupt)?;
+            }
+        }
+        let ack = match requirements.ack {
+            Ack::Appended => corelog::Ack::Appended,
+            Ack::Written => corelog::Ack::Written,
+            Ack::Durable => corelog::Ack::Durable,
+        };
+        Ok(CorelogEngine { engine, client, ack })
+    }
+}
+
+/// Creates a topic, its partitions some at a time: each is files and syncs, and the user may stop it
+/// in between.
+fn create_topic(
+    client: &Client,
+    topic: Topic,
+    requirements: &EngineRequirements,
+    interrupt: &Interrupt,
+) -> Result<(), EngineError> {
+    let (catalog, config) = (client.catalog(), topic_config(topic, requirements));
+    // With the journal a partition gets its directory on first use, which must not be timed.
+    let touch = |partitions: Range<u32>| {
+        let flush = |partition| client.flush(partition_id(topic, partition), corelog::Ack::Written);
+        let calls: Vec<_> =
+            partitions.filter(|_| requirements.journal.is_some()).map(flush).collect();
+        calls.into_iter().try_for_each(|call| call.wait())
+    };
+    let mut created = config.partitions.min(PARTITIONS_PER_REQUEST);
+    let first = TopicConfig { partitions: created, ..config.clone() };
+    catalog.create_topic(STREAM, &format!("{topic:?}"), first).wait()?;
+    touch(0..created)?;
+    while created < config.partitions {
+        interrupt.check()?;
+        let more = (config.partitions - created).min(PARTITIONS_PER_REQUEST);
+        catalog.add_partitions(STREAM, topic_id(topic), more).wait()?;
+        touch(created..created + more)?;
+        created += more;
+    }
+    Ok(())
+}
+
+fn topic_config(topic: Topic, requirements: &EngineRequirements) -> TopicConfig {
+    let default = TopicConfig::default();
+    if topic == Topic::Durable {
+        let partitions = requirements.durable_partitions;
+        return TopicConfig { partitions, enforce_fsync: true, ..default };
+    }
+    let log: &LogOptions = &requirements.log;
+    TopicConfig {
+        partitions: requirements.partitions,
+        enforce_fsync: log.enforce_fsync,
+        preallocate_segments: log.preallocate_segments,
+        segment_bytes: log.segment_bytes.unwrap_or(default.segment_bytes),
+        messages_required_to_save: log
+            .messages_required_to_save
+            .unwrap_or(default.messages_required_to_save),
+        size_of_messages_required_to_save: log
+            .size_of_messages_required_to_save
+            .unwrap_or(default.size_of_messages_required_to_save),
+        flush_after: log.flush_after.unwrap_or(default.flush_after),
+        max_topic_size: log.max_topic_size,
+        message_expiry: log.message_expiry,
+        verify_reads: !log.trust_reads,
+        ..default
+    }
+}
+
+/// The defaults, raised where the run has more in flight.
+fn engine_limits(requirements: &EngineRequirements) -> Limits {
+    let Limits {
+        mailbox_requests,
+        appends_in_flight,
+        append_bytes_in_flight,
+        polls_in_flight,
+        poll_bytes,
+        client_requests_in_flight,
+        client_bytes_in_flight,
+        ..
+    } = Limits::default();
+    Limits {
+        mailbox_requests: mailbox_requests.max(requirements.appends_in_flight),
+        appends_in_flight: appends_in_flight.max(requirements.appends_in_flight),
+        append_bytes_in_flight: append_bytes_in_flight.max(requirements.bytes_in_flight),
+        // Consumers beside producers wait at every partition.
+        polls_in_flight: polls_in_flight.max(requirements.appends_in_flight),
+        poll_bytes: poll_bytes.max(requirements.poll_bytes),
+        client_requests_in_flight: client_requests_in_flight.max(requirements.appends_in_flight),
+        client_bytes_in_flight: client_bytes_in_flight.max(requirements.bytes_in_flight),
+        ..Limits::default()
+    }
+}
+
+/// Repeats a call until the engine has room for it. Blocking keeps the caller's appends in order.
+/// It cannot deadlock: `limits` provides a reply slot for every outstanding call, and the engine
+/// frees all other room when it answers.
+fn retry_while_busy<C>(call: impl Fn() -> C, is_busy: impl Fn(&C) -> bool) -> C {
+    loop {
+        let call = call();
+        if !is_busy(&call) {
+            return call;
+        }
+        thread::sleep(BUSY_RETRY_DELAY);
+    }
+}
+
+impl Engine for CorelogEngine {
+    type Records = corelog::Records;
+
+    fn append(
+        &self,
+        topic: Topic,
+        partition: u32,
+        batch: Bytes,
+    ) -> impl Future<Output = Result<(), EngineError>> + Send {
+        let ack = match topic {
+            Topic::Written => self.ack,
+            Topic::Durable => corelog::Ack::Durable,
+        };
+        // The call takes the place in the order; only the answer is awaited.
+        let call = retry_while_busy(
+            || self.client.append(partition_id(topic, partition), batch.clone(), ack),
+            |call| matches!(call.refusal(), Some(AppendError::Busy)),
+        );
+        async move { Ok(call.await.map(drop)?) }
+    }
+
+    fn poll(
+        &self,
+        topic: Topic,
+        partition: u32,
+        offset: u64,
+        bytes_max: usize,
+        wait: Duration,
+    ) -> impl Future<Output = Result<corelog::Records, EngineError>> + Send {
+        let poll = || Poll::offset(offset).max_bytes(bytes_max).max_wait(wait);
+        let call = retry_while_busy(
+            || self.client.poll(partition_id(topic, partition), poll()),
+            |call| matches!(call.refusal(), Some(PollError::Busy)),
+        );
+        async move { Ok(call.await?) }
+    }
+
+    fn sync(&self, partitions: u32) -> Result<(), EngineError> {
+        let flush = |partition| {
+            retry_while_busy(
+                || {
+                    self.client
+                        .flush(partition_id(Topic::Written, partition), corelog::Ack::Durable)
+                },
+                |call| matches!(call.refusal(), Some(AppendError::Busy)),
+            )
+        };
+        let calls: Vec<_> = (0..partitions).map(flush).collect();
+        Ok(calls.into_iter().try_for_each(|call| call.wait())?)
+    }
+
+    fn sync_count(&self) -> Option<u64> {
+        let stats = self.client.stats_blocking().ok()?;
+        let partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
+        let journals = stats.shards.iter().filter_map(|shard| Some(shard.journal?.syncs));
+        Some(partitions.map(|(_, stats)| stats.syncs).chain(journals).sum())
+    }
+
+    fn journal_usage(&self) -> Option<JournalUse> {
+        let shards = self.client.totals_blocking().ok()?.shards;
+        JournalUse::of(&shards.iter().filter_map(|shard| shard.journal).collect::<Vec<_>>())
+    }
+
+    fn close(self) -> Result<(), EngineError> {
+        drop(self.client);
+        Ok(self.engine.close_blocking()?)
+    }
+}
+
+impl Records for corelog::Records {
+    fn slices(&self) -> &[Bytes] {
+        corelog::Records::slices(self)
+    }
+
+    fn next_offset(&self) -> u64 {
+        corelog::Records::next_offset(self)
+    }
+}
+
+fn partition_id(topic: Topic, partition: u32) -> PartitionId {
+    PartitionId { stream: STREAM, topic: topic_id(topic), partition }
+}
+
+fn topic_id(topic: Topic) -> u32 {
+    match topic {
+        Topic::Written => 0,
+        Topic::Durable => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::content::{BatchId, Content, Outbox};
+    use crate::outstanding::Outstanding;
+    use crate::place::tests::test_dir;
+    use crate::run::Settings;
+
+    #[test]
+    fn an_interrupt_stops_the_creation_of_partitions() {
+        let (work_dir, interrupt) = (test_dir("subject-interrupt"), Interrupt::default());
+        let requirements =
+            Settings::sample().engine_requirements(&Content::new(1, 1, 100).unwrap(), 1);
+        let requirements = EngineRequirements { shards: 1, partitions: 1_000, ..requirements };
+        interrupt.raise();
+        assert!(CorelogOpener.open(&work_dir.round_dir(0), requirements, &interrupt).is_err());
+        let made = std::fs::read_dir(work_dir.round_dir(0).join("streams/0/topics/0/partitions"));
+        assert_eq!(made.unwrap().count(), PARTITIONS_PER_REQUEST as usize);
+    }
+
+    #[test]
+    fn calls_block_while_the_in_flight_limit_is_reached() {
+        let (work_dir, interrupt) = (test_dir("subject-busy"), Interrupt::default());
+        let content = Content::new(1, 1, 100).unwrap();
+        let limits = Limits { client_requests_in_flight: 1, ..Limits::default() };
+        let builder = corelog::Engine::builder(work_dir.round_dir(0)).shards(1);
+        let engine = builder.limits(limits).open().unwrap();
+        let open = CorelogEngine { client: engine.client(), engine, ack: corelog::Ack::Written };
+        open.client.catalog().create_stream("bench").wait().unwrap();
+        let requirements = Settings::sample().engine_requirements(&content, 1);
+        create_topic(&open.client, Topic::Written, &requirements, &interrupt).unwrap();
+        let id = BatchId { round: 0, producer: 0, partition: 0, sequence: 0 };
+        // A poll of an empty partition holds the only place until its wait ends.
+        let holder = open.poll(Topic::Written, 1, 0, 4096, Duration::from_millis(50));
+        let append = open.append(Topic::Written, 0, Outbox::new(&content).batch(id));
+        let poll = open.poll(Topic::Written, 0, 0, 4096, Duration::ZERO);
+        let all = async {
+            assert!(holder.await.unwrap().slices().is_empty());
+            append.await.unwrap();
+            poll.await.unwrap().next_offset()
+        };
+        let mut outstanding = Outstanding::on_this_thread();
+        let ended = outstanding.push(std::time::Instant::now(), all);
+        let (next_offset, _) = ended.or_else(|| outstanding.wait_any(&interrupt).unwrap()).unwrap();
+        assert_eq!(next_offset, 1);
+        drop(outstanding);
+        open.close().unwrap();
+    }
+}

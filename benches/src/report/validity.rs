@@ -1,0 +1,210 @@
+//! What speaks against a run's own figures. A report that knows better must say so.
+
+use std::time::Duration;
+
+use super::Report;
+use crate::machine::{Load, Mount};
+use crate::results::{IntervalTotals, PHASE_MIN, Pacing, Phase, PhaseMetric};
+use crate::run::RunEndReason;
+use crate::stats::{mb_per_s, median};
+use crate::units::{format_number, time};
+use crate::usage::{ResourceUsage, STEADY_LAPS};
+
+/// How far half of the rounds' ceilings may lie from their median, as a share of it.
+const BASELINE_SPREAD_MAX: f64 = 0.3;
+
+/// Rounds from which a spread is told.
+const SPREAD_CHECK_ROUNDS_MIN: usize = 4;
+
+/// A round from this length on has a beginning and an end that can be told apart.
+const STEADINESS_CHECK_DURATION_MIN: Duration = Duration::from_secs(3);
+
+/// How far the last third of a steady round may lie from its first one, as a share of the larger.
+const THROUGHPUT_DRIFT_MAX: f64 = 0.25;
+
+/// Share of a schedule from which on it was kept.
+const ON_SCHEDULE_FRACTION: f64 = 0.95;
+
+impl Report<'_> {
+    /// One sentence each, none when all is well.
+    pub(crate) fn validity_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        warnings.extend(self.machine.file_system.as_ref().and_then(Mount::memory_warning));
+        warnings.extend(self.machine.load.and_then(Load::warning));
+        warnings.extend(self.shared_cpus_warning());
+        // Rounds share --total, so more rounds alone are shorter rounds.
+        let (length, more_rounds) = match self.settings.duration {
+            Some(duration) if self.ran_out_of_space(duration) => ("the free space", "--rounds"),
+            Some(_) => ("--duration", "--rounds"),
+            None if self.phase("append").is_none() => ("--durable-time", "--rounds"),
+            None => ("--total", "--rounds together with --total"),
+        };
+        warnings.extend(self.short_round_warning(length));
+        let unsteady = |phase| unsteady_baseline_warning(phase, more_rounds);
+        warnings.extend(self.outcome.phases.iter().filter_map(unsteady));
+        warnings.extend(
+            self.outcome
+                .phases
+                .iter()
+                .filter_map(|phase| unsteady_throughput_warning(phase, length)),
+        );
+        let burst = f64::from(self.settings.burst);
+        let behind = |phase| behind_schedule_warning(phase, burst);
+        warnings.extend(self.outcome.phases.iter().filter_map(behind));
+        warnings.extend(self.missing_flush_warning());
+        warnings.extend(
+            self.outcome.phases.iter().filter_map(|phase| few_journal_laps_warning(phase, length)),
+        );
+        warnings.extend(self.unused_journal_warning());
+        warnings
+    }
+
+    fn shared_cpus_warning(&self) -> Option<String> {
+        let (shards, cpus) = (self.settings.shards, self.machine.cpu.cpus?);
+        (u64::from(shards) > cpus).then(|| {
+            format!(
+                "There are more shards ({shards}) than CPUs ({cpus}), so shards wait for each \
+                 other. Lower --shards."
+            )
+        })
+    }
+
+    fn ran_out_of_space(&self, duration: Duration) -> bool {
+        let is_short = |phase: &Phase| phase.rounds.iter().any(|round| round.elapsed < duration);
+        self.outcome.end_reason != RunEndReason::Interrupted
+            && self.phase("append").is_some_and(is_short)
+    }
+
+    fn unused_journal_warning(&self) -> Option<String> {
+        let journals = self.outcome.phases.iter().filter_map(Phase::journal);
+        (journals.map(|journal| journal.batches).max()? == 0).then(|| {
+            "No batch went through the journal. It takes batches below 16 KiB (8 KiB with \
+             --ack appended, 64 KiB if durable) \
+             while more than 8 partitions of a shard receive them, each less than 64 KiB in 5 ms. \
+             Raise --partitions or lower --batch-messages."
+                .to_owned()
+        })
+    }
+
+    /// `length` is the flag that makes a round longer.
+    fn short_round_warning(&self, length: &str) -> Option<String> {
+        let throughput =
+            self.outcome.phases.iter().filter(|phase| phase.metric == PhaseMetric::MbPerS);
+        let rounds = throughput
+            .flat_map(|phase| phase.rounds.iter().map(|round| (round.elapsed, phase.name)));
+        let (shortest, name) = rounds.min()?;
+        (shortest < PHASE_MIN).then(|| {
+            format!(
+                "A round of {name} took {}: too short for reliable MB/s. Raise {length}.",
+                time(shortest.as_nanos() as f64 / 1e3),
+            )
+        })
+    }
+
+    /// Durable answers without a flush of a cache that needs one: something below lies.
+    fn missing_flush_warning(&self) -> Option<String> {
+        let device = self.machine.device.as_ref()?;
+        let needs_flush = device.write_cache.as_deref() == Some("write back")
+            && device.fua.is_some_and(|fua| fua == 0);
+        let phase = self.phase("durable").filter(|_| needs_flush)?;
+        let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage))?;
+        let flushes = used.device?.flushes;
+        (flushes == 0 && phase.messages() > 0).then(|| {
+            format!(
+                "The durable phase completed without flushing the device's write-back cache, so \
+                 its data was not durable. Check the mount options ({}).",
+                self.machine.file_system.as_ref().map_or("unknown", |mount| &mount.options),
+            )
+        })
+    }
+}
+
+/// A journal absorbs a burst and drains it after the clock has stopped. `length` is the flag that
+/// makes the append phase longer.
+fn few_journal_laps_warning(phase: &Phase, length: &str) -> Option<String> {
+    let journal = phase.journal().filter(|journal| journal.batches > 0)?;
+    let length = if phase.name == "append" { length } else { "--durable-time" };
+    (journal.laps < STEADY_LAPS).then(|| {
+        format!(
+            "A round of {} made {} laps of the journal: with fewer than {STEADY_LAPS}, the \
+             result omits much of the cost of draining. Raise {length} or lower --journal-bytes.",
+            phase.name,
+            format_number(journal.laps),
+        )
+    })
+}
+
+/// A figure over all of a phase that changes on its way is that of no time in it.
+fn unsteady_throughput_warning(phase: &Phase, length: &str) -> Option<String> {
+    let longest = phase.rounds.iter().max_by_key(|round| round.elapsed)?;
+    // In an open loop it is the schedule's throughput; see `fallen_behind`.
+    let is_closed = matches!(phase.pacing, Pacing::ClosedLoop { .. });
+    if !is_closed
+        || phase.metric != PhaseMetric::MbPerS
+        || longest.elapsed < STEADINESS_CHECK_DURATION_MIN
+    {
+        return None;
+    }
+    let third = longest.elapsed / 3;
+    let slots: Vec<_> = longest.series.intervals(longest.elapsed).collect();
+    let rate = |slots: &[(Duration, Duration, IntervalTotals)]| {
+        let bytes = slots.iter().map(|(.., slot)| slot.bytes).sum();
+        mb_per_s(bytes, slots.iter().map(|(_, len, _)| *len).sum())
+    };
+    let in_first = slots.partition_point(|(begin, ..)| *begin < third);
+    let before_last = slots.partition_point(|(begin, ..)| *begin < 2 * third);
+    let (first, last) = (rate(&slots[..in_first]), rate(&slots[before_last..]));
+    let warm_up = match phase.name {
+        "poll" | "verify" => "",
+        _ => ", or exclude the start with --warm-up",
+    };
+    ((first - last).abs() > THROUGHPUT_DRIFT_MAX * first.max(last)).then(|| {
+        format!(
+            "{} was not steady: {first:.0} MB/s in the first third of its longest round, \
+             {last:.0} in the last. Raise {length}{warm_up}.",
+            phase.name,
+        )
+    })
+}
+
+/// Where a schedule is not kept, latencies are as long as the run.
+fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
+    let Pacing::OpenLoop { operations_per_s } = phase.pacing else { return None };
+    let elapsed = phase.elapsed().as_secs_f64();
+    if elapsed == 0.0 {
+        return None;
+    }
+    let (due, count) = (operations_per_s * elapsed, phase.service_time().count() as f64);
+    // Random arrivals scatter by the root of their number, and bursts are as many at once.
+    let is_behind = count < ON_SCHEDULE_FRACTION * due - 3.0 * (due * burst).sqrt();
+    let acked_per_s = count / elapsed;
+    is_behind.then(|| {
+        format!(
+            "{} fell behind its schedule: {operations_per_s:.0} operations per second were \
+             scheduled and {acked_per_s:.0} acknowledged, so latencies grow with the length of the \
+             run. Lower --rate.",
+            phase.name,
+        )
+    })
+}
+
+/// A ratio to a ceiling that moves like this is hard to read.
+fn unsteady_baseline_warning(phase: &Phase, more_rounds: &str) -> Option<String> {
+    let baselines: Vec<f64> =
+        phase.rounds.iter().filter_map(|round| round.baseline_value).collect();
+    if baselines.len() < SPREAD_CHECK_ROUNDS_MIN {
+        return None;
+    }
+    let middle = median(&baselines).filter(|middle| *middle > 0.0)?;
+    let off: Vec<f64> = baselines.iter().map(|one| (one / middle - 1.0).abs()).collect();
+    let spread = median(&off)?;
+    (spread > BASELINE_SPREAD_MAX).then(|| {
+        format!(
+            "The raw I/O baseline of {} varied by {:.0} % between rounds ({}): the disk may be \
+             shared or throttled. Measure when the disk is idle, or raise {more_rounds}.",
+            phase.name,
+            spread * 100.0,
+            phase.baseline_name,
+        )
+    })
+}

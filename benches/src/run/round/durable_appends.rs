@@ -1,0 +1,108 @@
+//! Durable appends, one producer alone or many, beside the ring's synced writes.
+
+use std::time::Duration;
+
+use super::{RoundRunner, RoundState, RunResults, none_if_interrupted};
+use crate::ceiling::pairs::run_pair;
+use crate::ceiling::{BLOCK_BYTES, CeilingError, Layout, Many};
+use crate::engine_adapter::EngineOpener;
+use crate::phases::durable;
+use crate::phases::plan::Plan;
+use crate::run::DEFAULT_DURABLE_TIME;
+use crate::run_error::RunError;
+
+/// Longest that the lone producer's durable appends of a round go on, and the synced writes beside
+/// them.
+const SINGLE_PRODUCER_TIME_LIMIT: Duration = Duration::from_secs(1);
+
+impl<O: EngineOpener> RoundRunner<'_, O> {
+    pub(super) fn run_durable_phase(
+        &self,
+        state: &mut RoundState<O::Engine>,
+        outcome: &mut RunResults,
+    ) -> Result<(), RunError> {
+        let samples = self.settings.durable_samples;
+        let stage = self.stage(state.number, &self.durable_content);
+        let number = state.number;
+        let engine = self.ensure_engine_open(state)?;
+        let (synced, durable) = run_pair(
+            self.work_dir,
+            number,
+            || none_if_interrupted(self.baseline.synced_once(samples, SINGLE_PRODUCER_TIME_LIMIT)),
+            || {
+                self.measure_usage(Some(engine), |begin| {
+                    durable::run(engine, stage, samples, SINGLE_PRODUCER_TIME_LIMIT, begin)
+                })
+            },
+        )?;
+        let ((moved, sent), used) = durable;
+        durable::verify(engine, stage, 0, &sent)?;
+        let ceiling = synced.as_ref().map(|synced| synced.best().1.percentile_us(50.0));
+        self.record_phase(outcome, "durable", (moved, used), ceiling);
+        outcome.synced_write_latencies.merge(&synced.unwrap_or_default());
+        Ok(())
+    }
+
+    pub(super) fn run_durable_shared_phase(
+        &self,
+        state: &mut RoundState<O::Engine>,
+        outcome: &mut RunResults,
+    ) -> Result<(), RunError> {
+        let plan = Plan::new(self.settings.durable_producers, 1, 1).endless();
+        self.run_durable_producers(
+            state,
+            outcome,
+            "durable_shared",
+            1,
+            &plan,
+            (1, &[Layout::Regions]),
+        )
+    }
+
+    pub(super) fn run_durable_spread_phase(
+        &self,
+        state: &mut RoundState<O::Engine>,
+        outcome: &mut RunResults,
+    ) -> Result<(), RunError> {
+        let producers = self.settings.durable_producers;
+        let plan = Plan::new(producers, u32::from(producers), 1).endless();
+        let raw_baseline = (usize::from(producers), &[Layout::Files, Layout::Regions][..]);
+        let first = self.settings.first_spread_partition();
+        self.run_durable_producers(state, outcome, "durable_spread", first, &plan, raw_baseline)
+    }
+
+    /// Many producers on partitions `first` and up, beside the better of the ring's layouts.
+    fn run_durable_producers(
+        &self,
+        state: &mut RoundState<O::Engine>,
+        outcome: &mut RunResults,
+        name: &str,
+        first: u32,
+        plan: &Plan,
+        (depth, layouts): (usize, &[Layout]),
+    ) -> Result<(), RunError> {
+        let stage = self.stage(state.number, &self.durable_content);
+        let number = state.number;
+        let engine = self.ensure_engine_open(state)?;
+        let whole = self.settings.durable_time.unwrap_or(DEFAULT_DURABLE_TIME);
+        let time = whole / layouts.len() as u32;
+        let raw_baseline = || {
+            let rates = layouts.iter().map(|layout| {
+                let (layout, method) = (*layout, self.baseline.sync_methods()[0]);
+                let many = Many { layout, method, block: BLOCK_BYTES, depth };
+                Ok(self.baseline.synced_many(many, time)?.per_s)
+            });
+            let rates = rates.collect::<Result<Vec<f64>, CeilingError>>();
+            none_if_interrupted(rates.map(|rates| rates.into_iter().fold(0.0, f64::max)))
+        };
+        let (ceiling, ((moved, sent), used)) =
+            run_pair(self.work_dir, number, raw_baseline, || {
+                self.measure_usage(Some(engine), |begin| {
+                    durable::run_concurrent(engine, stage, first, plan, whole, begin)
+                })
+            })?;
+        durable::verify(engine, stage, first, &sent)?;
+        self.record_phase(outcome, name, (moved, used), ceiling);
+        Ok(())
+    }
+}

@@ -1,0 +1,75 @@
+//! How long opening takes, and that what was answered is there.
+
+use std::fs;
+use std::time::Instant;
+
+use super::{RoundRunner, RoundState, RunResults, none_if_interrupted};
+use crate::crash::{self, KilledProcess, WriterProcess};
+use crate::engine_adapter::EngineOpener;
+use crate::phases::phase_stats::PhaseStats;
+use crate::run_error::RunError;
+use crate::usage::UsageMeter;
+
+impl<O: EngineOpener> RoundRunner<'_, O> {
+    /// Opening after a clean close, then after a kill of another process that appended.
+    pub(super) fn run_startup_phases(
+        &self,
+        state: &mut RoundState<O::Engine>,
+        outcome: &mut RunResults,
+    ) -> Result<(), RunError> {
+        self.close_engine(state)?;
+        self.measure_startup(state, outcome, "open_clean", false)?;
+        self.close_engine(state)?;
+        // With --duration, the plan is as large as the disk.
+        let batches = self.plan.timed_batches().min(state.sent.total());
+        let appender = WriterProcess {
+            settings: self.settings,
+            data: &state.dir,
+            round: state.number,
+            batches,
+            // In the midst of its appends.
+            kill_after: batches.div_ceil(4),
+        };
+        let KilledProcess { acked } = appender.run_and_kill(&state.sent, self.interrupt)?;
+        self.measure_startup(state, outcome, "open_killed", true)?;
+        let stage = self.stage(state.number, &self.content);
+        let engine = state.engine.as_ref().expect("opened before");
+        let found = crash::check(engine, stage, &acked, self.settings.partitions)?;
+        state.sent = found.sent;
+        Ok(())
+    }
+
+    fn measure_startup(
+        &self,
+        state: &mut RoundState<O::Engine>,
+        outcome: &mut RunResults,
+        name: &str,
+        after_kill: bool,
+    ) -> Result<(), RunError> {
+        self.work_dir.settle()?;
+        let read_before = bytes_read();
+        let meter = UsageMeter::start(self.work_dir.path());
+        let start = Instant::now();
+        state.engine = Some(self.open_engine(&state.dir, after_kill)?);
+        let mut moved = PhaseStats::new(start);
+        let bytes = bytes_read().saturating_sub(read_before);
+        moved.record_single_operation(bytes, Instant::now());
+        let used = meter.stop();
+        self.work_dir.settle()?;
+        let bytes = bytes.max(4096);
+        let shape = self.settings.baseline_shape;
+        let baseline_ms = self.baseline.write_once(bytes, shape).and_then(|_| {
+            let read = self.baseline.read_once(bytes, shape)?;
+            Ok(read.elapsed.as_secs_f64() * 1e3)
+        });
+        self.record_phase(outcome, name, (moved, used), none_if_interrupted(baseline_ms)?);
+        Ok(())
+    }
+}
+
+/// Bytes that this process has read from the device so far; 0 where the kernel does not count.
+fn bytes_read() -> u64 {
+    let text = fs::read_to_string("/proc/self/io").unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+    line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
+}

@@ -1,0 +1,47 @@
+//! A quantity has the same figure in every output.
+
+use std::fs;
+
+use crate::support::{empty_test_dir, read_json, run_bench};
+
+/// The text between the first `start` and the next `end`.
+fn text_between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let found = text.split_once(start).and_then(|(_, rest)| rest.split_once(end));
+    found.unwrap_or_else(|| panic!("no `{start}` in {text}")).0
+}
+
+/// A time in microseconds, or a percentage as a fraction.
+fn parse_quantity(shown: &str) -> f64 {
+    let (number, unit) = shown.split_once(' ').unwrap();
+    let factors = [("%", 0.01), ("us", 1.0), ("ms", 1e3), ("s", 1e6)];
+    let (_, factor) = factors.iter().find(|(name, _)| *name == unit).unwrap();
+    number.replace(',', "").parse::<f64>().unwrap() * factor
+}
+
+#[test]
+fn text_html_compare_and_json_show_the_same_values() {
+    let dir = empty_test_dir("figures");
+    let flags =
+        "run --total 1M --rounds 2 --batch-messages 9 --durable-samples 5 --json a --html page";
+    let text = run_bench(&dir, flags, 0);
+    let page = fs::read_to_string(dir.join("page")).unwrap().replace('\u{a0}', " ");
+    let (run, compared) = (read_json(&dir.join("a")), run_bench(&dir, "compare a a", 0));
+    let share = |start| text_between(text_between(&text, start, "\n"), ", ", " of raw");
+    let p50 = text_between(&text, "\ndurable  ", ",");
+    assert!(text.contains(&format!("p50 {p50},")), "{text}");
+    for (key, shown) in [
+        ("durable.latency_us.p50", p50),
+        ("durable.summary.raw.share", share("\ndurable ")),
+        ("append.summary.raw.share", share("burst: ")),
+        ("append.summary.with_sync.share", share("\nappend ")),
+    ] {
+        let value = key.split('.').fold(&run, |value, key| &value[key]).as_f64().unwrap();
+        assert!((parse_quantity(shown) / value - 1.0).abs() < 0.0051, "{key}: {shown} for {value}");
+        assert!(page.contains(shown), "{key}: {shown}");
+        assert!(text_between(&compared, key, "\n").contains(shown), "{compared}");
+    }
+    assert!(!compared.contains("ratio."), "{compared}");
+    assert!(
+        run_bench(&dir, "compare a a --fail-if ratio.append<-5%", 0).contains("\nratio.append ")
+    );
+}

@@ -1,0 +1,52 @@
+//! The limits and intervals of `compare`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use crate::support::{empty_test_dir, run_bench};
+
+/// A directory with results `a` and `b`. In `b`, one round has a stall and startup is slower.
+fn dir_with_results(name: &str) -> PathBuf {
+    let dir = empty_test_dir(name);
+    for (file, max, startup) in [("a", 100, 2), ("b", 900, 4)] {
+        let mut rounds = vec![json!({"latency_us": {"max": 100}}); 9];
+        rounds[0]["latency_us"]["max"] = json!(max);
+        let run = json!({
+            "schema": 1,
+            "phases": ["append", "open_clean"],
+            "append": {"mb_per_s": 192, "latency_us": {"max": max}, "rounds": rounds},
+            "open_clean": {"rounds": vec![json!({"engine": startup, "ceiling": 1}); 9]},
+            "ratio": {"open_clean": startup},
+        });
+        fs::write(dir.join(file), run.to_string()).unwrap();
+    }
+    dir
+}
+
+#[test]
+fn a_threshold_is_absolute_only_with_the_value_prefix() {
+    let dir = dir_with_results("gates-absolute");
+    for (condition, code, warns) in [
+        ("value:append.mb_per_s<1000", 1, false),
+        ("value:append.mb_per_s<192", 0, false),
+        ("value:max>850", 1, false),
+        ("value:max>5%", 2, false),
+        ("append.mb_per_s>100", 0, true),
+        ("append.mb_per_s>+100", 0, false),
+        ("append.mb_per_s>100%", 0, false),
+    ] {
+        let printed = run_bench(&dir, &format!("compare a b --fail-if {condition}"), code);
+        assert_eq!(printed.contains(&format!("write 'value:{condition}'")), warns, "{printed}");
+    }
+}
+
+#[test]
+fn a_reported_change_is_consistent_with_its_interval_and_verdict() {
+    let printed = run_bench(&dir_with_results("gates-interval"), "compare a b --json", 0);
+    let rows = &serde_json::from_str::<Value>(&printed).unwrap()["rows"];
+    assert_eq!(rows[1]["change_percent"], 800.0);
+    assert_eq!(rows[1]["interval_percent"], json!([0.0, 800.0]));
+    assert_eq!(rows[2]["verdict"], "worse");
+}

@@ -1,0 +1,428 @@
+//! The cluster of a round with its proxies and disks: what can be done to a node, and its undoing.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
+
+use corelog_interop::{Cluster, Node, Signal, Transport, wait_for};
+use corelog_io::sim::Rng;
+use tokio::runtime::Handle;
+
+use crate::args::Args;
+use crate::backup::Backup;
+use crate::clock::{self, Clock};
+use crate::disk::Disk;
+use crate::matrix::{self, Case};
+use crate::network::{Link, Network};
+use crate::operator::{Operator, Retention};
+use crate::random::RngExt;
+use crate::session::{RECOVERY_TIMEOUT, RetryPolicy, Session, Shared};
+
+/// Each seed begins this much further into the matrix: about as far as a round gets.
+const CASES_PER_SEED: usize = 17;
+
+/// Events in the log of a node that gets a snapshot.
+pub const SNAPSHOT_STARTED: &str = "snapshot_started";
+pub const SNAPSHOT_RECEIVED: &str = "snapshot_received";
+
+/// The event of a node that may have lost entries.
+pub const SUSPECT: &str = "node_suspect";
+
+/// With the short interval a node that lags soon needs a snapshot; with the long one it does not.
+const CHECKPOINT_INTERVALS: [&str; 2] = ["1s", "30s"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProcessState {
+    Running,
+    Frozen,
+    Stopping,
+    Dead,
+    Unpowered,
+}
+
+pub struct Harness {
+    /// First, so that the processes end before their disks.
+    pub cluster: Cluster,
+    pub network: Network,
+    /// Empty without power cuts.
+    pub disks: Vec<Disk>,
+    pub process_states: Vec<ProcessState>,
+    /// Whether each node's process has the short checkpoint interval.
+    pub has_short_checkpoints: Vec<bool>,
+    /// Whether each node's files were damaged by this fault in a way that may make it suspect.
+    pub is_damaged: Vec<bool>,
+    /// The tier of each node that has one.
+    pub buckets: Vec<Option<PathBuf>>,
+    /// The cases of damage, the next one first.
+    pub cases: Vec<Case>,
+    pub backup: Option<Backup>,
+    pub operator: Operator,
+    pub shared: Arc<Shared>,
+    pub directory: PathBuf,
+    program: String,
+    clocks: Vec<Clock>,
+    /// The bytes of each node's log that have been checked.
+    checked_log_bytes: Vec<usize>,
+    fault_log: File,
+    begin: Instant,
+}
+
+impl Harness {
+    /// Forms a cluster below `directory`.
+    pub fn new(
+        args: &Args,
+        seed: u64,
+        directory: &Path,
+        shared: Arc<Shared>,
+        runtime: Handle,
+    ) -> Result<Harness, String> {
+        let mut random = Rng::new(seed).fork();
+        let count = args.nodes.unwrap_or(if seed.is_multiple_of(4) { 5 } else { 3 });
+        let path = |name, node| directory.join(format!("{name}-{node}"));
+        let disks = (0..count).filter(|_| args.has_disks).map(|it| Disk::new(&path("node", it)));
+        let cluster = Cluster::with_nodes(count, &args.broker, directory, Transport::Tcp);
+        let endpoints = (0..count).map(|node| cluster.endpoint(node)).collect();
+        let session = Session::new(
+            "operator".into(),
+            RetryPolicy::FailFast,
+            endpoints,
+            shared.clone(),
+            random.fork(),
+        );
+        let (library, mut cases) = (clock::build(directory)?, args.cases.clone());
+        cases.rotate_left((seed as usize).wrapping_mul(CASES_PER_SEED) % args.cases.len());
+        // Each feature is on one node at least.
+        let [has_journal, has_tier] = [(); 2].map(|()| {
+            let mask = random.within(1..1 << count);
+            move |node: usize| mask & (1 << node) != 0
+        });
+        let mut harness = Harness {
+            cluster,
+            network: Network::default(),
+            disks: disks.collect::<Result<_, _>>()?,
+            process_states: vec![ProcessState::Running; count],
+            has_short_checkpoints: vec![true; count],
+            is_damaged: vec![false; count],
+            buckets: (0..count).map(|node| has_tier(node).then(|| path("tier", node))).collect(),
+            cases,
+            backup: None,
+            operator: Operator { session, runtime },
+            shared,
+            directory: directory.to_owned(),
+            program: args.broker.clone(),
+            clocks: (0..count).map(|node| Clock::new(&library, &path("clock", node))).collect(),
+            checked_log_bytes: vec![0; count],
+            fault_log: File::create(directory.join("faults.log")).unwrap(),
+            begin: Instant::now(),
+        };
+        let shards = random.within(0..3);
+        for (number, node) in harness.cluster.nodes.iter_mut().enumerate() {
+            node.advertised = harness.network.proxy(number, node.peer.address());
+            node.env.clone_from(&harness.clocks[number].env);
+            node.env.extend(args.canary.map(|bug| ("CORELOG_CANARY", bug.to_owned())));
+            let shards = (1 + (shards + number) % 3).to_string();
+            let mut args = vec!["--cluster-advertise", &node.advertised, "--shards", &shards];
+            // Registered buffers are most of the cost of a start.
+            args.extend(["--engine-registered-bytes", "4MiB"]);
+            if has_journal(number) {
+                args.extend(["--journal", "--journal-bytes", "4MiB"]);
+            }
+            if let Some(bucket) = &harness.buckets[number] {
+                args.extend(["--tier", bucket.to_str().unwrap(), "--tier-local-bytes", "1MiB"]);
+            }
+            writeln!(harness.fault_log, "node {number}: {}", args.join(" ")).unwrap();
+            node.args.extend(args.into_iter().map(str::to_owned));
+        }
+        harness.cluster.form(&["--cluster-checkpoint", CHECKPOINT_INTERVALS[0]])?;
+        harness.refresh_member_ids()?;
+        Ok(harness)
+    }
+
+    /// The broker with a node's directory and tier, for a command.
+    pub fn command(&self, node: usize) -> Command {
+        let mut command = Command::new(&self.program);
+        command.arg("--data").arg(&self.cluster.nodes[node].data);
+        if let Some(bucket) = &self.buckets[node] {
+            command.arg("--tier").arg(bucket);
+        }
+        command
+    }
+
+    /// Adds a line to `faults.log`, with the time of day as in the nodes' logs.
+    pub fn log(&mut self, what: &str) {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
+        let [hour, minute, second] = [3600, 60, 1].map(|unit| now.as_secs() % 86_400 / unit % 60);
+        let time = format!("{hour:02}:{minute:02}:{second:02}.{:03}", now.subsec_millis());
+        writeln!(self.fault_log, "{time} {:6.1} {what}", self.begin.elapsed().as_secs_f64())
+            .unwrap();
+    }
+
+    /// How often the nodes have logged an event.
+    pub fn count_events(&self, event: &str) -> u64 {
+        let logs = self.cluster.nodes.iter().map(|node| fs::read(&node.log).unwrap());
+        logs.map(|log| String::from_utf8_lossy(&log).matches(event).count() as u64).sum()
+    }
+
+    /// Checks what the nodes have logged since the last call, and clears `is_damaged`.
+    pub fn check_logs(&mut self) -> Result<(), String> {
+        for node in self.all() {
+            let log = fs::read(&self.cluster.nodes[node].log).unwrap();
+            let from = std::mem::replace(&mut self.checked_log_bytes[node], log.len());
+            let is_damaged = std::mem::take(&mut self.is_damaged[node]);
+            for line in String::from_utf8_lossy(&log[from..]).lines() {
+                if line.contains("panicked") || (line.contains(SUSPECT) && !is_damaged) {
+                    return Err(format!("node {node} had no reason to log: {line}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a send and a poll succeed with the current faults in effect.
+    pub fn check_service(&mut self) -> Result<(), String> {
+        let begin = Instant::now();
+        self.operator.check_service().map_err(|why| format!("a sound majority is down: {why}"))?;
+        self.log(&format!("  served after {:.1?}", begin.elapsed()));
+        let seconds = (begin.elapsed().as_secs() + 1).next_power_of_two();
+        self.shared.count(&format!("served during a fault within {seconds:2} s"), 1);
+        Ok(())
+    }
+
+    /// Whether all nodes but one are sound and connected.
+    pub fn has_one_faulty_node(&self) -> bool {
+        let links = self.network.state().links;
+        self.all().into_iter().map(|faulty| self.others(faulty)).any(|rest| {
+            rest.iter().all(|&node| {
+                self.process_states[node] == ProcessState::Running
+                    && !self.disks.get(node).is_some_and(Disk::is_full)
+                    && rest.iter().all(|&other| links[node][other] == Link::Open)
+            })
+        })
+    }
+
+    pub fn all(&self) -> Vec<usize> {
+        (0..self.cluster.nodes.len()).collect()
+    }
+
+    pub fn others(&self, node: usize) -> Vec<usize> {
+        self.all().into_iter().filter(|&other| other != node).collect()
+    }
+
+    pub fn running(&self) -> Vec<usize> {
+        self.all()
+            .into_iter()
+            .filter(|&node| self.process_states[node] == ProcessState::Running)
+            .collect()
+    }
+
+    /// A running node that takes itself for the leader.
+    pub fn leader(&self) -> Option<usize> {
+        let leads = |&node: &usize| self.cluster.nodes[node].metric("leader") == Some(1);
+        self.running().into_iter().find(leads)
+    }
+
+    /// An entry index that covers everything acknowledged before this call.
+    pub fn committed_index(&self) -> Result<u64, String> {
+        let applied = || self.cluster.nodes[self.leader()?].metric("applied_index");
+        // The metric may lag behind an acknowledgement, but its next value does not.
+        let first = wait_for("the leader's applied index", RECOVERY_TIMEOUT, applied)?;
+        wait_for("a new entry", RECOVERY_TIMEOUT, || applied().filter(|&index| index > first))
+    }
+
+    /// Waits until `node` has applied the entry at `index`.
+    pub fn await_applied(&self, node: usize, index: u64, limit: Duration) -> Result<(), String> {
+        let applied = || self.cluster.nodes[node].metric("applied_index").filter(|&it| it >= index);
+        wait_for(&format!("entry {index} on node {node}"), limit, applied).map(drop)
+    }
+
+    /// Sends SIGKILL, SIGSTOP or SIGTERM, whichever leads to `condition`, to all `nodes` at once.
+    pub fn signal(&mut self, nodes: &[usize], condition: ProcessState) -> Result<(), String> {
+        let signal = match condition {
+            ProcessState::Frozen => Signal::STOP,
+            ProcessState::Stopping => Signal::TERM,
+            _ => Signal::KILL,
+        };
+        for &node in nodes {
+            if matches!(self.process_states[node], ProcessState::Running | ProcessState::Frozen) {
+                self.cluster.nodes[node].check_alive()?;
+            }
+        }
+        for &node in nodes {
+            self.cluster.nodes[node].signal(signal);
+            if self.process_states[node] != ProcessState::Unpowered {
+                self.process_states[node] = condition;
+            }
+        }
+        self.log(&format!("  nodes {nodes:?}: {condition:?}"));
+        Ok(())
+    }
+
+    /// Kills or stops `nodes`, and waits until their files no longer change.
+    pub fn halt(&mut self, nodes: &[usize], condition: ProcessState) -> Result<(), String> {
+        self.signal(nodes, condition)?;
+        for &node in nodes {
+            if condition == ProcessState::Stopping {
+                self.cluster.nodes[node].await_stopped()?;
+            }
+            self.cluster.nodes[node].kill();
+            self.process_states[node] = ProcessState::Dead;
+        }
+        // An io_uring completes its writes after its process has ended.
+        sleep(Duration::from_millis(100));
+        Ok(())
+    }
+
+    pub fn set_link(&mut self, source: usize, target: usize, link: Link) {
+        self.network.state().links[source][target] = link;
+        self.log(&format!("  link {source} -> {target}: {link:?}"));
+    }
+
+    /// Sets all links from and to `node`.
+    pub fn set_links(&mut self, node: usize, link: Link) {
+        for other in self.others(node) {
+            let links = &mut self.network.state().links;
+            (links[node][other], links[other][node]) = (link, link);
+        }
+        self.log(&format!("  links of {node}: {link:?}"));
+    }
+
+    pub fn shift_clock(&mut self, node: usize, seconds: i64) {
+        self.clocks[node].shift(seconds);
+        self.log(&format!("  node {node}: clock {seconds:+} s"));
+    }
+
+    pub fn set_retention(&mut self, retention: Retention) -> Result<(), String> {
+        self.operator.set_retention(retention)?;
+        self.log(&format!("  retention: {retention:?}"));
+        Ok(())
+    }
+
+    /// Makes `node` the leader and opens all links. The former leader keeps running.
+    pub fn elect(&mut self, node: usize) -> Result<(), String> {
+        for _ in 0..8 {
+            self.network.state().links = Default::default();
+            if self.cluster.await_ready()? == node {
+                return Ok(());
+            }
+            self.log(&format!("  electing node {node}"));
+            // First it alone gets entries, and then it alone can request votes.
+            for targets in [self.others(node), vec![node]] {
+                for source in self.others(node) {
+                    let links = &mut self.network.state().links[source];
+                    targets.iter().for_each(|&target| links[target] = Link::Closed);
+                }
+                sleep(Duration::from_millis(300));
+            }
+            let leads = || self.cluster.nodes[node].role().filter(|role| role == "leader");
+            // The next attempt follows a timeout.
+            let _ = wait_for("an election", Duration::from_secs(10), leads);
+        }
+        Err(format!("node {node} cannot become the leader"))
+    }
+
+    /// Makes a node run again, whatever was done to it. It may not listen yet.
+    pub fn revive(&mut self, node: usize, has_short_checkpoints: bool) -> Result<(), String> {
+        let process = &mut self.cluster.nodes[node];
+        match std::mem::replace(&mut self.process_states[node], ProcessState::Running) {
+            ProcessState::Running => return process.check_alive(),
+            ProcessState::Frozen => {
+                process.signal(Signal::CONT);
+                return Ok(());
+            }
+            ProcessState::Stopping => process.await_stopped()?,
+            ProcessState::Dead => process.kill(),
+            ProcessState::Unpowered => {
+                process.kill();
+                self.disks[node].restore_power()?;
+                self.disks[node].free();
+            }
+        }
+        let checkpoint = CHECKPOINT_INTERVALS[usize::from(!has_short_checkpoints)];
+        process.spawn(&["--cluster-checkpoint", checkpoint]);
+        self.has_short_checkpoints[node] = has_short_checkpoints;
+        self.log(&format!("  node {node}: started, checkpoints every {checkpoint}"));
+        Ok(())
+    }
+
+    /// Undoes all faults.
+    pub fn heal(&mut self, random: &mut Rng) -> Result<(), String> {
+        self.log("heal");
+        self.network.state().links = Default::default();
+        self.disks.iter().for_each(Disk::free);
+        self.clocks.iter().for_each(|clock| clock.shift(0));
+        let mut nodes = self.all();
+        // A graceful stop is waited for, which must not keep the others down.
+        nodes.sort_by_key(|&node| self.process_states[node] == ProcessState::Stopping);
+        for node in nodes {
+            self.revive(node, !random.once_in(4))?;
+        }
+        self.cluster.nodes.iter_mut().try_for_each(|node| node.await_listening())
+    }
+
+    /// Removes all that a node has stored, and replaces it, naming it by its id or its address.
+    pub fn replace(&mut self, node: usize, by_id: bool) -> Result<(), String> {
+        let id = self.network.state().ids[node];
+        let address = self.cluster.nodes[node].advertised.clone();
+        self.halt(&[node], ProcessState::Dead)?;
+        matrix::remove(&self.cluster.nodes[node].data);
+        self.buckets[node].as_deref().and_then(matrix::remove);
+        self.revive(node, true)?;
+        self.cluster.nodes[node].await_listening()?;
+        let (old, others) =
+            (if by_id { id.to_string() } else { address.clone() }, self.others(node));
+        let through = self.operator.session.random.pick(&others);
+        self.cluster.command(through, &["replace", &old, &address])?;
+        self.refresh_member_ids()?;
+        if self.network.state().ids[node] == id {
+            return Err(format!("the wiped node {node} is a member under its old id"));
+        }
+        Ok(())
+    }
+
+    /// Restarts two nodes, or all, with the peer and client addresses of the two swapped. The cluster must
+    /// serve and record them without a command.
+    pub fn swap_addresses(&mut self, a: usize, b: usize, random: &mut Rng) -> Result<(), String> {
+        let (ids, stopped) =
+            (self.network.state().ids, if random.once_in(3) { vec![a, b] } else { self.all() });
+        self.halt(&stopped, random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
+        self.log(&format!("  nodes {a} and {b}: addresses swapped"));
+        self.network.swap([a, b]);
+        let [one, other] = self.cluster.nodes.get_disjoint_mut([a, b]).unwrap();
+        std::mem::swap(&mut one.client, &mut other.client);
+        std::mem::swap(&mut one.advertised, &mut other.advertised);
+        for node in [one, other] {
+            let flag = node.args.iter().position(|it| it == "--cluster-advertise").unwrap();
+            node.args[flag + 1].clone_from(&node.advertised);
+        }
+        self.heal(random)?;
+        self.check_service()?;
+        wait_for("the swapped addresses in the status", Duration::from_secs(60), || {
+            let status = self.cluster.command(a, &["status"]).ok()?;
+            let is_listed = |(node, id): (&Node, u64)| {
+                let row = [id.to_string(), node.advertised.clone(), node.client.address()];
+                status.lines().any(|line| line.split_whitespace().take(3).eq(&row))
+            };
+            self.cluster.nodes.iter().zip(ids).all(is_listed).then_some(())
+        })
+    }
+
+    /// Tells the proxies the ids of the members, which must be all nodes, as voters.
+    fn refresh_member_ids(&mut self) -> Result<(), String> {
+        let members = self.cluster.status(self.cluster.await_ready()?)?;
+        for (number, node) in self.cluster.nodes.iter().enumerate() {
+            match members.iter().find(|member| member.peer == node.advertised) {
+                Some(member) if members.len() == self.all().len() && member.role != "learner" => {
+                    self.network.state().ids[number] = member.id;
+                }
+                _ => return Err(format!("the members are {members:?}")),
+            }
+        }
+        let ids = self.network.state().ids;
+        self.log(&format!("  ids: {ids:?}"));
+        Ok(())
+    }
+}

@@ -1,0 +1,272 @@
+//! Values of options: text to values, and back as they are written in a file.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use corelog::Pinning;
+use corelog::machine::{DirectIo, Runtime};
+use corelog_tier::Location;
+
+/// A value of one kind.
+pub(super) trait OptionValue: Sized {
+    /// # Errors
+    /// What is wrong with `text`, and what would be right.
+    fn parse(text: &str) -> Result<Self, String>;
+
+    /// As it stands in a file; `None` where that says it by saying nothing.
+    fn to_toml(&self) -> Option<String>;
+}
+
+/// Bytes.
+pub(super) struct Size(pub(super) usize);
+/// What [`FromStr`] reads and [`Display`] writes.
+pub(super) struct Textual<T>(pub(super) T);
+/// A number that may be open.
+pub(super) struct OptionalLimit(pub(super) usize);
+
+fn quoted(text: impl Display) -> Option<String> {
+    let mut out = String::from("\"");
+    for char in text.to_string().chars() {
+        match char {
+            '"' | '\\' => out.extend(['\\', char]),
+            char if char.is_control() => out.push_str(&format!("\\u{:04x}", u32::from(char))),
+            char => out.push(char),
+        }
+    }
+    out.push('"');
+    Some(out)
+}
+
+impl OptionValue for PathBuf {
+    fn parse(text: &str) -> Result<PathBuf, String> {
+        if text.is_empty() { Err("the path is empty".to_owned()) } else { Ok(text.into()) }
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        quoted(self.display())
+    }
+}
+
+impl OptionValue for Location {
+    fn parse(text: &str) -> Result<Location, String> {
+        text.parse().map_err(|error: corelog_tier::OpenError| error.to_string())
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        quoted(self)
+    }
+}
+
+impl OptionValue for SocketAddr {
+    fn parse(text: &str) -> Result<SocketAddr, String> {
+        super::address::parse(text)
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        quoted(self)
+    }
+}
+
+/// An address that is resolved by whoever dials it.
+impl OptionValue for String {
+    fn parse(text: &str) -> Result<String, String> {
+        super::address::parse_advertised(text)
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        quoted(self)
+    }
+}
+
+impl OptionValue for usize {
+    fn parse(text: &str) -> Result<usize, String> {
+        text.replace('_', "")
+            .parse()
+            .map_err(|_| format!("{text:?}: expected a non-negative integer"))
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        Some(self.to_string())
+    }
+}
+
+impl OptionValue for bool {
+    fn parse(text: &str) -> Result<bool, String> {
+        match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" | "1" => Ok(true),
+            "false" | "no" | "off" | "0" => Ok(false),
+            _ => Err(format!("{text:?}: expected true or false")),
+        }
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        Some(self.to_string())
+    }
+}
+
+impl OptionValue for OptionalLimit {
+    fn parse(text: &str) -> Result<OptionalLimit, String> {
+        usize::parse(text).map(OptionalLimit)
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        (self.0 != usize::MAX).then(|| self.0.to_string())
+    }
+}
+
+impl<T: OptionValue> OptionValue for Option<T> {
+    fn parse(text: &str) -> Result<Option<T>, String> {
+        T::parse(text).map(Some)
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        self.as_ref().and_then(T::to_toml)
+    }
+}
+
+impl OptionValue for Size {
+    fn parse(text: &str) -> Result<Size, String> {
+        let wrong =
+            || format!("{text:?}: expected a size such as 64MiB, 500kB or a number of bytes");
+        let size = ByteSize::from_str(&text.replace('_', "")).map_err(|_| wrong())?;
+        usize::try_from(size.as_u64()).map(Size).map_err(|_| wrong())
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+        let unit = units.into_iter().find(|(bytes, _)| self.0 > 0 && self.0.is_multiple_of(*bytes));
+        match unit {
+            Some((bytes, unit)) => quoted(format_args!("{}{unit}", self.0 / bytes)),
+            None => Some(self.0.to_string()),
+        }
+    }
+}
+
+impl OptionValue for Duration {
+    fn parse(text: &str) -> Result<Duration, String> {
+        // As written first: M is months, and m is minutes.
+        let time = humantime::parse_duration(text)
+            .or_else(|_| humantime::parse_duration(&text.to_ascii_lowercase()));
+        time.map_err(|_| match text.parse::<u64>() {
+            Ok(number) => format!("{text:?}: the unit is missing; write {number}s or {number}ms"),
+            Err(_) => format!("{text:?}: expected a duration such as 500ms, 30s or 5min"),
+        })
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        quoted(humantime::format_duration(*self))
+    }
+}
+
+impl<T: FromStr<Err: Display> + Display> OptionValue for Textual<T> {
+    fn parse(text: &str) -> Result<Textual<T>, String> {
+        text.to_ascii_lowercase().parse().map(Textual).map_err(|error| format!("{text:?}: {error}"))
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        quoted(&self.0)
+    }
+}
+
+impl OptionValue for Runtime {
+    fn parse(text: &str) -> Result<Runtime, String> {
+        Textual::parse(text).map(|Textual(runtime)| runtime)
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        Textual(*self).to_toml()
+    }
+}
+
+impl OptionValue for DirectIo {
+    fn parse(text: &str) -> Result<DirectIo, String> {
+        match text.to_ascii_lowercase().as_str() {
+            "required" => Ok(DirectIo::Required),
+            "preferred" => Ok(DirectIo::Preferred),
+            _ => Err(format!("{text:?}: expected one of required, preferred")),
+        }
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        quoted(match self {
+            DirectIo::Preferred => "preferred",
+            _ => "required",
+        })
+    }
+}
+
+impl OptionValue for Pinning {
+    fn parse(text: &str) -> Result<Pinning, String> {
+        match text.to_ascii_lowercase().as_str() {
+            "auto" => Ok(Pinning::Auto),
+            "always" => Ok(Pinning::Always),
+            "never" => Ok(Pinning::Never),
+            _ => Err(format!("{text:?}: expected one of auto, always, never")),
+        }
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        quoted(match self {
+            Pinning::Always => "always",
+            Pinning::Never => "never",
+            _ => "auto",
+        })
+    }
+}
+
+/// CPUs by number: `0,2-5`, `[0, 1]` or `0 1`.
+impl OptionValue for Vec<usize> {
+    fn parse(text: &str) -> Result<Vec<usize>, String> {
+        /// No machine has more.
+        const MAX: usize = 1 << 16;
+        let wrong = || format!("{text:?}: expected a CPU list such as 0,2-5");
+        let list = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+        let list = list.split('-').map(str::trim).collect::<Vec<_>>().join("-");
+        let mut is_listed = vec![false; MAX];
+        for part in list.split(',').flat_map(|part| part.trim().split(' ')) {
+            let (first, last) = part.split_once('-').unwrap_or((part, part));
+            let number = |text: &str| text.trim().parse::<usize>().ok().filter(|cpu| *cpu < MAX);
+            let (first, last) = number(first).zip(number(last)).ok_or_else(wrong)?;
+            if first > last {
+                return Err(wrong());
+            }
+            is_listed[first..=last].fill(true);
+        }
+        Ok((0..MAX).filter(|cpu| is_listed[*cpu]).collect())
+    }
+
+    fn to_toml(&self) -> Option<String> {
+        let all: Vec<String> = self.iter().map(usize::to_string).collect();
+        quoted(all.join(","))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn option_values_are_parsed_and_formatted() {
+        let size = |text| Size::parse(text).map(|size| size.to_toml().unwrap());
+        assert_eq!(size("64MiB").unwrap(), "\"64MiB\"");
+        assert_eq!(size("1 GiB").unwrap(), "\"1GiB\"");
+        assert_eq!(size("500 kB").unwrap(), "500000");
+        assert_eq!(size("0").unwrap(), "0");
+        assert!(size("many").is_err() && size("-1").is_err());
+        let time = |text| Duration::parse(text).map(|time| time.to_toml().unwrap());
+        assert_eq!(time("90s").unwrap(), "\"1m 30s\"");
+        assert!(time("30").is_err(), "a time has a unit");
+        assert_eq!(Vec::parse("4,0-2,1").unwrap(), [0, 1, 2, 4]);
+        for wrong in ["", "a", "3-1", "1,", "0-9999999"] {
+            assert!(Vec::parse(wrong).is_err(), "{wrong}");
+        }
+        assert_eq!(PathBuf::from("a\"b\\c\n").to_toml().unwrap(), r#""a\"b\\c\u000a""#);
+        assert!(SocketAddr::parse("localhost").unwrap_err().contains("127.0.0.1:8090"));
+        assert_eq!(Option::<usize>::parse("3").unwrap(), Some(3));
+        assert_eq!((None::<usize>.to_toml(), OptionalLimit(usize::MAX).to_toml()), (None, None));
+    }
+}

@@ -1,0 +1,248 @@
+//! A thread that hashes passwords, one at a time: a hash costs tens of milliseconds and 19 MiB, which a
+//! shard cannot spare.
+//!
+//! A password that was right in the last minute is recognised without hashing it again, so that many
+//! clients can log in at once. That does not speed up guessing: every wrong password is hashed, and a
+//! right one is answered only after all attempts before it.
+
+use std::collections::HashSet;
+use std::io;
+use std::net::IpAddr;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use aws_lc_rs::hmac;
+
+use super::failures::LoginRateLimiter;
+use super::hash::Hasher;
+use crate::root::random_bytes;
+use crate::sync::lock;
+
+/// Verified passwords are forgotten this often. Each took a hash, which bounds their number.
+const CACHE_CLEAR_INTERVAL: Duration = Duration::from_secs(60);
+
+/// An attempt that has waited this long is not checked: its client is about to give up.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The memory for hashes is released after this long without a job.
+const IDLE_AFTER: Duration = Duration::from_millis(500);
+
+type Job = Box<dyn FnOnce(&mut HashWorker) + Send>;
+
+/// The way to the thread, which ends when this is dropped.
+pub(crate) struct Authenticator {
+    queue: SyncSender<Job>,
+    rate_limiter: Arc<Mutex<LoginRateLimiter>>,
+}
+
+/// The thread's state.
+struct HashWorker {
+    hasher: Hasher,
+    rate_limiter: Arc<Mutex<LoginRateLimiter>>,
+    /// Random, and never stored.
+    key: hmac::Key,
+    /// HMACs of a stored hash with its password.
+    verified: HashSet<Vec<u8>>,
+}
+
+/// Why nobody looked at a login; the client may try again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ThrottleReason {
+    /// Too many wait.
+    Busy,
+    /// Too many have failed from its address.
+    TooManyFailures,
+}
+
+impl ThrottleReason {
+    /// For the operator.
+    pub(crate) const fn message(self) -> &'static str {
+        match self {
+            ThrottleReason::Busy => "too many concurrent logins",
+            ThrottleReason::TooManyFailures => {
+                "too many failed logins from this address (failed_logins)"
+            }
+        }
+    }
+}
+
+impl Authenticator {
+    /// Starts the thread. From an address, `failed_logins` may fail in a minute; `waiting_max` may wait.
+    ///
+    /// # Errors
+    /// There is none.
+    pub(crate) fn start(
+        hasher: Hasher,
+        failed_logins: u32,
+        waiting_max: usize,
+    ) -> io::Result<Authenticator> {
+        let (queue, jobs) = sync_channel(waiting_max);
+        let rate_limiter = Arc::new(Mutex::new(LoginRateLimiter::new(failed_logins)));
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &random_bytes::<32>()?);
+        let checker = HashWorker {
+            hasher,
+            rate_limiter: Arc::clone(&rate_limiter),
+            key,
+            verified: HashSet::new(),
+        };
+        thread::Builder::new()
+            .name("broker-logins".to_owned())
+            .spawn(move || checker.run(&jobs))?;
+        Ok(Authenticator { queue, rate_limiter })
+    }
+
+    /// Whether `password` matches the `stored` hash. Without one, as for an unknown user, it takes as
+    /// long as for a wrong password.
+    ///
+    /// # Errors
+    /// See [`NotHeard`].
+    pub(crate) async fn verify(
+        &self,
+        from: IpAddr,
+        stored: Option<&str>,
+        password: &[u8],
+    ) -> Result<bool, ThrottleReason> {
+        check_rate_limit(&self.rate_limiter, from)?;
+        let (stored, password) = (stored.map(str::to_owned), password.to_vec());
+        self.submit(move |checker| checker.check(from, stored.as_deref(), &password)).await?
+    }
+
+    /// The hash to store for a new password.
+    pub(crate) async fn hash(&self, password: &[u8]) -> Result<io::Result<String>, ThrottleReason> {
+        let password = password.to_vec();
+        self.submit(move |checker| checker.hasher.hash(&password)).await
+    }
+
+    async fn submit<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut HashWorker) -> T + Send + 'static,
+    ) -> Result<T, ThrottleReason> {
+        let ((answer, answered), began) = (oneshot::channel(), Instant::now());
+        let job = move |checker: &mut HashWorker| {
+            if !answer.is_closed() && began.elapsed() < QUEUE_TIMEOUT {
+                let _ = answer.send(job(checker));
+            }
+        };
+        self.queue.try_send(Box::new(job)).map_err(|_| ThrottleReason::Busy)?;
+        answered.await.map_err(|_| ThrottleReason::Busy)
+    }
+}
+
+impl HashWorker {
+    fn run(mut self, jobs: &Receiver<Job>) {
+        let mut cleared = Instant::now();
+        loop {
+            let job = jobs.recv_timeout(IDLE_AFTER).or_else(|_| {
+                self.hasher.release();
+                jobs.recv_timeout(CACHE_CLEAR_INTERVAL.saturating_sub(cleared.elapsed()))
+            });
+            match job {
+                Ok(job) => job(&mut self),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            if cleared.elapsed() >= CACHE_CLEAR_INTERVAL {
+                (self.verified, cleared) = (HashSet::new(), Instant::now());
+            }
+        }
+    }
+
+    fn check(
+        &mut self,
+        from: IpAddr,
+        stored: Option<&str>,
+        password: &[u8],
+    ) -> Result<bool, ThrottleReason> {
+        // Again, because the attempts before it may have used up the address's allowance.
+        check_rate_limit(&self.rate_limiter, from)?;
+        let both = [stored.unwrap_or_default().as_bytes(), b"\n", password].concat();
+        let tag = hmac::sign(&self.key, &both).as_ref().to_vec();
+        let is_right = self.verified.contains(&tag) || self.hasher.verify(stored, password);
+        match is_right {
+            true => drop(self.verified.insert(tag)),
+            false => lock(&self.rate_limiter).record_failure(from, Instant::now()),
+        }
+        Ok(is_right)
+    }
+}
+
+fn check_rate_limit(
+    failures: &Mutex<LoginRateLimiter>,
+    from: IpAddr,
+) -> Result<(), ThrottleReason> {
+    lock(failures).allows(from, Instant::now()).then_some(()).ok_or(ThrottleReason::TooManyFailures)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::{block_on, poll_once};
+
+    use super::*;
+
+    const WAITING_MAX: usize = 64;
+    const LOCAL_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+    const OTHER_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+
+    /// A gate, and the hash of "secret".
+    fn start_authenticator() -> (Authenticator, String) {
+        let gate = Authenticator::start(Hasher::default(), 8, WAITING_MAX).unwrap();
+        let hash = block_on(gate.hash(b"secret")).unwrap().unwrap();
+        (gate, hash)
+    }
+
+    fn hash_count(gate: &Authenticator) -> usize {
+        block_on(gate.submit(|checker| checker.hasher.hash_count)).unwrap()
+    }
+
+    #[test]
+    fn a_correct_password_is_hashed_once_and_a_wrong_one_every_time() {
+        let (gate, hash) = start_authenticator();
+        let other = block_on(gate.hash(b"other")).unwrap().unwrap();
+        let admits =
+            |hash, password: &[u8]| block_on(gate.verify(LOCAL_ADDRESS, hash, password)).unwrap();
+        assert!((0..100).all(|_| admits(Some(&hash), b"secret")));
+        assert_eq!(hash_count(&gate), 3);
+        for wrong in [&b""[..], b"secre", b"secreT", b"secrets", b"secrets"] {
+            assert!(!admits(Some(&hash), wrong), "{wrong:?}");
+        }
+        assert!(!admits(Some(&other), b"secret") && !admits(None, b"secret"));
+        assert_eq!(hash_count(&gate), 10);
+    }
+
+    #[test]
+    fn a_login_flood_is_bounded_by_the_queue_and_the_rate_limit() {
+        let (gate, hash) = start_authenticator();
+        let (resume, paused) = std::sync::mpsc::channel::<()>();
+        let mut pause = Box::pin(gate.submit(move |_| paused.recv()));
+        assert!(block_on(poll_once(&mut pause)).is_none());
+        let guess = |_| Box::pin(gate.verify(LOCAL_ADDRESS, Some(&hash), b"wrong"));
+        let mut all: Vec<_> = (0..4 * WAITING_MAX).map(guess).collect();
+        all.retain_mut(|attempt| block_on(poll_once(attempt)) != Some(Err(ThrottleReason::Busy)));
+        assert!((WAITING_MAX - 1..=WAITING_MAX).contains(&all.len()), "{} wait", all.len());
+        drop(resume);
+        let checked = all.into_iter().map(block_on).filter(|answer| *answer == Ok(false)).count();
+        assert_eq!((checked, hash_count(&gate)), (8, 9));
+    }
+
+    #[test]
+    fn only_the_address_with_failed_logins_is_throttled() {
+        let (gate, hash) = start_authenticator();
+        let admits = |from, password: &[u8]| block_on(gate.verify(from, Some(&hash), password));
+        for _ in 0..8 {
+            assert_eq!(admits(LOCAL_ADDRESS, b"guess"), Ok(false));
+            assert_eq!(
+                admits(OTHER_ADDRESS, b"secret"),
+                Ok(true),
+                "who has it right has failed nothing"
+            );
+        }
+        assert_eq!(
+            admits(LOCAL_ADDRESS, b"secret"),
+            Err(ThrottleReason::TooManyFailures),
+            "right or not, it is late"
+        );
+        assert_eq!(admits(OTHER_ADDRESS, b"secret"), Ok(true));
+    }
+}

@@ -1,0 +1,243 @@
+//! Who has taken too long for what it is doing: pure, so that a test holds the clock.
+
+use std::time::{Duration, Instant};
+
+use super::ClientsMay;
+use super::activity::{ActivitySnapshot, CloseReason, Phase};
+
+/// Time without a byte after which a connection that is in the way of others is ended: it holds
+/// memory that somebody waits for.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time for a TLS handshake, unless `login_timeout` is shorter.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time that a client has to take its last answer.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What was seen of a connection, and since when that has not changed.
+pub(super) struct ConnectionTimers {
+    snapshot: ActivitySnapshot,
+    snapshot_at: Instant,
+    phase_started_at: Instant,
+    last_progress_at: Instant,
+    unauthenticated_since: Instant,
+}
+
+/// Whether others wait for memory that such connections hold.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct MemoryPressure {
+    pub(super) frames_exhausted: bool,
+    pub(super) replies_exhausted: bool,
+}
+
+impl ConnectionTimers {
+    pub(super) fn new(snapshot: ActivitySnapshot, now: Instant) -> ConnectionTimers {
+        ConnectionTimers {
+            snapshot,
+            snapshot_at: now,
+            phase_started_at: now,
+            last_progress_at: now,
+            unauthenticated_since: now,
+        }
+    }
+
+    /// Why the connection that is `seen` now is to end, if it is.
+    pub(super) fn check(
+        &mut self,
+        snapshot: ActivitySnapshot,
+        now: Instant,
+        limits: &ClientsMay,
+        pressure: MemoryPressure,
+    ) -> Option<CloseReason> {
+        let since_last =
+            now.saturating_duration_since(std::mem::replace(&mut self.snapshot_at, now));
+        if snapshot.is_queued {
+            self.phase_started_at += since_last;
+            self.unauthenticated_since += since_last;
+        }
+        if snapshot.phase_changes != self.snapshot.phase_changes {
+            self.phase_started_at = now;
+        }
+        if snapshot.phase_changes != self.snapshot.phase_changes
+            || snapshot.transferred_bytes != self.snapshot.transferred_bytes
+        {
+            self.last_progress_at = now;
+        }
+        if !snapshot.is_unauthenticated {
+            self.unauthenticated_since = now;
+        }
+        self.snapshot = snapshot;
+        let phase_time = now.saturating_duration_since(self.phase_started_at);
+        let stalled = now.saturating_duration_since(self.last_progress_at) > STALL_TIMEOUT;
+        let unauthenticated_time = now.saturating_duration_since(self.unauthenticated_since);
+        let is_late =
+            unauthenticated_time > limits.login_timeout && snapshot.phase != Phase::Serving;
+        let ended = match snapshot.phase {
+            Phase::Handshaking => {
+                (phase_time > HANDSHAKE_TIMEOUT || is_late).then_some(CloseReason::Handshake)
+            }
+            Phase::Idle => (phase_time > limits.idle_timeout).then_some(CloseReason::Idle),
+            Phase::Receiving => (phase_time > limits.frame_timeout
+                || (pressure.frames_exhausted && stalled))
+                .then_some(CloseReason::SlowFrame),
+            Phase::Replying => (phase_time > limits.reply_timeout
+                || (pressure.replies_exhausted && stalled))
+                .then_some(CloseReason::SlowReply),
+            Phase::Closing => (phase_time > LINGER_TIMEOUT).then_some(CloseReason::Stopping),
+            Phase::Serving => None,
+        };
+        ended.or(is_late.then_some(CloseReason::NoLogin))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn snapshot(phase: Phase) -> ActivitySnapshot {
+        ActivitySnapshot {
+            phase,
+            phase_changes: 0,
+            transferred_bytes: 0,
+            is_unauthenticated: false,
+            is_queued: false,
+        }
+    }
+
+    fn limits() -> ClientsMay {
+        let secs = Duration::from_secs;
+        ClientsMay {
+            login_timeout: secs(1000),
+            idle_timeout: secs(40),
+            frame_timeout: secs(30),
+            reply_timeout: secs(20),
+            ..ClientsMay::default()
+        }
+    }
+
+    const NO_PRESSURE: MemoryPressure =
+        MemoryPressure { frames_exhausted: false, replies_exhausted: false };
+
+    #[test]
+    fn each_phase_has_its_own_timeout() {
+        let table = [
+            (Phase::Handshaking, 10, Some(CloseReason::Handshake)),
+            (Phase::Idle, 40, Some(CloseReason::Idle)),
+            (Phase::Receiving, 30, Some(CloseReason::SlowFrame)),
+            (Phase::Replying, 20, Some(CloseReason::SlowReply)),
+            (Phase::Closing, 1, Some(CloseReason::Stopping)),
+            (Phase::Serving, 1_000_000, None),
+        ];
+        for (phase, secs, expected) in table {
+            let now = Instant::now();
+            let mut timers = ConnectionTimers::new(snapshot(phase), now);
+            let at = |more_ms: u64| now + Duration::from_millis(secs * 1000 + more_ms);
+            assert_eq!(
+                timers.check(snapshot(phase), at(0), &limits(), NO_PRESSURE),
+                None,
+                "{phase:?}"
+            );
+            assert_eq!(
+                timers.check(snapshot(phase), at(1), &limits(), NO_PRESSURE),
+                expected,
+                "{phase:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_handshake_is_not_charged_for_its_wait_in_the_queue() {
+        let (now, handshaking) = (Instant::now(), snapshot(Phase::Handshaking));
+        let mut timers = ConnectionTimers::new(handshaking, now);
+        let mut check = |seen, secs| {
+            timers.check(seen, now + Duration::from_secs(secs), &limits(), NO_PRESSURE)
+        };
+        assert_eq!(check(handshaking, 6), None);
+        assert_eq!(check(ActivitySnapshot { is_queued: true, ..handshaking }, 26), None);
+        assert_eq!(check(handshaking, 30), None);
+        assert_eq!(check(handshaking, 31), Some(CloseReason::Handshake));
+    }
+
+    #[test]
+    fn a_login_timeout_during_the_handshake_names_the_handshake_and_excludes_the_queue() {
+        let (now, accepted) = (
+            Instant::now(),
+            ActivitySnapshot { is_unauthenticated: true, ..snapshot(Phase::Idle) },
+        );
+        let may = ClientsMay { login_timeout: Duration::from_secs(3), ..limits() };
+        let mut timers = ConnectionTimers::new(accepted, now);
+        let mut check =
+            |seen, secs| timers.check(seen, now + Duration::from_secs(secs), &may, NO_PRESSURE);
+        let handshaking =
+            ActivitySnapshot { phase: Phase::Handshaking, phase_changes: 1, ..accepted };
+        assert_eq!(check(handshaking, 1), None);
+        assert_eq!(check(ActivitySnapshot { is_queued: true, ..handshaking }, 21), None);
+        assert_eq!(check(handshaking, 23), None);
+        assert_eq!(check(handshaking, 24), Some(CloseReason::Handshake));
+    }
+
+    /// Bytes that come one by one do not make a frame.
+    #[test]
+    fn the_frame_timeout_restarts_on_a_new_frame_but_not_on_more_bytes() {
+        let now = Instant::now();
+        let mut timers = ConnectionTimers::new(snapshot(Phase::Receiving), now);
+        let drip = ActivitySnapshot { transferred_bytes: 7, ..snapshot(Phase::Receiving) };
+        let late = now + Duration::from_secs(31);
+        assert_eq!(timers.check(drip, late, &limits(), NO_PRESSURE), Some(CloseReason::SlowFrame));
+        let next = ActivitySnapshot { phase_changes: 1, ..drip };
+        assert_eq!(timers.check(next, late, &limits(), NO_PRESSURE), None);
+    }
+
+    #[test]
+    fn a_stalled_connection_is_closed_sooner_under_memory_pressure() {
+        let now = Instant::now();
+        let late = now + Duration::from_secs(3);
+        for (phase, pressure, ended) in [
+            (
+                Phase::Receiving,
+                MemoryPressure { frames_exhausted: true, ..NO_PRESSURE },
+                Some(CloseReason::SlowFrame),
+            ),
+            (Phase::Receiving, MemoryPressure { replies_exhausted: true, ..NO_PRESSURE }, None),
+            (
+                Phase::Replying,
+                MemoryPressure { replies_exhausted: true, ..NO_PRESSURE },
+                Some(CloseReason::SlowReply),
+            ),
+            (Phase::Idle, MemoryPressure { frames_exhausted: true, replies_exhausted: true }, None),
+        ] {
+            let mut timers = ConnectionTimers::new(snapshot(phase), now);
+            assert_eq!(
+                timers.check(snapshot(phase), late, &limits(), pressure),
+                ended,
+                "{phase:?}"
+            );
+            let mut timers = ConnectionTimers::new(snapshot(phase), now);
+            let moves = ActivitySnapshot { transferred_bytes: 1, ..snapshot(phase) };
+            assert_eq!(timers.check(moves, late, &limits(), pressure), None, "{phase:?}, it moves");
+        }
+    }
+
+    #[test]
+    fn requests_do_not_extend_the_login_timeout() {
+        let now = Instant::now();
+        let may = ClientsMay { login_timeout: Duration::from_secs(5), ..limits() };
+        let unauthenticated = |phase_changes| ActivitySnapshot {
+            phase_changes,
+            is_unauthenticated: true,
+            ..snapshot(Phase::Idle)
+        };
+        let mut timers = ConnectionTimers::new(unauthenticated(0), now);
+        let at = |secs| now + Duration::from_secs(secs);
+        assert_eq!(timers.check(unauthenticated(1), at(5), &may, NO_PRESSURE), None);
+        let known = ActivitySnapshot { phase_changes: 2, ..snapshot(Phase::Idle) };
+        assert_eq!(timers.check(known, at(6), &may, NO_PRESSURE), None);
+        // Logged out again, it has its time anew.
+        assert_eq!(timers.check(unauthenticated(3), at(10), &may, NO_PRESSURE), None);
+        assert_eq!(
+            timers.check(unauthenticated(4), at(12), &may, NO_PRESSURE),
+            Some(CloseReason::NoLogin)
+        );
+    }
+}

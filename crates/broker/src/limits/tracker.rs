@@ -1,0 +1,138 @@
+//! The connections of a shard, looked at now and then.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::activity::{CloseReason, ConnectionActivity, Phase};
+use super::timeouts::{ConnectionTimers, MemoryPressure};
+use super::{ClientsMay, Signal};
+
+/// Time between two looks at most.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// All that live on a shard.
+#[derive(Default)]
+pub(crate) struct ConnectionTracker {
+    connections: RefCell<HashMap<u64, (Rc<ConnectionActivity>, ConnectionTimers)>>,
+    next_number: Cell<u64>,
+    stop: Signal,
+}
+
+/// A connection among them, until this is dropped.
+pub(crate) struct TrackedConnection {
+    tracker: Rc<ConnectionTracker>,
+    number: u64,
+    activity: Rc<ConnectionActivity>,
+}
+
+impl ConnectionTracker {
+    /// One more.
+    pub(crate) fn track(self: &Rc<Self>) -> TrackedConnection {
+        let (number, activity) = (self.next_number.get(), Rc::new(ConnectionActivity::default()));
+        self.next_number.set(number + 1);
+        let timers = ConnectionTimers::new(activity.snapshot(), Instant::now());
+        self.connections.borrow_mut().insert(number, (Rc::clone(&activity), timers));
+        TrackedConnection { tracker: Rc::clone(self), number, activity }
+    }
+
+    /// How many there are.
+    pub(crate) fn count(&self) -> usize {
+        self.connections.borrow().len()
+    }
+
+    /// Ends those that take too long. `short_of_frames` and `short_of_replies`: whether somebody
+    /// waits for such memory.
+    pub(crate) fn enforce_timeouts(
+        &self,
+        limits: &ClientsMay,
+        short_of_frames: bool,
+        short_of_replies: bool,
+    ) {
+        let now = Instant::now();
+        let pressure = MemoryPressure {
+            frames_exhausted: short_of_frames,
+            replies_exhausted: short_of_replies,
+        };
+        for (activity, timers) in self.connections.borrow_mut().values_mut() {
+            if let Some(why) = timers.check(activity.snapshot(), now, limits, pressure) {
+                activity.close(why);
+            }
+        }
+    }
+
+    /// From now on no frame is begun: who is idle ends at once, the others behind their answer.
+    pub(crate) fn stop(&self) {
+        self.stop.set();
+        for (activity, _) in self.connections.borrow().values() {
+            if matches!(activity.snapshot().phase, Phase::Idle | Phase::Handshaking) {
+                activity.close(CloseReason::Stopping);
+            }
+        }
+    }
+
+    /// Given by [`Lives::stop`]. For the task that accepts connections.
+    pub(crate) fn stop_signal(&self) -> &Signal {
+        &self.stop
+    }
+
+    /// Time between two looks: a fraction of the shortest time that somebody has.
+    pub(crate) fn check_interval(limits: &ClientsMay) -> Duration {
+        let times =
+            [limits.login_timeout, limits.idle_timeout, limits.frame_timeout, limits.reply_timeout];
+        let shortest = times.into_iter().min().expect("there are four");
+        (shortest / 4).clamp(Duration::from_millis(5), CHECK_INTERVAL_MAX)
+    }
+}
+
+impl TrackedConnection {
+    pub(crate) fn activity(&self) -> &Rc<ConnectionActivity> {
+        &self.activity
+    }
+}
+
+impl Drop for TrackedConnection {
+    fn drop(&mut self) {
+        self.tracker.connections.borrow_mut().remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_testkit::wait::until;
+    use futures_lite::future::{block_on, poll_once};
+
+    use super::*;
+
+    #[test]
+    fn shutdown_closes_idle_connections_and_lets_busy_ones_finish() {
+        let tracker = Rc::new(ConnectionTracker::default());
+        let (idle, busy) = (tracker.track(), tracker.track());
+        busy.activity().record_received(1);
+        tracker.stop();
+        assert_eq!(
+            block_on(poll_once(idle.activity().close_requested())),
+            Some(CloseReason::Stopping)
+        );
+        assert_eq!(block_on(poll_once(busy.activity().close_requested())), None);
+        assert!(tracker.stop_signal().is_set());
+        drop(idle);
+        assert_eq!(tracker.count(), 1);
+    }
+
+    #[test]
+    fn the_periodic_check_closes_a_connection_that_timed_out() {
+        let tracker = Rc::new(ConnectionTracker::default());
+        let one = tracker.track();
+        one.activity().set_unauthenticated(false);
+        let limits = ClientsMay { idle_timeout: Duration::ZERO, ..ClientsMay::default() };
+        let check = || {
+            tracker.enforce_timeouts(&limits, false, false);
+            block_on(poll_once(one.activity().close_requested()))
+        };
+        assert_eq!(until("the end", check, Option::is_some), Some(CloseReason::Idle));
+        let limits = ClientsMay { idle_timeout: Duration::from_millis(1), ..limits };
+        assert_eq!(ConnectionTracker::check_interval(&limits), Duration::from_millis(5));
+    }
+}

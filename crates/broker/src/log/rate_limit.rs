@@ -1,0 +1,60 @@
+//! How many events of a kind go out: clients can provoke them as fast as they send.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+/// Events of one kind in a second; more are counted.
+const EVENTS_PER_SECOND: u64 = 20;
+
+/// How many there were, and how many there may be. A few more than that do no harm, so that nothing
+/// here is exact where threads meet.
+pub(super) struct RateLimiter {
+    created_at: Instant,
+    current_second: AtomicU64,
+    events_this_second: AtomicU64,
+    suppressed: AtomicU64,
+}
+
+impl Default for RateLimiter {
+    fn default() -> RateLimiter {
+        let zero = AtomicU64::default;
+        RateLimiter {
+            created_at: Instant::now(),
+            current_second: zero(),
+            events_this_second: zero(),
+            suppressed: zero(),
+        }
+    }
+}
+
+impl RateLimiter {
+    /// Whether there may be one now, and how many were kept back before it.
+    pub(super) fn allow(&self) -> Option<u64> {
+        self.allow_in(self.created_at.elapsed().as_secs())
+    }
+
+    fn allow_in(&self, second: u64) -> Option<u64> {
+        if self.current_second.swap(second, Ordering::Relaxed) != second {
+            self.events_this_second.store(0, Ordering::Relaxed);
+        }
+        if self.events_this_second.fetch_add(1, Ordering::Relaxed) < EVENTS_PER_SECOND {
+            return Some(self.suppressed.swap(0, Ordering::Relaxed));
+        }
+        self.suppressed.fetch_add(1, Ordering::Relaxed);
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_over_the_rate_limit_are_suppressed_and_counted() {
+        let pace = RateLimiter::default();
+        let logged = |second| (0..100).filter_map(|_| pace.allow_in(second)).collect::<Vec<u64>>();
+        assert_eq!(logged(0), [0; 20]);
+        let next = logged(1);
+        assert_eq!((next.len(), next[0], next[1]), (20, 80, 0));
+    }
+}

@@ -1,0 +1,195 @@
+//! The commands that move a bucket between stopped data directories.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use corelog::EngineBuilder;
+use corelog::error::{self as engine, HandOverError, LockError, TakeOverError};
+use corelog::machine::{Resources, raise_soft_limits};
+use corelog::tier::{Adjustment, HandOverProgress, OnDivergence, Restored, TakenOver, Tier};
+use corelog_tier::{Location, OpenError};
+
+use crate::Config;
+use crate::auto_journal;
+use crate::file_owner::run_as_owner;
+use crate::private_dir;
+use crate::tier::RESERVED_DESCRIPTORS;
+
+/// A hand-over fails after this long without progress. A part of an upload may take most of it.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Why [`restore`] did not complete.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// No store is configured.
+    #[error("nothing to restore from: name the bucket with --tier")]
+    NoTier,
+    /// The store cannot be set up.
+    #[error("{0}")]
+    Store(#[from] OpenError),
+    /// The restore failed.
+    #[error("{0}")]
+    Engine(#[from] corelog::error::RestoreError),
+}
+
+/// Fills the new or empty data directory from the bucket, users included, and takes the bucket over: see
+/// [`corelog::tier::restore`].
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore(config: &Config) -> Result<Restored, RestoreError> {
+    restore_with(config, |tier| corelog::tier::restore(&config.data, tier))
+}
+
+/// As [`restore`], without a write to the bucket: see [`corelog::tier::restore_read_only`].
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore_read_only(config: &Config) -> Result<Restored, RestoreError> {
+    restore_with(config, |tier| corelog::tier::restore_read_only(&config.data, tier))
+}
+
+/// Root restores as the owner of an existing directory, if that user can reach it and the store.
+fn restore_with(
+    config: &Config,
+    fill: impl Fn(&Tier) -> Result<Restored, engine::RestoreError> + Sync,
+) -> Result<Restored, RestoreError> {
+    let run = || {
+        let tier = config.tier.open()?.ok_or(RestoreError::NoTier)?;
+        let restored = private_dir::create_and_fill(
+            &config.data,
+            private_dir::MODE,
+            engine::RestoreError::Io,
+            || fill(&tier),
+        )?;
+        if config.journal_on_demand.is_none() {
+            auto_journal::mark(&config.data);
+        }
+        Ok(restored)
+    };
+    let store = config.tier.location.as_ref().and_then(Location::directory);
+    let can_reach =
+        || store.into_iter().chain([&*config.data]).all(|dir| fs::read_dir(dir).is_ok());
+    let as_owner =
+        fs::metadata(&config.data).and_then(|dir| run_as_owner(&dir, || can_reach().then(run)));
+    as_owner.ok().flatten().unwrap_or_else(run)
+}
+
+/// Why [`take_over`] or [`hand_over`] did not complete.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProcedureError {
+    /// No store is configured.
+    #[error("name the bucket with --tier")]
+    NoTier,
+    /// The store cannot be set up.
+    #[error("{0}")]
+    Store(#[from] OpenError),
+    /// The path is no data directory, or is another user's.
+    #[error("cannot use {}: {source}; check --data, and run this as its owner or as root", path.display())]
+    Directory {
+        /// The directory or its catalog.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// A broker has the directory open.
+    #[error(
+        "{} is in use{}; stop the broker, then run this again",
+        dir.display(), pid.map_or(String::new(), |pid| format!(" by process {pid}"))
+    )]
+    Running {
+        /// The data directory.
+        dir: PathBuf,
+        /// The broker's process, if it is known.
+        pid: Option<u32>,
+    },
+    /// The take-over was refused or failed.
+    #[error("{0}")]
+    TakeOver(#[source] TakeOverError),
+    /// The take-over is complete, but the directory does not open.
+    #[error("the bucket is taken over, but the directory does not open: {0}")]
+    Open(#[source] engine::OpenError),
+    /// The hand-over failed.
+    #[error("{0}")]
+    HandOver(#[source] HandOverError),
+}
+
+/// Makes the stopped data directory the owner of its bucket: see [`corelog::tier::take_over`].
+///
+/// # Errors
+/// See [`ProcedureError`].
+pub fn take_over(
+    config: &Config,
+    on_divergence: OnDivergence,
+) -> Result<TakenOver, ProcedureError> {
+    let owned = ["catalog.redb", "LOCK"].map(|name| config.data.join(name));
+    with_tier(config, owned.iter().find(|file| file.exists()).unwrap_or(&config.data), |tier| {
+        let taken = corelog::tier::take_over(&config.data, tier, on_divergence).map_err(
+            |error| match error {
+                TakeOverError::Lock(LockError::Held { dir, pid }) => {
+                    ProcedureError::Running { dir, pid }
+                }
+                error => ProcedureError::TakeOver(error),
+            },
+        )?;
+        // Opening moves each log's end. A release that does not do that would reuse the adopted offsets.
+        if taken.changes.iter().any(|(_, change)| matches!(change, Adjustment::Extended(_))) {
+            drop(
+                offline_engine_builder(config)
+                    .tier(tier.clone())
+                    .open()
+                    .map_err(ProcedureError::Open)?,
+            );
+        }
+        Ok(taken)
+    })
+}
+
+/// Uploads all that the stopped data directory has, users included: see [`corelog::tier::hand_over`].
+///
+/// # Errors
+/// See [`ProcedureError`]. It gives up after two minutes without progress.
+pub fn hand_over(
+    config: &Config,
+    on_progress: impl FnMut(HandOverProgress) + Send,
+) -> Result<HandOverProgress, ProcedureError> {
+    if corelog_cluster::is_member(&config.data) || config.cluster.listen.is_some() {
+        return Err(ProcedureError::HandOver(HandOverError::Member));
+    }
+    // Opening a directory without a catalog would create an empty one.
+    with_tier(config, &config.data.join("catalog.redb"), |tier| {
+        let builder = offline_engine_builder(config);
+        corelog::tier::hand_over(builder, tier, HAND_OVER_TIMEOUT, on_progress).map_err(|error| {
+            match error {
+                HandOverError::Open(engine::OpenError::Lock(LockError::Held { dir, pid })) => {
+                    ProcedureError::Running { dir, pid }
+                }
+                error => ProcedureError::HandOver(error),
+            }
+        })
+    })
+}
+
+/// An engine that opens every partition, serves nobody and deletes nothing.
+fn offline_engine_builder(config: &Config) -> EngineBuilder {
+    if config.raise_soft_limits {
+        raise_soft_limits();
+    }
+    let mut resources = Resources::detect();
+    resources.open_files -= RESERVED_DESCRIPTORS.min(resources.open_files / 4);
+    config.engine_builder(resources).one_off().grow_cache(false).open_lazily(false)
+}
+
+/// Sets up the store and runs `work`, both as the owner of `path`.
+fn with_tier<T: Send>(
+    config: &Config,
+    path: &Path,
+    work: impl FnOnce(&Tier) -> Result<T, ProcedureError> + Send,
+) -> Result<T, ProcedureError> {
+    let run = || work(&config.tier.open()?.ok_or(ProcedureError::NoTier)?);
+    let outcome = fs::metadata(path).and_then(|file| run_as_owner(&file, run));
+    outcome.map_err(|source| ProcedureError::Directory { path: path.to_owned(), source })?
+}

@@ -1,0 +1,121 @@
+//! What a request is answered with, and the bodies of it. Pure: values in, bytes out.
+
+mod catalog;
+mod system;
+mod users;
+
+use bytes::Bytes;
+
+use crate::wire::frame::Eviction;
+use crate::wire::status::{Failure, Status};
+
+pub(crate) use catalog::{
+    UsageTotals, encode_assignment, encode_confirmation, encode_group, encode_group_members,
+    encode_partition, encode_stream, encode_topic_header,
+};
+pub(crate) use system::{
+    ClientInfo, NodeInfo, ServerStats, encode_client, encode_client_groups, encode_cluster,
+    encode_login, encode_node, encode_option, encode_single_node_cluster, encode_stats,
+};
+pub(crate) use users::{encode_permissions, encode_secret, encode_token, encode_user};
+
+/// What goes back to a client.
+pub(crate) enum Response {
+    /// A reply with this status.
+    Reply { status: u32, body: ResponseBody },
+    /// A frame that puts the client out.
+    Evict(Eviction),
+}
+
+/// A reply's body: bytes of ours, and behind them views of the engine's.
+#[derive(Default)]
+pub(crate) struct ResponseBody {
+    pub(crate) head: Vec<u8>,
+    pub(crate) views: Vec<Bytes>,
+    /// The code in the result section, where that says that something failed.
+    pub(crate) failure: Option<u32>,
+}
+
+impl ResponseBody {
+    /// Length, bytes.
+    pub(crate) fn len(&self) -> usize {
+        self.head.len() + self.views.iter().map(Bytes::len).sum::<usize>()
+    }
+}
+
+impl Response {
+    /// Success, with `head` behind nothing.
+    pub(crate) fn success(head: Vec<u8>) -> Response {
+        Response::Reply { status: 0, body: ResponseBody { head, ..ResponseBody::default() } }
+    }
+
+    /// Success, with nothing to say.
+    pub(crate) fn empty() -> Response {
+        Response::success(Vec::new())
+    }
+
+    /// Success of a change, with `payload` behind the result section.
+    pub(crate) fn change_succeeded(payload: &[u8]) -> Response {
+        let mut head = Vec::with_capacity(4 + payload.len());
+        put_u32(&mut head, 0);
+        head.extend_from_slice(payload);
+        Response::success(head)
+    }
+
+    /// The status in the header.
+    pub(crate) fn refused(status: Status) -> Response {
+        Response::Reply { status: status.0, body: ResponseBody::default() }
+    }
+
+    /// One failure in the result section.
+    pub(crate) fn failed(status: Status) -> Response {
+        let mut head = Vec::with_capacity(12);
+        for number in [1, 0, status.0] {
+            put_u32(&mut head, number);
+        }
+        let body = ResponseBody { head, failure: Some(status.0), ..ResponseBody::default() };
+        Response::Reply { status: 0, body }
+    }
+
+    /// True if it reports `status`, in the header or in the result section.
+    pub(crate) fn has_status(&self, wanted: Status) -> bool {
+        matches!(self, Response::Reply { status, body } if *status == wanted.0 || body.failure == Some(wanted.0))
+    }
+
+    /// Bytes of the engine's that it holds.
+    pub(crate) fn views_len(&self) -> usize {
+        match self {
+            Response::Reply { body, .. } => body.views.iter().map(Bytes::len).sum(),
+            Response::Evict(_) => 0,
+        }
+    }
+}
+
+impl From<Failure> for Response {
+    fn from(failure: Failure) -> Response {
+        match failure {
+            Failure::Refused(status) => Response::refused(status),
+            Failure::InResultSection(status) => Response::failed(status),
+        }
+    }
+}
+
+pub(crate) fn put_u32(out: &mut Vec<u8>, number: u32) {
+    out.extend_from_slice(&number.to_le_bytes());
+}
+
+pub(crate) fn put_u64(out: &mut Vec<u8>, number: u64) {
+    out.extend_from_slice(&number.to_le_bytes());
+}
+
+/// `[length: 1][text]`: names are 1 to 255 bytes.
+fn put_name(out: &mut Vec<u8>, name: &str) {
+    out.push(u8::try_from(name.len()).expect("names are at most 255 bytes"));
+    out.extend_from_slice(name.as_bytes());
+}
+
+/// `[length: 4][bytes]`.
+fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_u32(out, u32::try_from(bytes.len()).expect("what is told is far below 4 GiB"));
+    out.extend_from_slice(bytes);
+}

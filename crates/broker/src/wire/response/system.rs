@@ -1,0 +1,166 @@
+//! The broker itself and its clients, as clients read them.
+
+use std::net::SocketAddr;
+
+use super::{put_length_prefixed, put_name, put_u32, put_u64};
+use crate::wire::protocol::{SERVER_VERSION, SERVER_VERSION_NUMBER, VERSION};
+use corelog::consumers::GroupId;
+use corelog::streams::OptionDescription;
+
+/// TCP, among the ways in.
+const TRANSPORT_TCP: u8 = 1;
+/// Where a client has not logged in.
+const NO_USER: u32 = u32::MAX;
+
+/// A client that is connected.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClientInfo {
+    pub(crate) id: u32,
+    pub(crate) user: Option<u32>,
+    pub(crate) peer: SocketAddr,
+}
+
+/// Behind a login.
+pub(crate) fn encode_login(user: u32, session: u64) -> Vec<u8> {
+    let mut out = Vec::with_capacity(64);
+    // The result section, which says that nothing failed.
+    put_u32(&mut out, 0);
+    put_u32(&mut out, user);
+    put_u64(&mut out, session);
+    put_u32(&mut out, VERSION);
+    put_name(&mut out, SERVER_VERSION);
+    out
+}
+
+/// The one node of the cluster.
+pub(crate) fn encode_single_node_cluster(host: String, port: u16) -> Vec<u8> {
+    let name = "iggy-node".to_owned();
+    encode_cluster(
+        "single-node",
+        &[NodeInfo { name, host, port, is_leader: true, is_healthy: true }],
+    )
+}
+
+/// A node as clients know it.
+pub(crate) struct NodeInfo {
+    pub(crate) name: String,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) is_leader: bool,
+    pub(crate) is_healthy: bool,
+}
+
+/// The metadata of the cluster `name`.
+pub(crate) fn encode_cluster(name: &str, nodes: &[NodeInfo]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(64);
+    put_length_prefixed(&mut out, name.as_bytes());
+    put_u32(&mut out, u32::try_from(nodes.len()).expect("a cluster has a few"));
+    nodes.iter().for_each(|it| encode_node(&mut out, it));
+    out
+}
+
+pub(crate) fn encode_node(out: &mut Vec<u8>, node: &NodeInfo) {
+    const UNREACHABLE: u8 = 3;
+    put_length_prefixed(out, node.name.as_bytes());
+    put_length_prefixed(out, node.host.as_bytes());
+    for port in [node.port, 0, 0, 0] {
+        out.extend_from_slice(&port.to_le_bytes());
+    }
+    out.extend_from_slice(&[
+        u8::from(!node.is_leader),
+        if node.is_healthy { 0 } else { UNREACHABLE },
+    ]);
+}
+
+/// One option of a scope.
+pub(crate) fn encode_option(out: &mut Vec<u8>, option: &OptionDescription) {
+    put_name(out, option.key);
+    let mut default = Vec::new();
+    option.default.encode(&mut default).expect("defaults are of sizes that encode");
+    // `[kind: 1][length: 4][data]`, just as it stands here.
+    out.extend_from_slice(&default);
+    put_length_prefixed(out, option.description.as_bytes());
+}
+
+/// A client; its groups stand behind it only where one is asked for by itself.
+pub(crate) fn encode_client(out: &mut Vec<u8>, client: &ClientInfo, groups: usize) {
+    put_u32(out, client.id);
+    put_u32(out, client.user.unwrap_or(NO_USER));
+    out.push(TRANSPORT_TCP);
+    put_length_prefixed(out, client.peer.to_string().as_bytes());
+    put_u32(out, u32::try_from(groups).unwrap_or(u32::MAX));
+}
+
+/// The groups in which a client is a member, behind [`client`].
+pub(crate) fn encode_client_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
+    for group in groups {
+        put_u32(out, group.stream);
+        put_u32(out, group.topic);
+        put_u32(out, group.group);
+    }
+}
+
+/// What GET_STATS tells.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ServerStats {
+    pub(crate) pid: u32,
+    /// Of one CPU, percent, since the broker began.
+    pub(crate) cpu: f32,
+    pub(crate) total_cpu: f32,
+    pub(crate) memory: u64,
+    pub(crate) total_memory: u64,
+    pub(crate) available_memory: u64,
+    pub(crate) run_time_us: u64,
+    pub(crate) start_time_us: u64,
+    pub(crate) read_bytes: u64,
+    pub(crate) written_bytes: u64,
+    pub(crate) messages_bytes: u64,
+    pub(crate) streams: u32,
+    pub(crate) topics: u32,
+    pub(crate) partitions: u32,
+    pub(crate) segments: u32,
+    pub(crate) messages: u64,
+    pub(crate) clients: u32,
+    pub(crate) groups: u32,
+    pub(crate) hostname: String,
+    pub(crate) os_name: String,
+    pub(crate) os_version: String,
+    pub(crate) kernel: String,
+    pub(crate) threads: u32,
+    pub(crate) free_disk: u64,
+    pub(crate) total_disk: u64,
+}
+
+/// The body of GET_STATS.
+pub(crate) fn encode_stats(stats: &ServerStats) -> Vec<u8> {
+    let mut out = Vec::with_capacity(256);
+    put_u32(&mut out, stats.pid);
+    out.extend_from_slice(&stats.cpu.to_le_bytes());
+    out.extend_from_slice(&stats.total_cpu.to_le_bytes());
+    let sizes = [
+        stats.memory,
+        stats.total_memory,
+        stats.available_memory,
+        stats.run_time_us,
+        stats.start_time_us,
+        stats.read_bytes,
+        stats.written_bytes,
+        stats.messages_bytes,
+    ];
+    sizes.into_iter().for_each(|size| put_u64(&mut out, size));
+    let counts = [stats.streams, stats.topics, stats.partitions, stats.segments];
+    counts.into_iter().for_each(|count| put_u32(&mut out, count));
+    put_u64(&mut out, stats.messages);
+    put_u32(&mut out, stats.clients);
+    put_u32(&mut out, stats.groups);
+    let texts = [&stats.hostname, &stats.os_name, &stats.os_version, &stats.kernel];
+    texts.into_iter().for_each(|text| put_length_prefixed(&mut out, text.as_bytes()));
+    put_length_prefixed(&mut out, SERVER_VERSION.as_bytes());
+    put_u32(&mut out, SERVER_VERSION_NUMBER);
+    // The reference server's cache, of which it tells nothing either.
+    put_u32(&mut out, 0);
+    put_u32(&mut out, stats.threads);
+    put_u64(&mut out, stats.free_disk);
+    put_u64(&mut out, stats.total_disk);
+    out
+}

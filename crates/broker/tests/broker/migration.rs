@@ -1,0 +1,123 @@
+//! Connections that move to the shard of their partition. Partitions 0 and 1 have different owners,
+//! so whichever shard has accepted a connection, one of the two makes it move.
+
+use std::io::Write;
+
+use crate::client::Client;
+use crate::messages::{
+    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
+};
+use crate::running::TestBroker;
+
+const MOVES: &str = "corelog_broker_connections_moved_total";
+/// More requests than it takes.
+const REQUESTS_TO_MIGRATE: usize = 70;
+
+fn start(connections_per_shard: usize) -> (TestBroker, Client) {
+    let broker = TestBroker::start_with(move |config| {
+        config.metrics = Some("127.0.0.1:0".parse().unwrap());
+        config.clients.connections_per_shard = connections_per_shard;
+    });
+    let mut client = broker.log_in();
+    create(&mut client, 16, &[]);
+    (broker, client)
+}
+
+fn keep_sending(client: &mut Client, partition: u32) {
+    (0..REQUESTS_TO_MIGRATE)
+        .for_each(|_| assert_eq!(send(client, &to_partition(partition), &["x"]).status(), 0));
+}
+
+#[test]
+fn pipelined_requests_keep_their_order_across_migrations() {
+    let (broker, mut client) = start(usize::MAX);
+    keep_sending(&mut client, 3);
+    let (before, count) = (broker.http().metric(MOVES), 20 * REQUESTS_TO_MIGRATE);
+    let partition_of = |number: usize| (number / REQUESTS_TO_MIGRATE % 2) as u32;
+    let body = |number: usize| {
+        send_body(&to_partition(partition_of(number)), 1, &batch(&[&number.to_string()]))
+    };
+    let frames: Vec<u8> =
+        (0..count).flat_map(|number| client.frame(160, 0, &body(number))).collect();
+    let mut socket = client.socket();
+    let sender = std::thread::spawn(move || socket.write_all(&frames).unwrap());
+    (0..count).for_each(|_| assert_eq!(client.receive().status(), 0));
+    sender.join().unwrap();
+    broker.http().await_value(MOVES, before + 20.0);
+    for partition in 0..2 {
+        let body = poll_body(&CONSUMER, Some(partition), PollFrom::First, 10_000, false);
+        let stored = parse_poll(&client.query(100, &body)).messages.into_iter();
+        let sent = (0..count).filter(|number| partition_of(*number) == partition);
+        assert!(stored.map(|(_, text)| text).eq(sent.map(|number| number.to_string())));
+    }
+    broker.http().await_value("corelog_broker_connections", 1.0);
+    broker.http().await_value("corelog_broker_connections_ended_total", 0.0);
+}
+
+#[test]
+fn a_consumer_migrates_and_is_closed_on_its_new_shard_by_a_stop() {
+    let (mut broker, mut client) = start(usize::MAX);
+    keep_sending(&mut client, 0);
+    let before = broker.http().metric(MOVES);
+    let body = poll_body(&CONSUMER, Some(1), PollFrom::First, 1, false);
+    (0..REQUESTS_TO_MIGRATE).for_each(|_| assert_eq!(client.query(100, &body).status(), 0));
+    broker.http().await_value(MOVES, before + 1.0);
+    broker.drain();
+    assert_eq!(client.try_receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+}
+
+#[test]
+fn a_consumer_that_polls_100_messages_of_1_kb_migrates() {
+    let (broker, mut client) = start(usize::MAX);
+    assert_eq!(send(&mut client, &to_partition(1), &[&*"x".repeat(1000); 100]).status(), 0);
+    keep_sending(&mut client, 0);
+    let before = broker.http().metric(MOVES);
+    let body = poll_body(&CONSUMER, Some(1), PollFrom::First, 100, false);
+    (0..REQUESTS_TO_MIGRATE)
+        .for_each(|_| assert_eq!(parse_poll(&client.query(100, &body)).messages.len(), 100));
+    broker.http().await_value(MOVES, before + 1.0);
+}
+
+#[test]
+fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() {
+    let (mut broker, mut client) = start(usize::MAX);
+    keep_sending(&mut client, 0);
+    (0..62).for_each(|_| assert_eq!(send(&mut client, &to_partition(1), &["x"]).status(), 0));
+    // The request that moves it has begun when the one before it is answered.
+    let body = send_body(&to_partition(1), 1, &batch(&["x"]));
+    let frames = [client.frame(160, 0, &body), client.frame(160, 0, &body)].concat();
+    let (begun, rest) = frames.split_at(frames.len() - 1);
+    client.send_raw(begun);
+    assert_eq!(client.receive().status(), 0);
+    // One on the shard that it will move to: its end shows that the stop has arrived there.
+    let mut idle = broker.log_in();
+    keep_sending(&mut idle, 3);
+    let before = broker.http().metric(MOVES);
+    broker.drain();
+    assert!(idle.try_receive().is_err());
+    client.send_raw(rest);
+    assert_eq!(client.receive().status(), 0);
+    assert_eq!(client.try_receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    broker.http().await_value(MOVES, before + 1.0);
+    drop(client);
+    broker.restart();
+    let body = poll_body(&CONSUMER, Some(1), PollFrom::First, 100, false);
+    assert_eq!(parse_poll(&broker.log_in().query(100, &body)).messages.len(), 64);
+}
+
+#[test]
+fn a_shared_partition_does_not_attract_every_connection_to_its_shard() {
+    let (broker, _) = start(usize::MAX);
+    let mut clients: Vec<Client> = (0..7).map(|_| broker.log_in()).collect();
+    clients.iter_mut().zip(0..).for_each(|(client, number)| keep_sending(client, 2 * number));
+    let before = broker.http().metric(MOVES);
+    clients.iter_mut().for_each(|client| keep_sending(client, 1));
+    broker.http().await_value(MOVES, before + 4.0);
+}
+
+#[test]
+fn no_connection_migrates_if_a_shard_could_reach_its_connection_limit() {
+    let (broker, mut client) = start(1);
+    (0..2).for_each(|partition| keep_sending(&mut client, partition));
+    broker.http().await_value(MOVES, 0.0);
+}

@@ -1,0 +1,167 @@
+//! Bodies of replies, taken apart into fields with names, so that two can be compared but for what
+//! no two servers have in common: times, checksums over them, texts for people, addresses.
+
+/// A field that is compared.
+pub(crate) type Field = (String, Vec<u8>);
+
+/// Takes a body apart from the front.
+struct FieldParser<'a> {
+    rest: &'a [u8],
+    fields: Vec<Field>,
+    name_prefix: String,
+}
+
+impl<'a> FieldParser<'a> {
+    fn new(body: &'a [u8]) -> FieldParser<'a> {
+        FieldParser { rest: body, fields: Vec::new(), name_prefix: String::new() }
+    }
+
+    fn skip(&mut self, len: usize) -> &'a [u8] {
+        let (bytes, rest) = self.rest.split_at(len);
+        self.rest = rest;
+        bytes
+    }
+
+    fn keep(&mut self, name: &str, len: usize) -> &'a [u8] {
+        let bytes = self.skip(len);
+        self.fields.push((format!("{}{name}", self.name_prefix), bytes.to_vec()));
+        bytes
+    }
+
+    fn u32(&mut self, name: &str) -> usize {
+        u32::from_le_bytes(self.keep(name, 4).try_into().unwrap()) as usize
+    }
+
+    /// `[length: 1][bytes]`.
+    fn keep_u8_prefixed(&mut self, name: &str) {
+        let len = usize::from(self.keep("length", 1)[0]);
+        self.keep(name, len);
+    }
+
+    /// `[length: 4][bytes]`.
+    fn keep_u32_prefixed(&mut self, name: &str) {
+        let len = self.u32("length");
+        self.keep(name, len);
+    }
+
+    fn finish(mut self) -> Vec<Field> {
+        self.fields.push(("rest".to_owned(), self.rest.to_vec()));
+        self.fields
+    }
+
+    fn stream(&mut self) -> usize {
+        self.keep("stream id", 4);
+        self.skip(8);
+        let topics = self.u32("topics");
+        self.keep("size", 8);
+        self.keep("messages", 8);
+        self.keep_u8_prefixed("name");
+        self.keep_u32_prefixed("options");
+        topics
+    }
+
+    fn topic(&mut self) -> usize {
+        self.keep("topic id", 4);
+        self.skip(8);
+        let partitions = self.u32("partitions");
+        for (name, len) in [("expiry", 8), ("compression", 1), ("max size", 8), ("size", 8)] {
+            self.keep(name, len);
+        }
+        self.keep("messages", 8);
+        self.keep_u8_prefixed("name");
+        self.keep_u32_prefixed("explicit options");
+        self.keep_u32_prefixed("derived options");
+        partitions
+    }
+
+    fn partition(&mut self, number: usize) {
+        self.name_prefix = format!("partition {number}: ");
+        self.keep("id", 4);
+        self.skip(8);
+        self.keep("segments, offset, size, messages", 28);
+        self.name_prefix.clear();
+    }
+
+    fn topic_with_partitions(&mut self) {
+        let partitions = self.topic();
+        (0..partitions).for_each(|number| self.partition(number));
+    }
+}
+
+/// The fields of the body of a reply to `operation`, and to `code` where that is a question.
+pub(crate) fn fields(operation: u8, code: u32, body: &[u8]) -> Vec<Field> {
+    let mut parser = FieldParser::new(body);
+    match (operation, code) {
+        (1, _) => {
+            parser.keep("result and user", 8);
+            parser.skip(8);
+            parser.keep("protocol", 4);
+            parser.keep_u8_prefixed("server version");
+        }
+        (128, _) => {
+            parser.keep("result", 4);
+            parser.stream();
+        }
+        (132, _) => {
+            parser.keep("result", 4);
+            parser.topic_with_partitions();
+        }
+        (2, 10) => {
+            parser.skip(4 + 8);
+            parser.skip(8 * 8);
+            parser.keep("streams, topics, partitions, segments", 16);
+            parser.skip(8);
+            // Who is connected is of the moment.
+            parser.skip(4);
+            parser.keep("groups", 4);
+            return parser.fields;
+        }
+        (2, 12) => {
+            parser.keep_u32_prefixed("cluster");
+            parser.keep("nodes", 4);
+            parser.keep_u32_prefixed("node");
+            parser.keep_u32_prefixed("address");
+            parser.skip(2);
+            parser.keep("other ports, role, status", 8);
+        }
+        (2, 13) => {
+            for _ in 0..parser.u32("options") {
+                parser.keep_u8_prefixed("key");
+                parser.keep("kind", 1);
+                parser.keep_u32_prefixed("default");
+                let len = u32::from_le_bytes(parser.skip(4).try_into().unwrap());
+                parser.skip(len as usize);
+            }
+        }
+        (2, 20) => {
+            parser.skip(4);
+            parser.keep("user and transport", 5);
+            let len = u32::from_le_bytes(parser.skip(4).try_into().unwrap());
+            parser.skip(len as usize);
+        }
+        (2, 100) => parse_poll(&mut parser),
+        (2, 200) => (0..parser.stream()).for_each(|_| {
+            parser.topic();
+        }),
+        (2, 300) => parser.topic_with_partitions(),
+        (2, 301) => (0..parser.u32("topics")).for_each(|_| {
+            parser.topic();
+        }),
+        _ => {}
+    }
+    parser.finish()
+}
+
+/// A poll's batches, but for what the server stamps by its clock.
+fn parse_poll(parser: &mut FieldParser<'_>) {
+    parser.keep("partition, current offset, messages", 16);
+    while !parser.rest.is_empty() {
+        let header = parser.rest;
+        let len = u64::from_le_bytes(header[32..40].try_into().unwrap()) as usize;
+        parser.keep("partition and base offset", 16);
+        parser.skip(8);
+        parser.keep("origin timestamp and length", 16);
+        parser.skip(8);
+        parser.keep("count, reserved bytes and frames", len - 48);
+    }
+}

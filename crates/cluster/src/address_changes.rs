@@ -1,0 +1,109 @@
+//! Finds members whose addresses have changed, and records the new ones.
+//!
+//! Every request names its target's id, so a wrong address is harmless. An unreachable member is sought
+//! only at the other members' addresses and where the operator says: a node elsewhere may be a copy.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+
+use crate::net::{IO_TIMEOUT, Request, request};
+use crate::shared::RunningNode;
+use crate::{Addresses, events};
+
+const SEARCH_INTERVAL: Duration = Duration::from_millis(400);
+const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) type Members = BTreeMap<u64, Addresses>;
+
+/// Seeks the unreachable members at the recorded addresses where no other one responds. Never ends.
+pub(crate) async fn search(node: &RunningNode) {
+    loop {
+        tokio::time::sleep(SEARCH_INTERVAL).await;
+        let (status, taken) = (node.shared.status(), reachable_addresses(node));
+        let recorded = status.members.iter().map(|member| member.addresses.peer.clone());
+        let vacant: Vec<_> = recorded.filter(|address| !taken.contains(address)).collect();
+        node.store.peers.locate(&vacant).await;
+    }
+}
+
+/// Seeks the unreachable members at the operator's `address`. If one is there, or this node may be,
+/// passes all working addresses on, because only another node may lead or be current enough to.
+pub(crate) async fn search_at(node: &RunningNode, address: &String) {
+    let is_found = node.store.peers.locate(std::slice::from_ref(address)).await;
+    if is_found || node.shared.status().leader().is_none() {
+        let mut addresses = reachable_addresses(node);
+        addresses.push(address.clone());
+        let (credentials, id) = (&node.shared.options.credentials, node.shared.status().id);
+        let hint = Request::Locate(addresses.clone());
+        join_all(addresses[1..].iter().map(|to| request(credentials, id, to, &hint, IO_TIMEOUT)))
+            .await;
+    }
+}
+
+/// This node's peer address, then those of the members that respond.
+fn reachable_addresses(node: &RunningNode) -> Vec<String> {
+    let peers = &node.store.peers;
+    let others = peers.ids().into_iter().filter_map(|id| peers.report(id).and(peers.address(id)));
+    [node.shared.options.addresses.peer.clone()].into_iter().chain(others).collect()
+}
+
+/// On the leader, commits the addresses that the members have now. Never ends.
+pub(crate) async fn commit_changes(node: &RunningNode) {
+    loop {
+        tokio::time::sleep(COMMIT_INTERVAL).await;
+        let is_joint =
+            node.raft.metrics().borrow_watched().membership_config.get_joint_config().len() > 1;
+        if is_joint || !node.shared.is_serving() {
+            continue;
+        }
+        let recorded = recorded_addresses(node);
+        let current = current_addresses(node, &recorded);
+        if current != recorded
+            && node
+                .raft
+                .change_membership(ChangeMembers::SetNodes(current.clone()), false)
+                .await
+                .is_ok()
+        {
+            let moved = current.iter().filter(|(id, addresses)| recorded[id] != **addresses);
+            moved.for_each(|(id, addresses)| events::member_moved(*id, addresses));
+        }
+    }
+}
+
+pub(crate) fn recorded_addresses(node: &RunningNode) -> Members {
+    let metrics = node.raft.metrics();
+    metrics.borrow_watched().membership_config.nodes().map(|(id, it)| (*id, it.clone())).collect()
+}
+
+fn current_addresses(node: &RunningNode, recorded: &Members) -> Members {
+    let (id, mut own) = (node.shared.status().id, node.shared.options.addresses.clone());
+    let seen = recorded
+        .iter()
+        .filter_map(|(id, it)| Some((*id, node.store.peers.observed_addresses(*id, it)?)));
+    let (seen, mut members) = (seen.collect::<Members>(), recorded.clone());
+    let Some(before) = recorded.get(&id) else { return members };
+    // Without evidence of a move, the recorded address may be another name of the advertised one.
+    let has = |members: &Members, peer: &str| members.values().any(|it| it.peer == peer);
+    if !has(recorded, &own.peer) && !has(&seen, &before.peer) {
+        own.peer.clone_from(&before.peer);
+    }
+    for (id, addresses) in [(id, own)].into_iter().chain(seen) {
+        set_addresses(&mut members, id, addresses);
+    }
+    members
+}
+
+/// Sets the addresses of the member `id`. One that it displaces gets its former peer address, which
+/// thus stays among those that are searched.
+pub(crate) fn set_addresses(members: &mut Members, id: u64, addresses: Addresses) {
+    if let Some(former) = members.remove(&id) {
+        let displaced = members.values_mut().filter(|it| it.peer == addresses.peer);
+        displaced.for_each(|it| it.peer.clone_from(&former.peer));
+    }
+    members.insert(id, addresses);
+}

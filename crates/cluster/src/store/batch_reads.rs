@@ -1,0 +1,212 @@
+//! Reads batches from this node's partitions or from a peer's, and for a peer.
+
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+use corelog::Poll;
+use corelog::format::{BatchHeader, UnverifiedBatch};
+use corelog::stats::Condition;
+
+use super::Store;
+use super::engine_calls::{damage_end, partition_error, retry};
+use super::wal::InlineBatchReader;
+use crate::entry::{Batch, ClusterLevel, PartitionIncarnation, batch_of};
+use crate::net::peers::{Query, Response};
+
+const RESPONSE_BYTES: usize = 1 << 20;
+
+/// What a log has at an offset.
+pub(crate) enum ReadOutcome {
+    /// The batch that holds it, and possibly more.
+    Batches(Vec<(BatchHeader, Bytes)>),
+    /// Everything below this offset was deleted.
+    Deleted(u64),
+    /// The batches up to this offset are damaged or missing.
+    Missing(u64),
+}
+
+/// The batches at the start of `bytes` that verify.
+pub(crate) fn verified_batches(bytes: Bytes) -> impl Iterator<Item = (BatchHeader, Bytes)> {
+    split_batches(bytes).take_while(|(_, batch)| {
+        UnverifiedBatch::new(batch).and_then(UnverifiedBatch::verify_stored).is_ok()
+    })
+}
+
+fn split_batches(mut bytes: Bytes) -> impl Iterator<Item = (BatchHeader, Bytes)> {
+    std::iter::from_fn(move || {
+        let header = *UnverifiedBatch::split_first(&bytes).ok()?.0.header();
+        Some((header, bytes.split_to(header.batch_length as usize)))
+    })
+}
+
+impl Store {
+    /// Reads about `bytes` from this node's partition, hidden batches included.
+    pub(super) async fn read_local(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+        bytes: usize,
+    ) -> io::Result<ReadOutcome> {
+        let Some(log) = self.partition_log(partition) else {
+            return Ok(ReadOutcome::Deleted(u64::MAX));
+        };
+        let result = match retry(|| log.read_batches(Poll::offset(offset).max_bytes(bytes))).await {
+            Ok(records) if records.first_offset().is_some_and(|first| first <= offset) => {
+                // A copy, because a slow receiver must not hold the engine's buffers.
+                return Ok(ReadOutcome::Batches(
+                    split_batches(records.slices().concat().into()).collect(),
+                ));
+            }
+            Ok(records) => Ok(records.first_offset().unwrap_or(records.end_offset())),
+            Err(error) => Err(error),
+        };
+        let level = self.state().level;
+        let start = self.with_progress(partition, |progress| progress.start_offset);
+        match result {
+            _ if !self.is_current(partition) => Ok(ReadOutcome::Deleted(u64::MAX)),
+            _ if offset < start => Ok(ReadOutcome::Deleted(start)),
+            // The local start is all that this level knows.
+            Ok(first) if first > offset && level == ClusterLevel::One => {
+                Ok(ReadOutcome::Deleted(first))
+            }
+            Ok(first) => Ok(ReadOutcome::Missing(if first > offset { first } else { u64::MAX })),
+            Err(error) => damage_end(&error)
+                .map(ReadOutcome::Missing)
+                .ok_or_else(|| partition_error(partition)(error)),
+        }
+    }
+
+    /// Reads from the committed `offset`, out of this node's partition or its quarantine.
+    async fn read_local_or_quarantined(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+        bytes: usize,
+    ) -> io::Result<ReadOutcome> {
+        let local = self.read_local(partition, offset, bytes).await?;
+        let ReadOutcome::Missing(_) = local else { return Ok(local) };
+        Ok(self.quarantined_committed(partition, offset).await.map_or(local, ReadOutcome::Batches))
+    }
+
+    /// Reads about `bytes` from the committed `offset`, out of any sound copy.
+    pub(crate) async fn read_committed(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+        bytes: usize,
+    ) -> io::Result<ReadOutcome> {
+        let start = self.with_progress(partition, |progress| progress.start_offset);
+        if offset < start {
+            return Ok(ReadOutcome::Deleted(start));
+        }
+        let local = self.read_local_or_quarantined(partition, offset, bytes).await;
+        if matches!(local, Ok(ReadOutcome::Missing(_)) | Err(_)) {
+            let found = self.peers.read(&Query::Committed(partition, offset)).await;
+            let batches: Vec<_> = verified_batches(found.unwrap_or_default()).collect();
+            if batches.first().is_some_and(|(first, _)| first.base_offset == offset) {
+                return Ok(ReadOutcome::Batches(batches));
+            }
+        }
+        local
+    }
+
+    /// Responds to [`Query::Committed`].
+    pub(crate) async fn serve_committed(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+    ) -> Response {
+        let committed =
+            self.state().partitions.get(&partition).map_or(0, |progress| progress.committed);
+        if offset >= committed {
+            return Response::Behind;
+        }
+        build_response(
+            self.read_local_or_quarantined(partition, offset, RESPONSE_BYTES).await,
+            |header| header.base_offset < committed,
+        )
+    }
+
+    /// Responds to [`Query::AcceptedLoss`].
+    pub(crate) async fn serve_accepted_loss(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+    ) -> Response {
+        let committed =
+            self.state().partitions.get(&partition).map_or(0, |progress| progress.committed);
+        let Some(log) = self.partition_log(partition).filter(|_| offset < committed) else {
+            return Response::Behind;
+        };
+        match log.accepted_losses().await {
+            Ok(all) => Response::AcceptedLoss(all.into_iter().find(|it| it.contains(&offset))),
+            Err(error) => Response::Failed(error.to_string()),
+        }
+    }
+
+    /// Responds to [`Query::AdoptLoss`].
+    pub(crate) async fn adopt_loss(
+        &self,
+        partition: PartitionIncarnation,
+        offsets: Range<u64>,
+    ) -> Response {
+        let Some(log) = self.partition_log(partition) else { return Response::Behind };
+        match retry(|| log.adopt_loss(offsets.clone())).await {
+            Ok(()) => Response::AcceptedLoss(Some(offsets)),
+            Err(error) => Response::Failed(error.to_string()),
+        }
+    }
+
+    /// Has the engine count the messages that it has yet to check or copy.
+    pub(crate) async fn count_missing(&self) -> io::Result<()> {
+        let before = self.state().missing_messages;
+        let stats = retry(|| self.client.stats()).await.map_err(io::Error::other)?;
+        let all = || stats.shards.iter().flat_map(|shard| &shard.partitions).map(|(_, it)| it);
+        // A partition that is being reopened has forgotten its holes.
+        let least = if all().any(|it| it.condition == Condition::Closed) { before } else { 0 };
+        let counted = least.max(all().map(|it| it.missing_messages).sum());
+        let mut state = self.state();
+        state.missing_messages = state.missing_messages - before + counted;
+        Ok(())
+    }
+
+    /// Responds to [`Query::Batch`]. `Damaged` and `Deleted` mean that this node has the entry.
+    pub(crate) async fn serve_batch(&self, index: u64, wanted: &Batch) -> Response {
+        let held = self.state().slots.get(&index).and_then(|slot| {
+            let is_same = batch_of(&slot.entry)?.checksum == wanted.checksum;
+            is_same.then(|| slot.wal_offset.filter(|_| slot.is_inline))
+        });
+        if let Some(Some(at)) = held
+            && let Ok(body) = InlineBatchReader::default()
+                .read_batch(&self.wal_client, at, wanted.len as usize)
+                .await
+        {
+            return Response::Batches(body);
+        }
+        let has_entry = held.is_some() || index < self.state().next_to_apply();
+        let local = self.read_local(wanted.partition, wanted.base, 1).await;
+        match build_response(local, |header| wanted.matches_header(header)) {
+            found @ Response::Batches(_) => found,
+            _ if let Some(body) = self.quarantined_batch(wanted).await => Response::Batches(body),
+            Response::Damaged | Response::Deleted if !has_entry => Response::Behind,
+            response => response,
+        }
+    }
+}
+
+fn build_response(
+    read: io::Result<ReadOutcome>,
+    is_wanted: impl Fn(&BatchHeader) -> bool,
+) -> Response {
+    match read {
+        Ok(ReadOutcome::Batches(batches)) => {
+            let wanted = batches.into_iter().take_while(|(header, _)| is_wanted(header));
+            let bytes = wanted.map(|(_, batch)| batch).collect::<Vec<_>>().concat();
+            if bytes.is_empty() { Response::Behind } else { Response::Batches(bytes.into()) }
+        }
+        Ok(ReadOutcome::Deleted(_)) => Response::Deleted,
+        Ok(ReadOutcome::Missing(_)) => Response::Damaged,
+        Err(error) => Response::Failed(error.to_string()),
+    }
+}

@@ -1,0 +1,110 @@
+//! Makes a node a cluster of one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use corelog::Ack;
+use futures_util::future::try_join_all;
+use openraft::type_config::alias::StoredMembershipOf;
+use openraft::{Membership, RaftSnapshotBuilder};
+
+use super::engine_calls::{partition_error, retry};
+use super::state::HardState;
+use super::state_machine::APPLY_CHUNK_ENTRIES;
+use super::{Checkpoint, Store};
+use crate::entry::{Addresses, LeaderId, LogEnd, LogId, PartitionIncarnation, SnapshotMeta, Types};
+use crate::sync::random;
+
+impl Store {
+    /// Makes this node, with all that its engine holds, a cluster of one. That state is its first
+    /// checkpoint and has no entries, so every other node begins with a snapshot. It counts from the next
+    /// run.
+    pub(crate) async fn bootstrap(&self, addresses: Addresses) -> io::Result<()> {
+        let describe = async |&(id, incarnation): &(_, u64)| {
+            let (partition, log) =
+                (PartitionIncarnation::new(id, incarnation), self.client.log(id));
+            retry(|| self.client.flush(id, Ack::Durable))
+                .await
+                .map_err(partition_error(partition))?;
+            let bounds = retry(|| log.bounds()).await.map_err(partition_error(partition))?;
+            self.state().progress_mut(partition).stored = bounds.end;
+            let offsets = retry(|| log.offsets()).await.map_err(partition_error(partition))?;
+            let offsets =
+                offsets.into_iter().map(|(consumer, offset)| (consumer.into(), offset)).collect();
+            io::Result::Ok((
+                partition,
+                LogEnd { offset: bounds.end, timestamp: bounds.last_timestamp },
+                offsets,
+            ))
+        };
+        let mut partitions = Vec::new();
+        for some in self.catalog.incarnations().chunks(256) {
+            partitions.extend(try_join_all(some.iter().map(&describe)).await?);
+        }
+        partitions.retain(|(_, end, _)| end.offset > 0);
+        let export = self.catalog.export();
+        retry(|| self.catalog.import(export.clone())).await.map_err(io::Error::other)?;
+        let id = self.state().hard_state.id;
+        let first = LogId::new(LeaderId { term: 0, node_id: id }, 0);
+        let last = self.state().applied.last_log_id.unwrap_or(first);
+        let index = last.index.max(self.catalog.applied().unwrap_or(0));
+        let last = Some(LogId::new(last.leader_id, index));
+        let checkpoint = Checkpoint {
+            meta: single_node_meta(id, addresses, last)?,
+            catalog: (self.catalog.applied(), export.into()),
+            record: (index, self.record.current().into()),
+            partitions,
+            starts: Some(self.initial_start_offsets(&[]).await?),
+        };
+        self.save_checkpoint(Arc::new(checkpoint)).await?;
+        self.assign_new_cluster_id().await
+    }
+
+    /// Leaves the cluster for one of its own, with all entries of its log applied. openraft must not run.
+    /// It counts from the next run, and can be repeated after an interruption.
+    pub(crate) async fn force_new_cluster(&self, addresses: Addresses) -> io::Result<()> {
+        // First, so that the old cluster never meets what is applied without it.
+        self.assign_new_cluster_id().await?;
+        loop {
+            let chunk: Vec<_> = {
+                let state = self.state();
+                let rest = state.slots.range(state.next_to_apply()..).take(APPLY_CHUNK_ENTRIES);
+                rest.map(|(_, slot)| (slot.entry.clone(), None)).collect()
+            };
+            if chunk.is_empty() {
+                break;
+            }
+            self.apply_entries(chunk).await?;
+        }
+        if self.is_suspect() {
+            // The engine may hold more than the entries that are left.
+            self.bootstrap(addresses).await?;
+            let reset = |hard_state: &mut HardState| {
+                (hard_state.is_suspect, hard_state.staging_until) = (false, None)
+            };
+            return self.save_hard_state(reset).await.map(drop);
+        }
+        {
+            let mut state = self.state();
+            state.applied =
+                single_node_meta(state.hard_state.id, addresses, state.applied.last_log_id)?;
+        }
+        self.capture_checkpoint().await.build_snapshot().await.map(drop)
+    }
+
+    async fn assign_new_cluster_id(&self) -> io::Result<()> {
+        let cluster = u128::from_le_bytes(random()?);
+        self.save_hard_state(|hard_state| hard_state.cluster = Some(cluster)).await.map(drop)
+    }
+}
+
+fn single_node_meta(
+    id: u64,
+    addresses: Addresses,
+    last: Option<LogId>,
+) -> io::Result<SnapshotMeta> {
+    let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, addresses)]));
+    let members = StoredMembershipOf::<Types>::new(last, members.map_err(io::Error::other)?);
+    Ok(SnapshotMeta { last_log_id: last, last_membership: members })
+}

@@ -1,0 +1,153 @@
+//! Engine calls that wait out backpressure.
+
+use std::fmt::Display;
+use std::io;
+use std::time::Duration;
+
+use corelog::calls::Call;
+use corelog::error::storage::{LogError, TrimError};
+use corelog::error::{AppendError, ChangeError, ControlError, OffsetError, PollError, Unavailable};
+use futures_util::future::BoxFuture;
+
+use super::Store;
+use crate::entry::PartitionIncarnation;
+
+const RETRY_DELAY: Duration = Duration::from_millis(1);
+
+/// An error of the engine.
+pub(crate) trait RetryableError: Display + Send + 'static {
+    /// True if the call had no effect, and succeeds later.
+    fn is_transient(&self) -> bool;
+}
+
+impl RetryableError for AppendError {
+    fn is_transient(&self) -> bool {
+        matches!(self, AppendError::Busy)
+    }
+}
+
+impl RetryableError for PollError {
+    fn is_transient(&self) -> bool {
+        matches!(self, PollError::Busy)
+    }
+}
+
+impl RetryableError for OffsetError {
+    fn is_transient(&self) -> bool {
+        matches!(self, OffsetError::Unavailable(Unavailable::Busy))
+    }
+}
+
+impl RetryableError for ChangeError {
+    fn is_transient(&self) -> bool {
+        matches!(self, ChangeError::Busy)
+    }
+}
+
+impl RetryableError for ControlError {
+    fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            ControlError::Unavailable(Unavailable::Busy)
+                | ControlError::Trim(TrimError::BackupRunning)
+                | ControlError::Log(LogError::BackupRunning)
+        )
+    }
+}
+
+/// Makes a call until it has a result that does not pass.
+pub(crate) async fn retry<T, E: RetryableError, F>(call: impl Fn() -> F) -> Result<T, E>
+where
+    F: IntoFuture<Output = Result<T, E>>,
+{
+    loop {
+        match call().await {
+            Err(error) if error.is_transient() => {}
+            result => return result,
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Makes a call until the engine has queued it, so that calls keep their order.
+pub(super) async fn submit<T, E>(call: impl Fn() -> Call<T, E>) -> Call<T, E>
+where
+    E: RetryableError + From<Unavailable>,
+{
+    loop {
+        let made = call();
+        if !made.refusal().is_some_and(E::is_transient) {
+            return made;
+        }
+        drop(made);
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// If `error` reports damage, the offset after it.
+pub(super) fn damage_end(error: &PollError) -> Option<u64> {
+    use corelog::error::storage::PollError::{Corrupt, Unreadable};
+    match error {
+        PollError::Storage(Corrupt { resume_offset, .. } | Unreadable { resume_offset, .. }) => {
+            Some(resume_offset.unwrap_or(u64::MAX))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn partition_error<E: Display>(
+    partition: PartitionIncarnation,
+) -> impl Fn(E) -> io::Error {
+    move |error| io::Error::other(format!("{}: {error}", partition.id()))
+}
+
+type CallFuture = BoxFuture<'static, Result<(), String>>;
+
+/// Calls in flight, each with the life that it is for. The entry log has none.
+#[derive(Default)]
+pub(super) struct PendingCalls {
+    calls: Vec<(Option<PartitionIncarnation>, CallFuture)>,
+    is_applying: bool,
+}
+
+impl PendingCalls {
+    /// For calls that count towards [`Store::apply_steps`].
+    pub(super) fn for_apply() -> PendingCalls {
+        PendingCalls { calls: Vec::new(), is_applying: true }
+    }
+
+    pub(super) async fn submit<T, E>(
+        &mut self,
+        partition: Option<PartitionIncarnation>,
+        call: impl Fn() -> Call<T, E>,
+    ) where
+        T: Send + 'static,
+        E: RetryableError + From<Unavailable>,
+    {
+        let call = submit(call).await;
+        self.calls.push((
+            partition,
+            Box::pin(async { call.await.map(drop).map_err(|why| why.to_string()) }),
+        ));
+    }
+
+    /// Waits for all of them. Those of a life that has ended meanwhile may fail.
+    pub(super) async fn finish(&mut self, store: &Store) -> io::Result<()> {
+        for (partition, call) in std::mem::take(&mut self.calls) {
+            match (partition, call.await) {
+                (Some(partition), Err(why)) if store.is_current(partition) => {
+                    return Err(partition_error(partition)(why));
+                }
+                (None, Err(why)) => return Err(io::Error::other(format!("the entry log: {why}"))),
+                _ if self.is_applying => store.state().applied_calls += 1,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for them if they are many.
+    pub(super) async fn finish_if_full(&mut self, store: &Store) -> io::Result<()> {
+        if self.calls.len() >= 256 { self.finish(store).await } else { Ok(()) }
+    }
+}

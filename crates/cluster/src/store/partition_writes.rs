@@ -1,0 +1,175 @@
+//! Puts batches into their partitions. The caller holds the `disk` lock.
+
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+use corelog::Ack;
+
+use super::Store;
+use super::batch_reads::ReadOutcome;
+use super::discard::DiscardReason;
+use super::engine_calls::{PendingCalls, partition_error, retry};
+use super::wal::InlineBatchReader;
+use crate::entry::{Batch, ClusterLevel, PartitionIncarnation};
+
+/// How a stored batch relates to the one that belongs at its offsets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Comparison {
+    Same,
+    /// Its offsets lie in a hole, which a repair fills with whatever is committed.
+    Unreadable,
+    Different,
+}
+
+impl Store {
+    /// True if an entry of `life` is hollow and not applied. Nothing can be placed after it.
+    pub(super) fn has_pending_entry_without_payload(
+        &self,
+        partition: PartitionIncarnation,
+    ) -> bool {
+        let state = self.state();
+        let lacks_payload =
+            |index: &u64| state.batch(*index).is_some_and(|batch| batch.lacks_payload);
+        state
+            .partitions
+            .get(&partition)
+            .is_some_and(|progress| progress.pending_entries.iter().any(lacks_payload))
+    }
+
+    /// Appends the batches of `life` that wait, up to the entry at `last`.
+    pub(super) async fn append_pending_batches(
+        &self,
+        partition: PartitionIncarnation,
+        last: u64,
+        pending: &mut PendingCalls,
+    ) -> io::Result<()> {
+        let (mut inline_reader, mut resume) = (InlineBatchReader::default(), 0);
+        loop {
+            let (batch, at) = {
+                let mut state = self.state();
+                let progress = state.progress_mut(partition);
+                let Some(index) = progress.pending_entries.pop_front_if(|index| *index <= last)
+                else {
+                    break;
+                };
+                let stored = progress.stored;
+                let Some(batch) = state.batch(index).filter(|it| it.end.offset > stored) else {
+                    continue;
+                };
+                (batch.clone(), state.slots[&index].wal_offset)
+            };
+            if batch.lacks_payload {
+                resume = batch.end.offset;
+                continue;
+            }
+            self.skip_to(partition, resume, pending).await?;
+            let body = match batch.body {
+                Some(body) => body,
+                None => {
+                    inline_reader
+                        .read_batch(
+                            &self.wal_client,
+                            at.expect("it is written"),
+                            batch.len as usize,
+                        )
+                        .await?
+                }
+            };
+            self.store_batch(partition, body, batch.end.offset, Ack::Appended, pending).await;
+        }
+        self.skip_to(partition, resume, pending).await
+    }
+
+    pub(super) async fn store_batch(
+        &self,
+        partition: PartitionIncarnation,
+        body: Bytes,
+        end: u64,
+        ack: Ack,
+        pending: &mut PendingCalls,
+    ) {
+        let log = self.client.log(partition.id());
+        pending.submit(Some(partition), || log.append_stamped(body.clone(), ack)).await;
+        let before = std::mem::replace(&mut self.state().progress_mut(partition).stored, end);
+        assert!(before < end, "{}: the batch below {end} is stored twice", partition.id());
+    }
+
+    /// Continues at `offset` after hollow entries, if the partition ends below it.
+    pub(super) async fn skip_to(
+        &self,
+        partition: PartitionIncarnation,
+        offset: u64,
+        pending: &mut PendingCalls,
+    ) -> io::Result<()> {
+        if self.state().progress_mut(partition).stored >= offset {
+            return Ok(());
+        }
+        pending.finish(self).await?;
+        let level = self.state().level;
+        match level {
+            ClusterLevel::One => self.reset_partition(partition, offset).await,
+            ClusterLevel::Two => self.leave_hole(partition, offset).await,
+        }
+    }
+
+    /// Continues at `end`, if the partition ends below it. The engine repairs what is missing.
+    pub(super) async fn leave_hole(
+        &self,
+        partition: PartitionIncarnation,
+        end: u64,
+    ) -> io::Result<()> {
+        let stored = self.state().progress_mut(partition).stored;
+        if stored < end {
+            self.mark_missing(partition, stored..end).await?;
+            self.state().progress_mut(partition).stored = end;
+        }
+        Ok(())
+    }
+
+    /// Makes `offsets` a hole, which counts as missing from now on.
+    pub(super) async fn mark_missing(
+        &self,
+        partition: PartitionIncarnation,
+        offsets: Range<u64>,
+    ) -> io::Result<()> {
+        let log = self.client.log(partition.id());
+        retry(|| log.expect_offsets(offsets.clone())).await.map_err(partition_error(partition))?;
+        self.state().missing_messages += offsets.end - offsets.start;
+        Ok(())
+    }
+
+    /// Compares `batch` with what its partition holds at its offsets.
+    pub(super) async fn compare_with_stored(&self, batch: &Batch) -> io::Result<Comparison> {
+        let (partition, end) = (batch.partition, batch.end.offset);
+        if self.with_progress(partition, |progress| progress.physical_end()) < end {
+            return Ok(Comparison::Different);
+        }
+        // It may still be on its way to the partition.
+        retry(|| self.client.flush(partition.id(), Ack::Written))
+            .await
+            .map_err(partition_error(partition))?;
+        Ok(match self.read_local(partition, batch.base, 1).await? {
+            ReadOutcome::Batches(found) if batch.matches_header(&found[0].0) => Comparison::Same,
+            ReadOutcome::Deleted(next) | ReadOutcome::Missing(next) if next >= end => {
+                Comparison::Unreadable
+            }
+            _ => Comparison::Different,
+        })
+    }
+
+    /// Compares `batch` with a batch that is not known to be committed, and truncates there if they differ.
+    pub(super) async fn confirm_or_truncate(&self, batch: &Batch) -> io::Result<Comparison> {
+        let comparison = self.compare_with_stored(batch).await?;
+        match comparison {
+            Comparison::Different => {
+                self.truncate_partition(batch.partition, batch.base, DiscardReason::Contradicted)
+                    .await?
+            }
+            _ => self.with_progress(batch.partition, |progress| {
+                progress.stored = progress.stored.max(batch.end.offset)
+            }),
+        }
+        Ok(comparison)
+    }
+}

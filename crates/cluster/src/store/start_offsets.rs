@@ -1,0 +1,157 @@
+//! The partitions' starts, which are replicated state.
+//!
+//! Every node serves a partition from the same start, and deletes the segments that are wholly below it.
+//! Segment boundaries can differ between nodes. Level 1 does not store the starts.
+
+use std::collections::HashMap;
+use std::io;
+
+use corelog::replication::PlannedStart;
+use futures_util::future::try_join_all;
+use openraft::EntryPayload;
+
+use super::Store;
+use super::engine_calls::{PendingCalls, partition_error, retry};
+use super::state::State;
+use crate::entry::{ClusterLevel, Command, Consumer, PartitionIncarnation, StartOffsets};
+use crate::net::peers::StoredRange;
+
+impl Store {
+    /// The entry for `plans`, without those that an earlier entry has outdated. Every node applies the same
+    /// entries before it, so this one check on the leader holds for all of them.
+    pub(super) fn check_deletion(
+        &self,
+        state: &mut State,
+        planned_at: u64,
+        mut plans: Vec<(PartitionIncarnation, PlannedStart)>,
+    ) -> Command {
+        if state.catalog_end > planned_at {
+            return Command::Dropped;
+        }
+        let mut unapplied: HashMap<PartitionIncarnation, Vec<u64>> = HashMap::new();
+        for (_, slot) in state.slots.range(state.next_to_apply()..) {
+            if let EntryPayload::Normal(Command::Offsets(offsets)) = &slot.entry.payload {
+                offsets.iter().for_each(|(partition, _, offset)| {
+                    unapplied.entry(*partition).or_default().extend(offset)
+                });
+            }
+        }
+        plans.retain(|(partition, plan)| {
+            let progress = state.progress_mut(*partition);
+            let stored = progress
+                .consumer_offsets
+                .iter()
+                .filter(|(consumer, _)| self.consumer_exists(*partition, **consumer));
+            let mut offsets = stored
+                .map(|(_, offset)| offset)
+                .chain(unapplied.get(partition).into_iter().flatten());
+            (progress.start_offset + 1..=progress.applied.offset).contains(&plan.offset)
+                && (!plan.spares_unread || offsets.all(|offset| *offset >= plan.offset - 1))
+        });
+        match (state.level, &plans[..]) {
+            (_, []) => Command::Dropped,
+            (ClusterLevel::One, [(partition, plan), ..]) => Command::Trim(*partition, plan.offset),
+            (ClusterLevel::Two, _) => Command::Starts(
+                plans.iter().map(|(partition, plan)| (*partition, plan.offset)).collect(),
+            ),
+        }
+    }
+
+    /// False for a group that was deleted.
+    pub(super) fn consumer_exists(
+        &self,
+        partition: PartitionIncarnation,
+        consumer: Consumer,
+    ) -> bool {
+        !consumer.is_group
+            || self
+                .catalog
+                .group(partition.id().stream, partition.id().topic, consumer.id)
+                .is_some()
+    }
+
+    /// Serves from these committed starts. The engine deletes below them in the background.
+    pub(super) async fn raise_start_offsets(
+        &self,
+        starts: &[(PartitionIncarnation, u64)],
+        pending: &mut PendingCalls,
+    ) -> io::Result<()> {
+        for &(partition, start) in starts {
+            let Some(log) = self.partition_log(partition) else { continue };
+            let start = self.with_progress(partition, |progress| {
+                progress.start_offset =
+                    progress.start_offset.max(start.min(progress.applied.offset));
+                progress.start_offset
+            });
+            pending.submit(Some(partition), || log.set_start(start)).await;
+            pending.finish_if_full(self).await?;
+        }
+        Ok(())
+    }
+
+    /// The partitions that have had messages.
+    pub(crate) async fn stored_ranges(&self) -> io::Result<Vec<StoredRange>> {
+        let find = async |&partition: &PartitionIncarnation| {
+            let Some(log) = self.partition_log(partition) else { return Ok(None) };
+            let bounds = match retry(|| log.bounds()).await {
+                Err(_) if !self.is_current(partition) => return Ok(None),
+                bounds => bounds.map_err(partition_error(partition))?,
+            };
+            let committed_start = self.with_progress(partition, |progress| progress.start_offset);
+            io::Result::Ok(Some(StoredRange {
+                partition,
+                committed_start,
+                stored: bounds.start..bounds.end,
+            }))
+        };
+        let (mut ranges, mut partitions) = (Vec::new(), self.partitions());
+        partitions
+            .retain(|partition| self.with_progress(*partition, |progress| progress.stored > 0));
+        for partitions in partitions.chunks(256) {
+            ranges.extend(try_join_all(partitions.iter().map(&find)).await?.into_iter().flatten());
+        }
+        Ok(ranges)
+    }
+
+    /// The starts with which level 2 begins. What this node or one of the `others` has deleted by itself
+    /// stays, if another still holds it.
+    pub(crate) async fn initial_start_offsets(
+        &self,
+        others: &[StoredRange],
+    ) -> io::Result<StartOffsets> {
+        let mut all: HashMap<PartitionIncarnation, StoredRange> =
+            self.stored_ranges().await?.into_iter().map(|it| (it.partition, it)).collect();
+        for other in others {
+            let Some(own) = all.get_mut(&other.partition) else { continue };
+            own.committed_start = own.committed_start.max(other.committed_start);
+            if other.stored.end >= own.stored.start {
+                own.stored.start = own.stored.start.min(other.stored.start);
+            }
+        }
+        let starts =
+            all.into_values().map(|it| (it.partition, it.committed_start.max(it.stored.start)));
+        Ok(starts.filter(|(_, start)| *start > 0).collect())
+    }
+
+    /// Has the engine repair the partitions that begin above their committed start. It does nothing until
+    /// the entries that may have trimmed them are applied.
+    pub(crate) async fn check_start_offsets(&self) -> io::Result<()> {
+        let is_due = |state: &State| {
+            state.are_start_offsets_unchecked
+                && state.level >= ClusterLevel::Two
+                && state.all_offsets_stale_until.is_none()
+                && !state.hard_state.is_suspect
+        };
+        if !is_due(&self.state()) || self.is_receiving_snapshot() {
+            return Ok(());
+        }
+        let _disk = self.write_lock.lock().await;
+        for StoredRange { partition, committed_start, stored } in self.stored_ranges().await? {
+            if stored.start > committed_start {
+                self.mark_missing(partition, committed_start..stored.start).await?;
+            }
+        }
+        self.state().are_start_offsets_unchecked = false;
+        Ok(())
+    }
+}

@@ -1,0 +1,248 @@
+//! openraft's state machine: applies committed entries to the engine.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog::error::ChangeError;
+use futures_util::{Stream, StreamExt};
+use openraft::EntryPayload;
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::StoredMembershipOf;
+use tokio::sync::MutexGuard;
+
+use super::checkpoint::PendingCheckpoint;
+use super::engine_calls::{PendingCalls, partition_error, retry};
+use super::wal::Wal;
+use super::{Checkpoint, Snapshot, Store};
+use crate::entry::{
+    ClusterLevel, Command, Entry, LogId, Outcome, PartitionIncarnation, SnapshotMeta, Types,
+    batch_of,
+};
+use crate::sync::run_blocking;
+
+/// Entries that are applied, and then answered, together.
+pub(super) const APPLY_CHUNK_ENTRIES: usize = 256;
+
+/// The lives that have got batches, each with the index of its last one.
+type TouchedPartitions = HashMap<PartitionIncarnation, u64>;
+
+impl RaftStateMachine<Types> for Store {
+    type SnapshotData = Arc<Checkpoint>;
+    type SnapshotBuilder = PendingCheckpoint;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembershipOf<Types>)> {
+        let SnapshotMeta { last_log_id, last_membership } = self.state().applied.clone();
+        Ok((last_log_id, last_membership))
+    }
+
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        let mut chunks = entries.ready_chunks(APPLY_CHUNK_ENTRIES);
+        while let Some(chunk) = chunks.next().await {
+            self.fail_on_error(
+                self.apply_entries(chunk.into_iter().collect::<io::Result<_>>()?).await,
+            )?;
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> PendingCheckpoint {
+        self.capture_checkpoint().await
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _: &SnapshotMeta,
+        snapshot: Arc<Checkpoint>,
+    ) -> io::Result<()> {
+        self.fail_on_error(self.install_staged(snapshot).await)
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.state().checkpoint.clone().map(Checkpoint::into_snapshot))
+    }
+}
+
+impl Store {
+    /// A counter that rises while entries are applied, even within one that affects many partitions.
+    pub(crate) fn apply_steps(&self) -> u64 {
+        self.state().applied_calls + self.catalog.progress()
+    }
+
+    pub(super) async fn apply_entries(&self, chunk: Vec<EntryResponder<Types>>) -> io::Result<()> {
+        let Some(last) = chunk.last().map(|(entry, _)| entry.log_id) else { return Ok(()) };
+        self.wait_until_flushed(last.index).await;
+        let mut disk = self.write_lock.lock().await;
+        let (mut touched, mut pending) = (TouchedPartitions::new(), PendingCalls::for_apply());
+        let mut outcomes = Vec::with_capacity(chunk.len());
+        for (entry, responder) in &chunk {
+            if batch_of(entry).is_none() {
+                self.make_visible(&mut touched, &mut pending).await?;
+            }
+            outcomes.push(match &entry.payload {
+                EntryPayload::Normal(Command::Catalog(rows)) => {
+                    let applied;
+                    let apply = || self.catalog.apply(entry.log_id.index, rows.to_vec());
+                    (disk, applied) = self.change_catalog(disk, apply).await;
+                    match applied {
+                        Err(ChangeError::Outdated) => Outcome::Outdated,
+                        applied => applied.map(|()| Outcome::Done).map_err(io::Error::other)?,
+                    }
+                }
+                _ => self.apply_one(entry, responder.is_some(), &mut touched, &mut pending).await?,
+            });
+            let before = self.state().applied.last_log_id.replace(entry.log_id);
+            assert!(before < Some(entry.log_id), "{} is applied out of order", entry.log_id);
+        }
+        self.make_visible(&mut touched, &mut pending).await?;
+        drop(disk);
+        // Whoever is answered finds its batch with the next poll.
+        pending.finish(self).await?;
+        self.state().last_finished_index = last.index;
+        for ((_, responder), outcome) in chunk.into_iter().zip(outcomes) {
+            responder.into_iter().for_each(|responder| responder.send(outcome));
+        }
+        Ok(())
+    }
+
+    /// Makes a change of the catalog. While it waits for a backup, appends and votes have the `disk` lock.
+    pub(super) async fn change_catalog<'s, F>(
+        &'s self,
+        mut disk: MutexGuard<'s, Wal>,
+        change: impl Fn() -> F,
+    ) -> (MutexGuard<'s, Wal>, Result<(), ChangeError>)
+    where
+        F: IntoFuture<Output = Result<(), ChangeError>>,
+    {
+        loop {
+            let result = retry(&change).await;
+            let must_wait = matches!(result, Err(ChangeError::BackupRunning));
+            self.state().awaits_backup = must_wait;
+            if !must_wait {
+                return (disk, result);
+            }
+            drop(disk);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            disk = self.write_lock.lock().await;
+        }
+    }
+
+    /// `is_own` says that this run of the node has proposed it.
+    async fn apply_one(
+        &self,
+        entry: &Entry,
+        is_own: bool,
+        touched: &mut TouchedPartitions,
+        pending: &mut PendingCalls,
+    ) -> io::Result<Outcome> {
+        let index = entry.log_id.index;
+        let command = match &entry.payload {
+            EntryPayload::Normal(command) => command,
+            EntryPayload::Blank => return Ok(Outcome::Done),
+            EntryPayload::Membership(members) => {
+                let members = StoredMembershipOf::<Types>::new(Some(entry.log_id), members.clone());
+                self.state().applied.last_membership = members;
+                return Ok(Outcome::Done);
+            }
+        };
+        match command {
+            Command::Batch(batch) => {
+                assert!(
+                    index < *self.flushed.borrow(),
+                    "entry {index} is applied before it is flushed"
+                );
+                let before = std::mem::replace(
+                    &mut self.state().progress_mut(batch.partition).applied,
+                    batch.end,
+                );
+                if !self.is_current(batch.partition) {
+                    return Ok(Outcome::Discarded);
+                }
+                assert_eq!(
+                    before.offset,
+                    batch.base,
+                    "entry {index} does not continue {}",
+                    batch.partition.id()
+                );
+                touched.insert(batch.partition, index);
+                return Ok(Outcome::Stored(batch.base));
+            }
+            Command::Dropped => return Ok(Outcome::Discarded),
+            Command::Send(_) | Command::Delete(..) | Command::Catalog(_) => {
+                unreachable!("{command} is handled earlier")
+            }
+            Command::Offsets(offsets) => {
+                let mut state = self.state();
+                for &(partition, consumer, offset) in offsets {
+                    let stored = &mut state.progress_mut(partition).consumer_offsets;
+                    match offset {
+                        Some(offset) => stored.insert(consumer, offset),
+                        None => stored.remove(&consumer),
+                    };
+                    // The leader's engine has had it first, and may have a later one by now.
+                    state.stale_offsets.extend((!is_own).then_some((partition, consumer)));
+                }
+            }
+            Command::Trim(partition, _) if !self.is_current(*partition) => {
+                return Ok(Outcome::Discarded);
+            }
+            Command::Trim(partition, start) => {
+                self.raise_start_offsets(&[(*partition, *start)], pending).await?
+            }
+            Command::Starts(starts) => self.raise_start_offsets(starts, pending).await?,
+            Command::Upgrade(starts) => {
+                self.raise_start_offsets(starts, pending).await?;
+                let mut state = self.state();
+                (state.level, state.upgraded_at, state.are_start_offsets_unchecked) =
+                    (ClusterLevel::Two, index, true);
+            }
+            Command::Record(base, _) if *base != self.state().record.0 => {
+                return Ok(Outcome::Outdated);
+            }
+            Command::Record(_, bytes) if index < self.state().startup_record_index => {
+                self.state().record = (index, bytes.clone());
+            }
+            Command::Record(_, bytes) => self.set_record(index, bytes.clone()).await?,
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Makes the applied batches of the `touched` lives visible, and places those that wait.
+    async fn make_visible(
+        &self,
+        touched: &mut TouchedPartitions,
+        pending: &mut PendingCalls,
+    ) -> io::Result<()> {
+        for (partition, index) in std::mem::take(touched) {
+            let (log, end) = (
+                self.client.log(partition.id()),
+                self.state().progress_mut(partition).applied.offset,
+            );
+            // First, because only visible batches may use the journal.
+            pending.submit(Some(partition), || log.set_visible(end)).await;
+            self.append_pending_batches(partition, index, pending).await?;
+            let mut state = self.state();
+            let progress = state.progress_mut(partition);
+            if progress.stored < end {
+                return Err(partition_error(partition)(format!(
+                    "it ends at {}, below the applied {end}",
+                    progress.stored
+                )));
+            }
+            (progress.committed, progress.is_dirty) = (progress.committed.max(end), true);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn set_record(&self, version: u64, bytes: Bytes) -> io::Result<()> {
+        let (record, contents) = (Arc::clone(&self.record), bytes.clone());
+        run_blocking(move || record.replace(&contents)).await?;
+        self.state().record = (version, bytes);
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! Replicated starts.
+
+use corelog::Poll;
+use corelog::replication::Deletion;
+
+use super::harness::{LARGE, PARTITION_ID, TestNode};
+use crate::entry::{ClusterLevel, Command, Consumer};
+
+/// Its first segment ends at offset 4.
+async fn node_with_six_batches() -> TestNode {
+    let mut node = TestNode::bootstrapped().await;
+    node.send(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE))).await;
+    node.apply().await;
+    node
+}
+
+async fn plan_deletion(node: &TestNode) -> Command {
+    let plan =
+        node.store.client.log(PARTITION_ID).plan_start(Deletion::Oldest(1)).await.unwrap().unwrap();
+    Command::Delete(node.next_index(), vec![(node.partition(), plan)])
+}
+
+#[tokio::test]
+async fn a_planned_deletion_is_dropped_if_the_catalog_or_consumer_offsets_change_first() {
+    for level in [ClusterLevel::One, ClusterLevel::Two] {
+        let mut node = node_with_six_batches().await;
+        node.store.state().level = level;
+        let (partition, consumer) = (node.partition(), Consumer { is_group: false, id: 1 });
+        let offset = |offset| Command::Offsets(vec![(partition, consumer, Some(offset))]);
+        let outdated = plan_deletion(&node).await;
+        node.change_catalog(1, |catalog| catalog.create_stream("other")).await;
+        node.propose(1, [outdated, offset(2), plan_deletion(&node).await]).await;
+        node.apply().await;
+        node.propose(1, [plan_deletion(&node).await, offset(3)]).await;
+        node.apply().await;
+        assert_eq!(node.visible_tags().await, [1, 2, 3, 4, 5, 6]);
+        node.propose(1, [plan_deletion(&node).await]).await;
+        node.apply().await;
+        assert_eq!(node.visible_tags().await, [5, 6]);
+        assert_eq!(
+            node.store
+                .state()
+                .slots
+                .values()
+                .map(|slot| ClusterLevel::required_by(&slot.entry))
+                .max(),
+            Some(level)
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_start_offset_inside_a_segment_survives_a_restart_and_a_snapshot() {
+    let mut node = node_with_six_batches().await;
+    node.checkpoint().await;
+    let mut away = node.new_follower().await;
+    node.trim(1, 2).await;
+    node.checkpoint().await;
+    away.install_snapshot_from(&node).await;
+    for node in [node.disk_image().open().await, away] {
+        assert_eq!(
+            (node.visible_tags().await, node.stored_batches().await.len()),
+            (vec![3, 4, 5, 6], 6)
+        );
+        for poll in [Poll::offset(0), Poll::timestamp(1)] {
+            assert_eq!(
+                node.store.client.poll(PARTITION_ID, poll).await.unwrap().first_offset(),
+                Some(2)
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_can_skip_past_batches_that_became_visible_after_the_last_checkpoint() {
+    for visible in [2, 3] {
+        let mut leader = TestNode::bootstrapped().await;
+        leader.checkpoint().await;
+        let (mut away, first) = (leader.new_follower().await, leader.next_index());
+        leader.send(1, &[1, 2, 3].map(|tag| (tag, LARGE))).await;
+        away.replicate_from(&leader, first..first + 3).await;
+        // As with evicted batches after a restart, only the partition knows that they are committed.
+        away.store.client.log(PARTITION_ID).set_visible(visible).await.unwrap();
+        leader.send(2, &[4, 5, 6].map(|tag| (tag, LARGE))).await;
+        leader.apply().await;
+        leader.trim(2, 4).await;
+        leader.checkpoint().await;
+        away.install_snapshot_from(&leader).await;
+        assert_eq!(away.visible_tags().await, [5, 6]);
+    }
+}
+
+#[tokio::test]
+async fn a_prefix_deleted_without_a_committed_entry_is_treated_as_damage() {
+    let node = node_with_six_batches().await;
+    node.store.client.trim_to(PARTITION_ID, 4).await.unwrap();
+    node.store.state().all_offsets_stale_until = None;
+    node.store.check_start_offsets().await.unwrap();
+    assert_eq!(node.tags_by_offset().await, [0, 0, 0, 0, 5, 6]);
+}
+
+#[tokio::test]
+async fn an_upgrade_keeps_messages_that_only_the_leader_has_deleted() {
+    let mut leader = node_with_six_batches().await;
+    leader.checkpoint().await;
+    let mut follower = leader.new_follower().await;
+    follower.trim(1, 1).await;
+    leader.store.client.trim_to(PARTITION_ID, 4).await.unwrap();
+    let mut others = follower.store.stored_ranges().await.unwrap();
+    assert_eq!(
+        leader.store.initial_start_offsets(&others).await.unwrap(),
+        [(leader.partition(), 1)]
+    );
+    others[0].stored.end = 3;
+    assert_eq!(
+        leader.store.initial_start_offsets(&others).await.unwrap(),
+        [(leader.partition(), 4)]
+    );
+}

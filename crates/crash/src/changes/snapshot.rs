@@ -1,0 +1,88 @@
+//! Everything that an engine shows of the stream of changes, when it was just opened.
+
+use corelog::error::PollError;
+use corelog::{Client, PartitionId, Poll};
+
+use super::{
+    BatchLocation, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS, PartitionSnapshot, STREAM,
+    StreamSnapshot, TopicSnapshot, consumer_key,
+};
+use crate::content::Content;
+
+/// Bytes a poll asks for.
+const POLL_BYTES: usize = 1 << 20;
+
+/// Reads it, and sees that nothing else of the stream is served.
+///
+/// # Errors
+/// What is served and cannot be right, whatever was changed.
+pub fn read_snapshot(client: &Client, content: Content) -> Result<StreamSnapshot, String> {
+    let mut found = StreamSnapshot::default();
+    let topics = client.catalog().topics(STREAM).unwrap_or_default();
+    for topic in &topics {
+        let number = topic.name.strip_prefix("name ").and_then(|number| number.parse().ok());
+        let name = number.ok_or_else(|| format!("a topic is named {:?}", topic.name))?;
+        let count = topic.partitions.len() as u32;
+        let ids = (0..count).map(|partition| PartitionId::new(STREAM, topic.id, partition));
+        let partitions =
+            ids.map(|id| read_partition(client, content, id)).collect::<Result<_, _>>()?;
+        let enforce_fsync = topic.options.config().enforce_fsync;
+        found.topics.insert(topic.id, TopicSnapshot { name, enforce_fsync, partitions });
+    }
+    for topic in 0..=MAX_TOPICS {
+        let count = found.topics.get(&topic).map_or(0, |found| found.partitions.len() as u32);
+        for partition in count..=count.max(MAX_PARTITIONS) {
+            check_not_served(client, PartitionId::new(STREAM, topic, partition))?;
+        }
+    }
+    Ok(found)
+}
+
+/// What is not in the catalog is not served.
+///
+/// # Errors
+/// It is.
+pub(super) fn check_not_served(client: &Client, id: PartitionId) -> Result<(), String> {
+    match client.watermarks_blocking(id) {
+        Err(PollError::UnknownPartition(_) | PollError::Closed) => Ok(()),
+        other => Err(format!("{id} does not exist, but returns {other:?}")),
+    }
+}
+
+fn read_partition(
+    client: &Client,
+    content: Content,
+    id: PartitionId,
+) -> Result<PartitionSnapshot, String> {
+    let marks = client.watermarks_blocking(id).map_err(|error| format!("{id}: {error}"))?;
+    if marks.durable() != marks.appended() {
+        return Err(format!("{id}: not fully durable: {marks:?}"));
+    }
+    let (start, end) = (marks.start(), marks.appended());
+    let mut snapshot = PartitionSnapshot { start, end, ..PartitionSnapshot::default() };
+    let mut next = start;
+    loop {
+        let wrong = |error: &dyn std::fmt::Display| format!("{id}: a poll at {next}: {error}");
+        let records = client.poll_blocking(id, Poll::offset(next).max_bytes(POLL_BYTES));
+        let records = records.map_err(|error| wrong(&error))?;
+        if records.is_empty() {
+            break;
+        }
+        for batch in records.batches() {
+            let batch = batch.map_err(|error| wrong(&error))?;
+            let stored = content.identify(id, batch.bytes());
+            let stored = stored.map_err(|mismatch| wrong(&format_args!("{mismatch:?}")))?;
+            let (key, header) = (stored.key, stored.header);
+            let (base, time) = (header.base_offset, header.base_timestamp);
+            let end = base + u64::from(header.message_count);
+            snapshot.batches.push(BatchLocation { key, base, end, time });
+        }
+        next = records.next_offset();
+    }
+    for consumer_id in 0..CONSUMER_COUNT {
+        let stored = client.offset(id, consumer_key(consumer_id)).wait();
+        let stored = stored.map_err(|error| format!("{id}: consumer {consumer_id}: {error}"))?;
+        snapshot.offsets.extend(stored.map(|offset| (consumer_id, offset)));
+    }
+    Ok(snapshot)
+}

@@ -1,0 +1,495 @@
+//! The stream whose topics come and go: what must, may and must not be found of it after a crash.
+//!
+//! Its operator does one thing after the other, so the answers are to the first of what was asked,
+//! and a change of the catalog was asked for only when everything before it was answered. What was
+//! not answered may have happened: of the catalog's changes the first so many, and none behind one
+//! that did not; of appends, stored offsets and deleted segments before that, any.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use corelog::{Ack, Appended, PartitionId};
+
+use super::log::LogViolation;
+use super::{Crash, effective_level};
+use crate::changes::{
+    BatchLocation, Change, PartitionSnapshot, STREAM, StreamSnapshot, TopicSnapshot,
+};
+use crate::content::BatchKey;
+use crate::ledger::Event;
+
+/// A fault and where, if it is somewhere.
+pub(super) type StreamViolation = (Option<PartitionId>, LogViolation);
+
+/// What is known of the stream.
+#[derive(Debug, Clone, Default)]
+pub(super) struct StreamModel {
+    /// By what was answered and read.
+    topics: Topics,
+    /// What was asked for and not answered, in order.
+    unacknowledged: VecDeque<Request>,
+    /// What a crash has left alone since the last reading: what had reached this.
+    surviving_level: Option<Ack>,
+}
+
+type Topics = BTreeMap<u32, TopicModel>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Request {
+    Change(Change),
+    Append { partition: PartitionId, key: BatchKey, level: Ack },
+}
+
+#[derive(Debug, Clone)]
+struct TopicModel {
+    name: u64,
+    enforce_fsync: bool,
+    partitions: Vec<PartitionModel>,
+}
+
+/// A partition in one life: a purge begins another one.
+#[derive(Debug, Clone, Default)]
+struct PartitionModel {
+    start: u64,
+    /// The log, with the ack that each batch has reached at least.
+    batches: Vec<(BatchLocation, Ack)>,
+    /// The time of its last batch ever.
+    max_time: u64,
+    /// What may be behind that, in order.
+    unacknowledged_keys: Vec<BatchKey>,
+    /// More may be gone from the front.
+    may_be_trimmed: bool,
+    offsets: BTreeMap<u32, ConsumerOffset>,
+}
+
+/// What a consumer has stored.
+#[derive(Debug, Clone, Default)]
+struct ConsumerOffset {
+    /// Durably.
+    durable: Option<u64>,
+    /// And since then.
+    later_values: Vec<Option<u64>>,
+}
+
+impl StreamModel {
+    /// Takes over an event of this stream.
+    pub(super) fn record_event(&mut self, event: &Event) -> Result<(), StreamViolation> {
+        match event {
+            Event::Changing(change) => {
+                self.unacknowledged.push_back(Request::Change(change.clone()));
+                Ok(())
+            }
+            Event::Changed { change, start } => {
+                self.complete_request(&Request::Change(change.clone()))?;
+                apply(&mut self.topics, change, Some(*start))
+            }
+            Event::Offered { partition, key, level } => {
+                let (partition, key, level) = (*partition, *key, *level);
+                self.unacknowledged.push_back(Request::Append { partition, key, level });
+                Ok(())
+            }
+            Event::Acked { partition, key, level, appended } => {
+                let (partition, key, level) = (*partition, *key, *level);
+                self.complete_request(&Request::Append { partition, key, level })?;
+                let (topic, part) = find_partition(&mut self.topics, partition)?;
+                let level = effective_level(topic, level);
+                part.record_ack(key, *appended, level).map_err(|fault| (Some(partition), fault))
+            }
+            // It stays in doubt.
+            Event::Failed { .. } => Ok(()),
+            other => Err((None, LogViolation::new("a valid operator entry", format!("{other:?}")))),
+        }
+    }
+
+    fn complete_request(&mut self, request: &Request) -> Result<(), StreamViolation> {
+        match self.unacknowledged.pop_front() {
+            Some(first) if first == *request => Ok(()),
+            first => {
+                let found = format!("one to {request:?}");
+                Err((
+                    None,
+                    LogViolation::new(format!("a response to {first:?}, requested first"), found),
+                ))
+            }
+        }
+    }
+
+    /// The engine was closed in order: everything that was answered is durable.
+    pub(super) fn record_clean_shutdown(&mut self) {
+        let topics = self.topics.values_mut();
+        for part in topics.flat_map(|topic| &mut topic.partitions) {
+            part.batches.iter_mut().for_each(|(_, level)| *level = Ack::Durable);
+            for offset in part.offsets.values_mut() {
+                *offset = ConsumerOffset { durable: offset.latest(), later_values: Vec::new() };
+            }
+        }
+    }
+
+    pub(super) fn record_crash(&mut self, crash: Crash) {
+        let kept = match crash {
+            Crash::Kill => Ack::Written,
+            Crash::PowerCut => Ack::Durable,
+        };
+        self.surviving_level = self.surviving_level.max(Some(kept));
+    }
+
+    /// This is how it is, whatever was known before.
+    pub(super) fn import_snapshot(&mut self, found: &StreamSnapshot) {
+        *self = StreamModel::default();
+        for (id, TopicSnapshot { name, enforce_fsync, partitions }) in &found.topics {
+            let partitions = partitions.iter().map(|_| PartitionModel::default()).collect();
+            let topic = TopicModel { name: *name, enforce_fsync: *enforce_fsync, partitions };
+            self.topics.insert(*id, topic);
+        }
+        self.adopt_snapshot(found);
+    }
+
+    /// All that is known to be there, for [`World::told`].
+    pub(super) fn snapshot(&self) -> StreamSnapshot {
+        let part = |part: &PartitionModel| PartitionSnapshot {
+            start: part.start,
+            end: part.end(),
+            batches: part.batches.iter().map(|(batch, _)| *batch).collect(),
+            offsets: part
+                .offsets
+                .iter()
+                .filter_map(|(consumer_id, o)| Some((*consumer_id, o.latest()?)))
+                .collect(),
+        };
+        let topic = |(id, topic): (&u32, &TopicModel)| {
+            let TopicModel { name, enforce_fsync, ref partitions } = *topic;
+            (
+                *id,
+                TopicSnapshot {
+                    name,
+                    enforce_fsync,
+                    partitions: partitions.iter().map(part).collect(),
+                },
+            )
+        };
+        StreamSnapshot { topics: self.topics.iter().map(topic).collect() }
+    }
+
+    /// An engine was opened and shows this. From now on all of it is promised, and what is not in
+    /// it is gone for good.
+    pub(super) fn check_snapshot(&mut self, found: &StreamSnapshot) -> Result<(), StreamViolation> {
+        let changes =
+            self.unacknowledged.iter().filter(|request| request.is_catalog_change()).count();
+        let mut violation = None;
+        for happened in (0..=changes).rev() {
+            let topics = self.candidate_state(happened)?;
+            match self.check_against_candidate(&topics, found) {
+                Ok(()) => {
+                    self.topics = topics;
+                    self.adopt_snapshot(found);
+                    return Ok(());
+                }
+                // The reason is told of the world that is most alike.
+                Err((partition_id, fault)) => {
+                    if violation.as_ref().is_none_or(|(at, _): &StreamViolation| at.is_none()) {
+                        violation = Some((partition_id, fault));
+                    }
+                }
+            }
+        }
+        Err(violation.expect("there is one world at least"))
+    }
+
+    /// The world where so many of the catalog's changes that were not answered have happened.
+    fn candidate_state(&self, mut changes: usize) -> Result<Topics, StreamViolation> {
+        let mut topics = self.topics.clone();
+        for request in &self.unacknowledged {
+            if request.is_catalog_change() {
+                if changes == 0 {
+                    break;
+                }
+                changes -= 1;
+            }
+            match request {
+                Request::Change(change) => apply(&mut topics, change, None)?,
+                Request::Append { partition, key, .. } => {
+                    find_partition(&mut topics, *partition)?.1.unacknowledged_keys.push(*key);
+                }
+            }
+        }
+        Ok(topics)
+    }
+
+    fn check_against_candidate(
+        &self,
+        topics: &Topics,
+        found: &StreamSnapshot,
+    ) -> Result<(), StreamViolation> {
+        let names = |one: Vec<(u32, u64, bool, usize)>| format!("topics {one:?}");
+        let expected: Vec<_> = topics
+            .iter()
+            .map(|(id, topic)| (*id, topic.name, topic.enforce_fsync, topic.partitions.len()))
+            .collect();
+        let actual: Vec<_> = found
+            .topics
+            .iter()
+            .map(|(id, topic)| (*id, topic.name, topic.enforce_fsync, topic.partitions.len()))
+            .collect();
+        if expected != actual {
+            let description =
+                format!("{}, or with some of {:?}", names(expected), self.unacknowledged);
+            return Err((None, LogViolation::new(description, names(actual))));
+        }
+        for (id, topic) in topics {
+            let observed = &found.topics[id].partitions;
+            for ((part, observed), partition) in topic.partitions.iter().zip(observed).zip(0..) {
+                let partition_id = PartitionId::new(STREAM, *id, partition);
+                part.check_snapshot(observed, self.surviving_level)
+                    .map_err(|fault| (Some(partition_id), fault))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What was found is what is known.
+    fn adopt_snapshot(&mut self, found: &StreamSnapshot) {
+        for (id, observed) in &found.topics {
+            let topic = self.topics.get_mut(id).expect("it fits");
+            for (part, observed) in topic.partitions.iter_mut().zip(&observed.partitions) {
+                part.adopt_snapshot(observed);
+            }
+        }
+        self.unacknowledged.clear();
+        self.surviving_level = None;
+    }
+}
+
+impl Request {
+    fn is_catalog_change(&self) -> bool {
+        matches!(self, Request::Change(change) if change.is_catalog_change())
+    }
+}
+
+/// Whether the partition's topic enforces syncs, and the partition.
+fn find_partition(
+    topics: &mut Topics,
+    id: PartitionId,
+) -> Result<(bool, &mut PartitionModel), StreamViolation> {
+    let topic = topics.get_mut(&id.topic);
+    let sync = topic.as_ref().is_some_and(|topic| topic.enforce_fsync);
+    let part = topic.and_then(|topic| topic.partitions.get_mut(id.partition as usize));
+    let part =
+        part.ok_or_else(|| (Some(id), LogViolation::new("an existing partition", "none")))?;
+    Ok((sync, part))
+}
+
+/// Does `change`. `answered`: it has happened, and this was the new start of a log; otherwise what
+/// is no change of the catalog may have happened.
+fn apply(
+    topics: &mut Topics,
+    change: &Change,
+    acked_start: Option<u64>,
+) -> Result<(), StreamViolation> {
+    fn find_topic<'t>(
+        topics: &'t mut Topics,
+        topic: &u32,
+    ) -> Result<&'t mut TopicModel, StreamViolation> {
+        let known = topics.get_mut(topic);
+        known.ok_or_else(|| (None, LogViolation::new(format!("topic {topic}"), "none")))
+    }
+    let fresh = |count: u32| (0..count).map(|_| PartitionModel::default());
+    match change {
+        Change::Create { topic, name, partitions, enforce_fsync } => {
+            let partitions = fresh(*partitions).collect();
+            let new = TopicModel { name: *name, enforce_fsync: *enforce_fsync, partitions };
+            if topics.insert(*topic, new).is_some() {
+                let found = format!("topic {topic}, which existed");
+                return Err((None, LogViolation::new("a free id", found)));
+            }
+        }
+        Change::Rename { topic, name } => find_topic(topics, topic)?.name = *name,
+        Change::Purge { topic } => {
+            let partitions = &mut find_topic(topics, topic)?.partitions;
+            partitions.iter_mut().for_each(|part| *part = PartitionModel::default());
+        }
+        Change::Delete { topic } => {
+            find_topic(topics, topic)?;
+            topics.remove(topic);
+        }
+        Change::Add { topic, count } => find_topic(topics, topic)?.partitions.extend(fresh(*count)),
+        Change::Remove { topic, count } => {
+            let partitions = &mut find_topic(topics, topic)?.partitions;
+            partitions.truncate(partitions.len().saturating_sub(*count as usize));
+        }
+        Change::Store { partition, who: consumer_id, offset, level } => {
+            let (sync, part) = find_partition(topics, *partition)?;
+            let stored = part.offsets.entry(*consumer_id).or_default();
+            match acked_start {
+                Some(_) if effective_level(sync, *level) >= Ack::Written => {
+                    *stored = ConsumerOffset { durable: *offset, later_values: Vec::new() };
+                }
+                _ => stored.later_values.push(*offset),
+            }
+        }
+        Change::Trim { partition, .. } => {
+            let (_, part) = find_partition(topics, *partition)?;
+            match acked_start {
+                Some(start) => {
+                    part.record_trim(start).map_err(|fault| (Some(*partition), fault))?
+                }
+                None => part.may_be_trimmed = true,
+            }
+        }
+    }
+    Ok(())
+}
+
+impl ConsumerOffset {
+    fn latest(&self) -> Option<u64> {
+        self.later_values.last().copied().unwrap_or(self.durable)
+    }
+}
+
+impl PartitionModel {
+    fn end(&self) -> u64 {
+        self.batches.last().map_or(self.start, |(last, _)| last.end)
+    }
+
+    fn record_ack(
+        &mut self,
+        key: BatchKey,
+        appended: Appended,
+        level: Ack,
+    ) -> Result<(), LogViolation> {
+        let Appended { base_offset: base, base_timestamp: time, message_count } = appended;
+        if base != self.end() {
+            return Err(LogViolation::at(
+                base,
+                format!("the next offset, {}", self.end()),
+                "another",
+            ));
+        }
+        if time <= self.max_time {
+            return Err(LogViolation::at(base, format!("a time after {}", self.max_time), time));
+        }
+        self.max_time = time;
+        let batch = BatchLocation { key, base, end: base + u64::from(message_count), time };
+        self.batches.push((batch, level));
+        Ok(())
+    }
+
+    /// Everything below `start` was deleted.
+    fn record_trim(&mut self, start: u64) -> Result<(), LogViolation> {
+        self.check_start(start, start)?;
+        let lowest = self.offsets.values().filter_map(ConsumerOffset::latest).min();
+        if lowest.is_some_and(|lowest| start > self.start && start > lowest + 1) {
+            let expected = format!("everything above {lowest:?}, which a consumer has stored");
+            return Err(LogViolation::at(start, expected, "deleted up to here"));
+        }
+        self.start = start;
+        self.batches.retain(|(batch, _)| batch.base >= start);
+        Ok(())
+    }
+
+    /// A log begins with a batch, and never goes back.
+    fn check_start(&self, start: u64, end: u64) -> Result<(), LogViolation> {
+        let known = self.batches.iter().any(|(batch, _)| batch.base == start);
+        match start >= self.start && (known || start == end) {
+            true => Ok(()),
+            false => {
+                let expected = format!("a start of a batch from {} on", self.start);
+                Err(LogViolation::at(start, expected, "the first retained offset"))
+            }
+        }
+    }
+
+    /// Holds what is shown against what must be there after a crash that kept what had reached
+    /// `kept_from`; without one, everything.
+    fn check_snapshot(
+        &self,
+        observed: &PartitionSnapshot,
+        surviving_level: Option<Ack>,
+    ) -> Result<(), LogViolation> {
+        let known: Vec<_> =
+            self.batches.iter().filter(|(batch, _)| batch.base >= observed.start).collect();
+        let first = observed.batches.first();
+        let begins = first
+            .and_then(|first| self.unacknowledged_keys.iter().position(|key| *key == first.key));
+        // All that was answered may be gone from the front, and some of what was not.
+        let gone = begins.filter(|_| self.may_be_trimmed && known.is_empty()).unwrap_or(0);
+        if observed.start != self.start {
+            if !self.may_be_trimmed {
+                let expected = format!("{}, as the first retained offset", self.start);
+                return Err(LogViolation::at(self.start, expected, observed.start));
+            }
+            if gone == 0 && begins.is_none() {
+                self.check_start(observed.start, observed.end)?;
+            }
+        }
+        let (mut next, mut time) = (observed.start, 0);
+        for (number, batch) in observed.batches.iter().enumerate() {
+            if batch.base != next || batch.time <= time {
+                let expected = format!("offset {next}, and a time after {time}");
+                return Err(LogViolation::at(next, expected, format!("{batch:?}")));
+            }
+            let (is_known, expected) = match known.get(number) {
+                Some((known, _)) => (known == batch, format!("{known:?}")),
+                None => {
+                    let asked = self.unacknowledged_keys.get(gone + number - known.len());
+                    let fits = asked == Some(&batch.key) && batch.time > self.max_time;
+                    (fits, format!("nothing, or {asked:?} at a time after {}", self.max_time))
+                }
+            };
+            if !is_known {
+                return Err(LogViolation::at(next, expected, format!("{batch:?}")));
+            }
+            (next, time) = (batch.end, batch.time);
+        }
+        let kept = |level: &Ack| surviving_level.is_none_or(|kept| *level >= kept);
+        let lost = known.iter().skip(observed.batches.len()).rfind(|(_, level)| kept(level));
+        if let Some((lost, level)) = lost {
+            let expected = format!("{lost:?}, which was {level:?}");
+            return Err(LogViolation::at(next, expected, "the end of the log"));
+        }
+        if observed.end != next {
+            return Err(LogViolation::at(next, format!("batches up to {}", observed.end), "none"));
+        }
+        self.check_consumer_offsets(observed, surviving_level.is_some())
+    }
+
+    /// Each consumer has what it stored durably, or something since; put down to the last message
+    /// that there is.
+    fn check_consumer_offsets(
+        &self,
+        observed: &PartitionSnapshot,
+        crashed: bool,
+    ) -> Result<(), LogViolation> {
+        let clamp_to_end = |offset: u64| observed.end.checked_sub(1).map(|last| offset.min(last));
+        let unknown = ConsumerOffset::default();
+        for consumer_id in self.offsets.keys().chain(observed.offsets.keys()) {
+            let stored = self.offsets.get(consumer_id).unwrap_or(&unknown);
+            let mut may: Vec<_> = vec![stored.latest()];
+            if crashed {
+                may.push(stored.durable);
+                may.extend(&stored.later_values);
+            }
+            let actual = observed.offsets.get(consumer_id).copied();
+            if !may.iter().any(|may| may.and_then(clamp_to_end) == actual) {
+                let expected =
+                    format!("of consumer {consumer_id} one of {may:?}, or the last offset");
+                return Err(LogViolation::new(expected, format!("{actual:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn adopt_snapshot(&mut self, observed: &PartitionSnapshot) {
+        self.start = observed.start;
+        self.batches = observed.batches.iter().map(|batch| (*batch, Ack::Durable)).collect();
+        self.max_time =
+            observed.batches.last().map_or(self.max_time, |last| last.time.max(self.max_time));
+        self.unacknowledged_keys.clear();
+        self.may_be_trimmed = false;
+        let sure = |(consumer_id, offset): (&u32, &u64)| {
+            (*consumer_id, ConsumerOffset { durable: Some(*offset), later_values: Vec::new() })
+        };
+        self.offsets = observed.offsets.iter().map(sure).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,298 @@
+//! Worlds that lie, each in one way; beside each lie the truth, which is accepted.
+
+use super::*;
+
+const P: PartitionId = PartitionId::new(STREAM, 0, 0);
+const CREATE_PLAIN_TOPIC: Change =
+    Change::Create { topic: 0, name: 1, partitions: 1, enforce_fsync: false };
+
+fn key(nth: u32) -> BatchKey {
+    BatchKey::new(7, 0, nth)
+}
+
+/// An operator that is told the truth, and what an engine that keeps everything would show.
+#[derive(Clone, Default)]
+struct Fixture {
+    model: StreamModel,
+    next_batch: u32,
+}
+
+impl Fixture {
+    /// With one topic of one partition.
+    fn new() -> Fixture {
+        let mut fixture = Fixture::default();
+        fixture.apply(CREATE_PLAIN_TOPIC, 0);
+        fixture
+    }
+
+    fn request(&mut self, change: Change) {
+        self.model.record_event(&Event::Changing(change)).expect("it may ask");
+    }
+
+    fn apply(&mut self, change: Change, start: u64) {
+        self.request(change.clone());
+        self.model.record_event(&Event::Changed { change, start }).expect("it is true");
+    }
+
+    fn submit(&mut self, level: Ack) -> BatchKey {
+        let key = key(self.next_batch);
+        self.next_batch += 1;
+        self.model.record_event(&Event::Offered { partition: P, key, level }).expect("it is new");
+        key
+    }
+
+    fn acknowledge(&mut self, key: BatchKey, level: Ack, base: u64) -> Result<(), StreamViolation> {
+        let appended = Appended { base_offset: base, base_timestamp: 100 + base, message_count: 2 };
+        self.model.record_event(&Event::Acked { partition: P, key, level, appended })
+    }
+
+    /// Batches of two messages each.
+    fn append(&mut self, count: u32, level: Ack) {
+        for _ in 0..count {
+            let key = self.submit(level);
+            let base = self.first_partition().end;
+            self.acknowledge(key, level, base).expect("it is true");
+        }
+    }
+
+    fn store_offset(&mut self, offset: Option<u64>, level: Ack) {
+        self.apply(Change::Store { partition: P, who: 0, offset, level }, 0);
+    }
+
+    /// What is shown of the first partition.
+    fn first_partition(&self) -> PartitionSnapshot {
+        self.model.snapshot().topics[&0].partitions[0].clone()
+    }
+
+    /// Whether this may be shown after a crash.
+    fn allows(&self, crash: Crash, found: &StreamSnapshot) -> bool {
+        let mut after = self.model.clone();
+        after.record_crash(crash);
+        after.check_snapshot(found).is_ok()
+    }
+
+    /// What everything looks like when the first partition was changed so.
+    fn snapshot_with(&self, change: impl FnOnce(&mut PartitionSnapshot)) -> StreamSnapshot {
+        let mut found = self.model.snapshot();
+        change(&mut found.topics.get_mut(&0).expect("it is there").partitions[0]);
+        found
+    }
+}
+
+/// The last `count` batches are not there.
+fn drop_last_batches(count: usize) -> impl FnOnce(&mut PartitionSnapshot) {
+    move |part| {
+        part.batches.truncate(part.batches.len() - count);
+        part.end = part.batches.last().map_or(part.start, |last| last.end);
+    }
+}
+
+#[test]
+fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
+    let mut fixture = Fixture::new();
+    fixture.apply(Change::Create { topic: 1, name: 2, partitions: 2, enforce_fsync: true }, 0);
+    fixture.append(2, Ack::Durable);
+    let changes = [
+        Change::Create { topic: 2, name: 3, partitions: 3, enforce_fsync: false },
+        Change::Rename { topic: 0, name: 4 },
+        Change::Purge { topic: 0 },
+        Change::Delete { topic: 1 },
+        Change::Add { topic: 1, count: 1 },
+        Change::Remove { topic: 1, count: 2 },
+    ];
+    for change in changes {
+        let before = fixture.model.snapshot();
+        let (mut asked, mut done) = (fixture.clone(), fixture.clone());
+        asked.request(change.clone());
+        done.apply(change.clone(), 0);
+        let after = done.model.snapshot();
+        for crash in [Crash::Kill, Crash::PowerCut] {
+            assert!(asked.allows(crash, &before) && asked.allows(crash, &after), "{change}");
+            assert!(done.allows(crash, &after) && !done.allows(crash, &before), "{change} undone");
+            assert!(!fixture.allows(crash, &after), "{change}, which nobody asked for");
+        }
+    }
+    // Half of it.
+    fixture.request(Change::Create { topic: 2, name: 3, partitions: 3, enforce_fsync: false });
+    let mut half = fixture.clone();
+    half.model.unacknowledged.clear();
+    half.apply(Change::Create { topic: 2, name: 3, partitions: 2, enforce_fsync: false }, 0);
+    assert!(!fixture.allows(Crash::Kill, &half.model.snapshot()));
+}
+
+#[test]
+fn only_a_prefix_of_the_unacknowledged_changes_may_take_effect() {
+    let mut fixture = Fixture::new();
+    let mut states = vec![fixture.model.snapshot()];
+    let changes = [Change::Rename { topic: 0, name: 4 }, Change::Add { topic: 0, count: 1 }];
+    let mut all = fixture.clone();
+    for change in &changes {
+        fixture.request(change.clone());
+        all.apply(change.clone(), 0);
+        states.push(all.model.snapshot());
+    }
+    assert!(states.iter().all(|state| fixture.allows(Crash::PowerCut, state)));
+    let mut only_second = Fixture::new();
+    only_second.apply(changes[1].clone(), 0);
+    assert!(!fixture.allows(Crash::PowerCut, &only_second.model.snapshot()));
+}
+
+#[test]
+fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
+    let mut fixture = Fixture::new();
+    fixture.append(2, Ack::Durable);
+    fixture.append(1, Ack::Written);
+    fixture.append(2, Ack::Appended);
+    let open = fixture.submit(Ack::Durable);
+    let may = |crash, found: &StreamSnapshot| fixture.allows(crash, found);
+    for lost in 0..=5 {
+        let found = fixture.snapshot_with(drop_last_batches(lost));
+        assert_eq!(may(Crash::Kill, &found), lost <= 2, "{lost} were lost");
+        assert_eq!(may(Crash::PowerCut, &found), lost <= 3, "{lost} were lost");
+    }
+    let add = |key, base, time| {
+        fixture.snapshot_with(|part| {
+            part.batches.push(BatchLocation { key, base, end: base + 1, time });
+            part.end = base + 1;
+        })
+    };
+    assert!(may(Crash::Kill, &add(open, 10, 200)));
+    let invalid_snapshots = [
+        ("of no offer", add(key(99), 10, 200)),
+        ("a time that went back", add(open, 10, 100)),
+        ("a gap", add(open, 11, 200)),
+        ("one from the middle", fixture.snapshot_with(|part| _ = part.batches.remove(1))),
+        ("another in its place", fixture.snapshot_with(|part| part.batches[1].key = open)),
+        ("another time", fixture.snapshot_with(|part| part.batches[4].time += 1)),
+        ("less than it says", fixture.snapshot_with(|part| part.end += 1)),
+        ("a start that moved", fixture.snapshot_with(|part| part.start = 2)),
+    ];
+    for (what, found) in invalid_snapshots {
+        assert!(!may(Crash::Kill, &found), "{what}");
+    }
+}
+
+#[test]
+fn an_enforce_fsync_topic_must_keep_every_acknowledged_batch_and_offset() {
+    let mut fixture = Fixture::default();
+    fixture.apply(Change::Create { topic: 0, name: 1, partitions: 1, enforce_fsync: true }, 0);
+    fixture.append(2, Ack::Appended);
+    fixture.store_offset(Some(1), Ack::Appended);
+    assert!(fixture.allows(Crash::PowerCut, &fixture.model.snapshot()));
+    assert!(!fixture.allows(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
+    assert!(!fixture.allows(Crash::PowerCut, &fixture.snapshot_with(|part| part.offsets.clear())));
+}
+
+#[test]
+fn purged_or_deleted_batches_must_not_reappear() {
+    let mut fixture = Fixture::new();
+    fixture.append(3, Ack::Durable);
+    let before = fixture.first_partition();
+    fixture.apply(Change::Purge { topic: 0 }, 0);
+    assert!(fixture.allows(Crash::Kill, &fixture.model.snapshot()));
+    assert!(!fixture.allows(Crash::Kill, &fixture.snapshot_with(|part| *part = before.clone())));
+    fixture.apply(Change::Delete { topic: 0 }, 0);
+    fixture.apply(CREATE_PLAIN_TOPIC, 0);
+    assert!(!fixture.allows(Crash::Kill, &fixture.snapshot_with(|part| *part = before)));
+}
+
+#[test]
+fn a_stored_offset_must_not_be_older_than_its_last_durable_value() {
+    let mut fixture = Fixture::new();
+    fixture.append(5, Ack::Durable);
+    fixture.store_offset(Some(2), Ack::Durable);
+    fixture.store_offset(Some(4), Ack::Written);
+    fixture.store_offset(Some(6), Ack::Appended);
+    fixture.request(Change::Store { partition: P, who: 0, offset: Some(8), level: Ack::Durable });
+    let at = |fixture: &Fixture, offset: Option<u64>| {
+        let found = fixture.snapshot_with(|part| {
+            part.offsets = offset.map(|offset| (0, offset)).into_iter().collect();
+        });
+        fixture.allows(Crash::PowerCut, &found)
+    };
+    let may: Vec<_> = (0..10).filter(|offset| at(&fixture, Some(*offset))).collect();
+    assert_eq!((may, at(&fixture, None)), (vec![4, 6, 8], false));
+    assert!(
+        !fixture
+            .allows(Crash::PowerCut, &fixture.snapshot_with(|part| _ = part.offsets.insert(1, 4)))
+    );
+    // What is taken back is gone.
+    fixture.model.unacknowledged.clear();
+    fixture.store_offset(None, Ack::Durable);
+    assert!(at(&fixture, None) && !at(&fixture, Some(4)));
+    // Put down to the end that a crash has left.
+    let mut fixture = Fixture::new();
+    fixture.append(1, Ack::Durable);
+    fixture.append(1, Ack::Appended);
+    fixture.store_offset(Some(3), Ack::Durable);
+    let clamped_to = |offset: u64| {
+        fixture.snapshot_with(|part| {
+            drop_last_batches(1)(part);
+            part.offsets.insert(0, offset);
+        })
+    };
+    assert!(fixture.allows(Crash::Kill, &clamped_to(1)));
+    assert!(
+        !fixture.allows(Crash::Kill, &clamped_to(3))
+            && !fixture.allows(Crash::Kill, &clamped_to(0))
+    );
+}
+
+#[test]
+fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
+    let mut fixture = Fixture::new();
+    fixture.append(4, Ack::Durable);
+    let trimmed_to = |fixture: &Fixture, start: u64| {
+        fixture.snapshot_with(|part| {
+            part.start = start;
+            part.batches.retain(|other| other.base >= start);
+        })
+    };
+    let trim = Change::Trim { partition: P, count: 1 };
+    fixture.request(trim.clone());
+    let may: Vec<_> =
+        (0..9).filter(|at| fixture.allows(Crash::Kill, &trimmed_to(&fixture, *at))).collect();
+    assert_eq!(may, [0, 2, 4, 6, 8], "not answered, so it may begin with any batch");
+    fixture
+        .model
+        .record_event(&Event::Changed { change: trim.clone(), start: 4 })
+        .expect("it is true");
+    assert!(fixture.allows(Crash::Kill, &trimmed_to(&fixture, 4)));
+    let mut before = trimmed_to(&fixture, 4);
+    before.topics.get_mut(&0).expect("it is there").partitions[0].start = 2;
+    assert!(!fixture.allows(Crash::Kill, &before));
+    fixture.store_offset(Some(5), Ack::Durable);
+    fixture.request(trim.clone());
+    let mut other = fixture.clone();
+    assert!(fixture.model.record_event(&Event::Changed { change: trim.clone(), start: 6 }).is_ok());
+    assert!(other.model.record_event(&Event::Changed { change: trim, start: 8 }).is_err());
+}
+
+#[test]
+fn acknowledgements_must_arrive_in_order_with_contiguous_offsets() {
+    let mut fixture = Fixture::new();
+    fixture.append(2, Ack::Written);
+    let (first, second) = (fixture.submit(Ack::Written), fixture.submit(Ack::Written));
+    assert!(fixture.clone().acknowledge(first, Ack::Written, 3).is_err(), "a gap");
+    assert!(fixture.clone().acknowledge(first, Ack::Written, 2).is_err(), "given before");
+    assert!(fixture.clone().acknowledge(second, Ack::Written, 4).is_err(), "out of turn");
+    assert!(fixture.acknowledge(first, Ack::Written, 4).is_ok());
+}
+
+#[test]
+fn an_accepted_snapshot_becomes_durable_and_can_be_imported_into_another_model() {
+    let mut fixture = Fixture::new();
+    fixture.append(3, Ack::Appended);
+    fixture.store_offset(Some(1), Ack::Appended);
+    let found = fixture.snapshot_with(drop_last_batches(1));
+    fixture.model.record_crash(Crash::PowerCut);
+    fixture.model.check_snapshot(&found).expect("it may be so");
+    assert!(
+        fixture.model.snapshot() == found && fixture.model.clone().check_snapshot(&found).is_ok()
+    );
+    assert!(!fixture.allows(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
+    let mut other = Fixture::default();
+    other.model.import_snapshot(&found);
+    assert!(other.allows(Crash::PowerCut, &found));
+    assert!(!other.allows(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
+}

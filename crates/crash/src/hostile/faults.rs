@@ -1,0 +1,205 @@
+//! Trouble drawn from a seed: which operations are answered how, for how long.
+
+use std::fmt;
+use std::time::Duration;
+
+use corelog_io::sim::Rng;
+
+use super::fixture::PARTITIONS;
+use super::{Answer, Kind, Op, Rule, When};
+
+/// Rules that hold together for a while.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct FaultPeriod {
+    pub(super) rules: Vec<Rule>,
+    pub(super) duration: Duration,
+    /// Poisoned partitions are reopened while it lasts, not only behind it.
+    pub(super) allows_reopen: bool,
+}
+
+/// What can be answered with which errors. `Kind::Other` stands for all kinds.
+const INJECTABLE_ERRORS: &[(Op, Kind, &[i32])] = {
+    use libc::{EACCES, EAGAIN, EDQUOT, EINTR, EIO, EMFILE, ENFILE, ENOSPC, EROFS};
+    &[
+        (Op::Write, Kind::Log, &[EIO, EIO, ENOSPC, EDQUOT, EROFS, EINTR, EAGAIN]),
+        (Op::Write, Kind::Index, &[EIO, ENOSPC]),
+        (Op::Write, Kind::Manifest, &[EIO, ENOSPC, EROFS]),
+        (Op::Write, Kind::Other, &[EIO, ENOSPC, EROFS]),
+        (Op::Read, Kind::Log, &[EIO, EIO, EINTR, EAGAIN]),
+        (Op::Read, Kind::Index, &[EIO]),
+        (Op::Fdatasync, Kind::Log, &[EIO, ENOSPC, EDQUOT]),
+        (Op::Fsync, Kind::Log, &[EIO]),
+        (Op::Fdatasync, Kind::Manifest, &[EIO]),
+        (Op::Fdatasync, Kind::Other, &[EIO, ENOSPC]),
+        (Op::SyncDir, Kind::Dir, &[EIO]),
+        (Op::Open, Kind::Log, &[EMFILE, ENFILE, EACCES, EIO]),
+        (Op::Open, Kind::Index, &[EMFILE, EIO]),
+        (Op::Open, Kind::Dir, &[EMFILE, EIO]),
+        (Op::Create, Kind::Log, &[EMFILE, ENOSPC, EROFS, EIO, EDQUOT]),
+        (Op::Create, Kind::Index, &[EIO, ENOSPC, EMFILE]),
+        (Op::Create, Kind::Other, &[EIO, ENOSPC, EMFILE, EROFS]),
+        (Op::Allocate, Kind::Log, &[ENOSPC, ENOSPC, EDQUOT, EIO]),
+        (Op::Truncate, Kind::Log, &[EIO]),
+        (Op::Rename, Kind::Other, &[EIO, EROFS]),
+        (Op::Unlink, Kind::Other, &[EIO, EROFS]),
+    ]
+};
+
+/// What may hang until the trouble ends. FUSE keeps the inode's lock for syncs and allocations of a
+/// log, so that a whole shard would wait: see docs/testing.md.
+const INJECTABLE_HANGS: &[(Op, Kind)] = &[
+    (Op::Write, Kind::Log),
+    (Op::Read, Kind::Log),
+    (Op::Create, Kind::Log),
+    (Op::SyncDir, Kind::Dir),
+    (Op::Write, Kind::Manifest),
+];
+
+/// The errors of a journal that is in use.
+const JOURNAL_ERRORS: &[(Op, i32)] = {
+    use libc::{EIO, ENOSPC, EROFS};
+    &[(Op::Write, EIO), (Op::Write, ENOSPC), (Op::Write, EROFS), (Op::Fdatasync, EIO)]
+};
+/// The errors of a startup that removes the old journals and creates new ones.
+const JOURNAL_REPLACEMENT_ERRORS: &[(Op, i32)] = {
+    use libc::{EIO, ENOSPC};
+    &[(Op::Unlink, EIO), (Op::Create, ENOSPC), (Op::Allocate, ENOSPC), (Op::Write, EIO)]
+};
+/// Longer than a full journal waits for a drain.
+const JOURNAL_STALL_DURATION: Duration = Duration::from_millis(4_500);
+
+/// A running engine's, if it has journals: half of the time they are affected too.
+pub(super) fn while_running_with_journal(random: &mut Rng) -> FaultPeriod {
+    let mut period = while_running(random);
+    let (op, errno) = random.pick(JOURNAL_ERRORS);
+    let (op, answer) = match random.below(24) {
+        0..=7 => (op, Answer::Errno(errno)),
+        8 => (op, Answer::Slow(Duration::from_millis(random.pick(&[10, 100])))),
+        9 | 10 => (Op::Write, Answer::Held { then: random.pick(&[None, Some(libc::EIO)]) }),
+        11 => {
+            let hangs = Rule::new(Op::Write, Kind::Log, Answer::Held { then: None }).of(0);
+            return FaultPeriod {
+                rules: vec![hangs],
+                duration: JOURNAL_STALL_DURATION,
+                allows_reopen: true,
+            };
+        }
+        _ => return period,
+    };
+    let when = random.pick(&[When::Always, When::Always, When::Nth(3), When::From(5)]);
+    period.rules[0] = Rule::new(op, Kind::Journal, answer).when(when);
+    period
+}
+
+/// Fails every drain, so that a close leaves batches in the journals.
+pub(super) fn failing_drains(random: &mut Rng) -> FaultPeriod {
+    let answer = Answer::Errno(random.pick(&[libc::ENOSPC, libc::EIO]));
+    let rules = vec![Rule::new(Op::Write, Kind::Log, answer)];
+    FaultPeriod { rules, duration: Duration::from_millis(300), allows_reopen: false }
+}
+
+/// An opening's, if there may be journals to replay and replace.
+pub(super) fn at_startup_with_journal(random: &mut Rng) -> FaultPeriod {
+    let mut period = if random.once_in(3) { failing_drains(random) } else { at_startup(random) };
+    if random.once_in(3) {
+        let (op, errno) = random.pick(JOURNAL_REPLACEMENT_ERRORS);
+        period.rules[0] = Rule::new(op, Kind::Journal, Answer::Errno(errno));
+    }
+    period
+}
+
+/// A running engine's.
+pub(super) fn while_running(random: &mut Rng) -> FaultPeriod {
+    let count = random.pick(&[1, 1, 1, 2, 2, 3, 4]);
+    let rules: Vec<Rule> = (0..count).map(|_| random_rule(random)).collect();
+    let duration = Duration::from_millis(random.pick(&[1, 10, 50, 200, 500, 1_500]));
+    // What a recovery cannot read it keeps, and goes on behind it: then offsets are not dense.
+    let hides_data = |rule: &Rule| matches!(rule.op, Op::Read | Op::Open | Op::List | Op::Lookup);
+    let allows_reopen = random.once_in(2) && !rules.iter().any(hides_data);
+    FaultPeriod { rules, duration, allows_reopen }
+}
+
+/// An opening's: everything but what would hide data, which is answered by damage that is named.
+pub(super) fn at_startup(random: &mut Rng) -> FaultPeriod {
+    loop {
+        let mut period = while_running(random);
+        let waits = |rule: &Rule| matches!(rule.answer, Answer::Held { .. });
+        let hides_data =
+            |rule: &Rule| matches!(rule.op, Op::Read | Op::Open | Op::List | Op::Lookup);
+        period.rules.retain(|rule| !waits(rule) && !hides_data(rule));
+        if !period.rules.is_empty() {
+            return period;
+        }
+    }
+}
+
+fn random_rule(random: &mut Rng) -> Rule {
+    let (op, kind, answer) = match random.below(10) {
+        0..=5 => {
+            let (op, kind, errors) = random.pick(INJECTABLE_ERRORS);
+            (op, kind, Answer::Errno(random.pick(errors)))
+        }
+        6 => (Op::Read, Kind::Log, random.pick(&[Answer::Short, Answer::Ragged])),
+        7 | 8 => {
+            let (op, kind, _) = random.pick(INJECTABLE_ERRORS);
+            (op, kind, Answer::Slow(Duration::from_millis(random.pick(&[1, 10, 100, 400]))))
+        }
+        _ => {
+            let (op, kind) = random.pick(INJECTABLE_HANGS);
+            let then = random.pick(&[None, None, Some(libc::EIO)]);
+            (op, kind, Answer::Held { then })
+        }
+    };
+    let rule = match kind {
+        Kind::Other => Rule::any(op, answer),
+        kind => Rule::new(op, kind, answer),
+    };
+    let rule = rule.when(match random.below(4) {
+        0 | 1 => When::Always,
+        2 => When::Nth(random.below(20)),
+        _ => When::From(random.below(20)),
+    });
+    match !random.once_in(4) {
+        true => rule.of(random.below(u64::from(PARTITIONS)) as u32),
+        false => rule,
+    }
+}
+
+impl fmt::Display for FaultPeriod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let FaultPeriod { rules, duration, allows_reopen } = self;
+        let rules: Vec<String> = rules.iter().map(Rule::to_string).collect();
+        write!(f, "{} for {duration:?}", rules.join(" + "))?;
+        if *allows_reopen { f.write_str(", reopening meanwhile") } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn random_faults_are_reproducible_and_cover_every_error_and_hang() {
+        let of = |seed| while_running(&mut Rng::new(seed));
+        assert_eq!(of(7), of(7));
+        let all: Vec<Rule> = (0..4_000).flat_map(|seed| of(seed).rules).collect();
+        for (op, kind, errors) in INJECTABLE_ERRORS {
+            for errno in *errors {
+                let is = |rule: &&Rule| {
+                    let same = rule.kind == Some(*kind) || *kind == Kind::Other;
+                    rule.op == *op && same && rule.answer == Answer::Errno(*errno)
+                };
+                assert!(all.iter().any(|rule| is(&rule)), "{op:?} of {kind:?}: {errno}");
+            }
+        }
+        for (op, kind) in INJECTABLE_HANGS {
+            let hangs = |rule: &Rule| {
+                let waits = matches!(rule.answer, Answer::Held { .. });
+                waits && (rule.op, rule.kind) == (*op, Some(*kind))
+            };
+            assert!(all.iter().any(hangs), "{op:?} of {kind:?}");
+        }
+        let opening = (0..400).flat_map(|seed| at_startup(&mut Rng::new(seed)).rules);
+        assert!(opening.into_iter().all(|rule| rule.op != Op::Read));
+    }
+}

@@ -1,0 +1,241 @@
+//! The process that is killed: opens the engine, appends, reads, closes, and says everything.
+
+use std::os::unix::process::parent_id;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use corelog::{Ack, Engine, PartitionId};
+use corelog_io::sim::Rng;
+
+use crate::changes::{Operator, read_snapshot};
+use crate::checker::{open_after_crash, small_engine};
+use crate::content::{BatchKey, Content};
+use crate::damage;
+use crate::ledger::Event;
+use crate::runtime;
+use crate::setup::{JournalStats, Setup};
+
+use super::{STREAM, content_for_seed, partitions, producer, reader, topics};
+use crate::topics::create_topic;
+
+/// A life offers about so many bytes, then it idles: directories stay small.
+const PRODUCER_BYTES_PER_RUN: u64 = 6 << 20;
+/// The operator appends so many beside them.
+const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
+
+/// One life of the process under test.
+#[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
+pub struct Life {
+    /// The data directory.
+    #[arg(long)]
+    pub data: PathBuf,
+    /// Seed of the content.
+    #[arg(long)]
+    pub seed: u64,
+    /// Number of the life in this directory.
+    #[arg(long)]
+    pub life: u32,
+    /// Partitions of each topic.
+    #[arg(long)]
+    pub partitions: u32,
+    /// How the engine is opened.
+    #[command(flatten)]
+    pub setup: Setup,
+    /// The campaign uses journals, even if this life does not.
+    #[arg(long)]
+    pub journal: bool,
+    /// Producers of each kind.
+    #[arg(long)]
+    pub producers: u32,
+    /// Close after so many answers.
+    #[arg(long)]
+    pub close_after: Option<u64>,
+    /// Open the engine and do nothing more.
+    #[arg(long)]
+    pub only_open: bool,
+}
+
+/// What all actors of a life share.
+pub(super) struct Workload {
+    pub(super) content: Content,
+    pub(super) run_number: u32,
+    pub(super) partitions: Vec<PartitionId>,
+    submitted_bytes: AtomicU64,
+    acks: AtomicU64,
+    should_stop: AtomicBool,
+}
+
+impl Life {
+    /// The arguments that make the same life of a process.
+    pub(super) fn to_args(&self) -> Vec<String> {
+        let Life { data, seed, life, partitions, producers, close_after, only_open, .. } = self;
+        let mut args = vec![
+            format!("--data={}", data.display()),
+            format!("--seed={seed}"),
+            format!("--life={life}"),
+            format!("--partitions={partitions}"),
+            format!("--producers={producers}"),
+            runtime::flag(),
+        ];
+        args.extend(self.setup.to_args());
+        args.extend(self.journal.then(|| "--journal".to_owned()));
+        args.extend(close_after.map(|acks| format!("--close-after={acks}")));
+        args.extend(only_open.then(|| "--only-open".to_owned()));
+        args
+    }
+
+    /// Lives, saying everything on the standard output, until it is killed or has closed.
+    pub fn run(&self) {
+        if self.journal {
+            damage::install_subscriber();
+        }
+        Event::Opening.print();
+        let builder = self.setup.apply(small_engine(&self.data, self.setup.shards));
+        let engine = match open_after_crash(&builder) {
+            Ok(engine) => engine,
+            Err(error) => {
+                return Event::Violation(format!("cannot open the engine: {error}")).print();
+            }
+        };
+        if self.journal {
+            Event::Journaled(JournalStats::at_startup(&engine)).print();
+        }
+        if self.only_open {
+            Event::Opened.print();
+            wait_to_be_killed();
+        }
+        for (topic, config) in topics(self.partitions) {
+            if let Err(error) = create_topic(&engine.client(), STREAM, topic, config) {
+                return Event::Violation(format!("topic {topic}: {error}")).print();
+            }
+        }
+        let ids: Vec<_> = partitions(self.partitions).into_iter().map(|(id, _)| id).collect();
+        for &partition in &ids {
+            match engine.client().watermarks_blocking(partition) {
+                Ok(marks) => Event::Recovered { partition, end: marks.appended() }.print(),
+                Err(error) => return Event::Violation(format!("{partition}: {error}")).print(),
+            }
+        }
+        let content = content_for_seed(self.seed, self.journal);
+        match read_snapshot(&engine.client(), content) {
+            Ok(found) => Event::StreamObserved(found).print(),
+            Err(what) => return Event::Violation(what).print(),
+        }
+        if let Some(event) = damage::take_reported() {
+            return Event::Violation(format!("corruption after a kill: {event}")).print();
+        }
+        Event::Opened.print();
+        let workload = Arc::new(Workload {
+            content,
+            run_number: self.life,
+            partitions: ids,
+            submitted_bytes: AtomicU64::new(0),
+            acks: AtomicU64::new(0),
+            should_stop: AtomicBool::new(false),
+        });
+        self.run_workload(engine, &workload);
+    }
+
+    /// Starts the actors; then closes, or waits to be killed.
+    fn run_workload(&self, engine: Engine, workload: &Arc<Workload>) {
+        let mut threads = Vec::new();
+        for nth in 0..self.producers {
+            let number = nth * 3;
+            let (client, shared) = (engine.client(), Arc::clone(workload));
+            threads.push(thread::spawn(move || producer::run_blocking(number, &client, &shared)));
+            let (client, shared) = (engine.client(), Arc::clone(workload));
+            threads
+                .push(thread::spawn(move || producer::run_pipelined(number + 1, &client, &shared)));
+            producer::start_on_shard(number + 2, &engine, Arc::clone(workload));
+        }
+        let (client, shared) = (engine.client(), Arc::clone(workload));
+        threads.push(thread::spawn(move || reader::run_reader(&client, &shared)));
+        let (client, shared) = (engine.client(), Arc::clone(workload));
+        threads.push(thread::spawn(move || {
+            let operator =
+                Operator::new(&client, shared.content, shared.run_number, OPERATOR_BYTES_PER_RUN);
+            if let Err(what) = operator.run(|| shared.is_stopping()) {
+                Event::Violation(what).print();
+            }
+        }));
+        if self.setup.journal_bytes.is_some() {
+            let (client, shared) = (engine.client(), Arc::clone(workload));
+            threads.push(thread::spawn(move || {
+                JournalStats::report(&client, || shared.is_stopping())
+            }));
+        }
+        let Some(acks) = self.close_after else { wait_to_be_killed() };
+        while workload.acks.load(Ordering::Relaxed) < acks && workload.has_byte_budget() {
+            thread::sleep(CHECK_INTERVAL);
+        }
+        // The actors go on: what they ask meanwhile is served or refused, never forgotten.
+        Event::Closing.print();
+        match engine.close_blocking() {
+            Ok(()) => Event::Closed.print(),
+            Err(error) => Event::Violation(format!("cannot close the engine: {error}")).print(),
+        }
+        workload.stop();
+        for thread in threads {
+            thread.join().expect("actors do not panic");
+        }
+    }
+}
+
+/// Until it is killed; or whoever would do that is gone.
+fn wait_to_be_killed() -> ! {
+    let parent = parent_id();
+    while parent_id() == parent {
+        thread::sleep(Duration::from_millis(100));
+    }
+    std::process::exit(1)
+}
+
+impl Workload {
+    pub(super) fn is_stopping(&self) -> bool {
+        self.should_stop.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn stop(&self) {
+        self.should_stop.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_byte_budget(&self) -> bool {
+        self.submitted_bytes.load(Ordering::Relaxed) < PRODUCER_BYTES_PER_RUN
+    }
+
+    pub(super) fn count_ack(&self) {
+        self.acks.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The `nth` batch of a producer goes to some partition at some level: says so, and answers
+    /// all that the call needs. `None` where the life has offered enough.
+    pub(super) fn next_append(
+        &self,
+        random: &mut Rng,
+        producer: u32,
+        nth: u32,
+    ) -> Option<AppendRequest> {
+        if self.is_stopping() || !self.has_byte_budget() {
+            return None;
+        }
+        let partition = random.pick(&self.partitions);
+        let level = random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
+        let key = BatchKey::new(producer, self.run_number, nth);
+        let batch = self.content.batch(partition, key);
+        self.submitted_bytes.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        Event::Offered { partition, key, level }.print();
+        Some(AppendRequest { partition, key, level, batch })
+    }
+}
+
+/// A batch on its way.
+pub(super) struct AppendRequest {
+    pub(super) partition: PartitionId,
+    pub(super) key: BatchKey,
+    pub(super) level: Ack,
+    pub(super) batch: bytes::Bytes,
+}

@@ -1,0 +1,106 @@
+//! What rounds have done, counted.
+
+use std::fmt;
+
+use crate::checker::CheckStats;
+use crate::setup::JournalStats;
+
+/// What rounds have done, summed up.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PowerCutStats {
+    /// Recordings of an engine at work.
+    pub recordings: u64,
+    /// Answers in them.
+    pub acks: u64,
+    /// Images that were judged.
+    pub images: u64,
+    /// Those of them that were cut while an image was being judged.
+    pub nested_cuts: u64,
+    /// Writes that no flush covered, in all images.
+    pub unflushed_writes: u64,
+    /// Batches that were read back.
+    pub batches: u64,
+    /// Partitions in which recovery found something above the durable mark.
+    pub recovered: u64,
+    /// Bytes of interrupted writes that recovery cut.
+    pub truncated_bytes: u64,
+    /// Files that went to quarantine.
+    pub quarantined: u64,
+    /// How much the journals were used.
+    pub journal: JournalStats,
+}
+
+impl PowerCutStats {
+    /// An image was judged.
+    pub(super) fn add(&mut self, stats: &CheckStats) {
+        let CheckStats { batches, recovered, truncated_bytes, quarantined, replayed } = stats;
+        self.journal.replayed += replayed;
+        self.batches += batches;
+        self.recovered += recovered;
+        self.truncated_bytes += truncated_bytes;
+        self.quarantined += quarantined;
+    }
+}
+
+impl fmt::Display for PowerCutStats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let PowerCutStats { recordings, acks, images, nested_cuts, unflushed_writes, .. } = self;
+        let PowerCutStats { batches, recovered, truncated_bytes, quarantined, .. } = self;
+        write!(
+            f,
+            "{recordings} recordings with {acks} acknowledgements; {images} images, {nested_cuts} \
+             of them"
+        )?;
+        write!(
+            f,
+            " cut during recovery, {unflushed_writes} unflushed writes in total; {batches} batches read,"
+        )?;
+        write!(
+            f,
+            " {recovered} partitions recovered, {truncated_bytes} bytes truncated, {quarantined} files \
+             in"
+        )?;
+        f.write_str(" quarantine")?;
+        if self.journal != JournalStats::default() {
+            write!(f, "; {}", self.journal)?;
+        }
+        Ok(())
+    }
+}
+
+/// The last line of a process that judged, and found everything in order.
+pub fn format_check_stats(stats: &CheckStats) -> String {
+    let CheckStats { batches, recovered, truncated_bytes, quarantined, replayed } = stats;
+    format!("verdict {batches} {recovered} {truncated_bytes} {quarantined} {replayed}")
+}
+
+/// Reads what [`verdict_line`] wrote; `None`: another line.
+pub(super) fn parse_check_stats(line: &str) -> Option<CheckStats> {
+    let numbers = line.strip_prefix("verdict ")?.split(' ').map(str::parse);
+    let numbers: Vec<u64> = numbers.collect::<Result<_, _>>().ok()?;
+    let [batches, recovered, truncated_bytes, quarantined, replayed] = numbers[..] else {
+        return None;
+    };
+    Some(CheckStats { batches, recovered, truncated_bytes, quarantined, replayed })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_statistics_round_trip_through_text() {
+        let stats = CheckStats {
+            batches: 1,
+            recovered: 2,
+            truncated_bytes: 3,
+            quarantined: u64::MAX,
+            replayed: 5,
+        };
+        assert_eq!(parse_check_stats(&format_check_stats(&stats)), Some(stats));
+        for other in ["", "verdict", "verdict 1 2 3 4", "verdict 1 2 3 4 5 6", "verdict 1 2 3 4 x"]
+        {
+            assert_eq!(parse_check_stats(other), None, "{other}");
+        }
+    }
+}

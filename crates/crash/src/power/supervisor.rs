@@ -1,0 +1,242 @@
+//! Runs a process on a recorded device and notes, for each line that it says, how far the device's
+//! journal had come when the line was read: whatever the line promises must be kept by every cut
+//! from there on.
+
+use std::collections::HashSet;
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::recorder::Recording;
+use super::verify::CHECKPOINT_MARKER;
+use crate::ledger::{Entry, Event, Ledger};
+
+/// What a process said. The time of each entry is a place in the journal.
+#[derive(Debug, Clone, Default)]
+pub struct ProcessOutput {
+    /// The entries, in order.
+    pub entries: Vec<Entry>,
+    /// Behind which entries it said that this is all that is known, and the place.
+    checkpoints: Vec<(usize, u64)>,
+    /// Lines that are no entries.
+    pub other_lines: Vec<String>,
+}
+
+impl ProcessOutput {
+    fn record(&mut self, line: String, position: u64) {
+        match line.parse::<Entry>() {
+            Ok(entry) => self.entries.push(Entry { at_us: position, ..entry }),
+            Err(_) if line == CHECKPOINT_MARKER => {
+                self.checkpoints.push((self.entries.len(), position))
+            }
+            Err(_) => self.other_lines.push(line),
+        }
+    }
+
+    /// What a cut at `place` is judged by. What was answered later does not count; what was
+    /// offered, or refused, does at any time, since its line may be read late.
+    pub fn ledger_at(&self, position: usize) -> Ledger {
+        let counts = |entry: &&Entry| match entry.event {
+            Event::Offered { .. }
+            | Event::Changing(_)
+            | Event::Refused { .. }
+            | Event::Failed { .. } => true,
+            _ => entry.at_us <= position as u64,
+        };
+        Ledger { entries: self.entries.iter().filter(counts).cloned().collect() }
+    }
+
+    /// What a cut at `place` of a process that judges is judged by: the last that it knew before
+    /// it, or `before` where that was nothing, and all that it has offered.
+    pub fn checker_ledger_at(&self, position: usize, before: &Ledger) -> Ledger {
+        let until = self.checkpoints.iter().rposition(|(_, at)| *at <= position as u64);
+        let mut entries = match until {
+            None => before.entries.clone(),
+            Some(known) => {
+                let from = known.checked_sub(1).map_or(0, |before| self.checkpoints[before].0);
+                self.entries[from..self.checkpoints[known].0].to_vec()
+            }
+        };
+        let offer = |entry: &Entry| match entry.event {
+            Event::Offered { partition, key, .. } => Some((partition, key)),
+            _ => None,
+        };
+        let mut offered: HashSet<_> = entries.iter().filter_map(offer).collect();
+        for entry in &self.entries {
+            if offer(entry).is_some_and(|new| offered.insert(new)) {
+                entries.push(entry.clone());
+            }
+        }
+        Ledger { entries }
+    }
+
+    /// The places at which something was promised.
+    pub fn ack_positions(&self) -> Vec<usize> {
+        let promised = self.entries.iter().filter(|entry| {
+            matches!(
+                entry.event,
+                Event::Acked { .. }
+                    | Event::Changed { .. }
+                    | Event::Reached { .. }
+                    | Event::Served { .. }
+            )
+        });
+        let known = self.checkpoints.iter().map(|(_, position)| *position);
+        promised.map(|entry| entry.at_us).chain(known).map(|position| position as usize).collect()
+    }
+}
+
+/// When a process is killed.
+#[derive(Debug, Clone, Copy)]
+pub struct KillLimits {
+    /// It has run for so long.
+    pub timeout: Duration,
+    /// So long after it opened its engine.
+    pub time_after_open: Option<Duration>,
+    /// So many bytes were written to the device.
+    pub max_bytes: u64,
+}
+
+/// A process that has ended.
+#[derive(Debug)]
+pub struct ProcessResult {
+    /// What it said.
+    pub output: ProcessOutput,
+    /// What it wrote to its standard error.
+    pub stderr: String,
+    /// How it ended, if nobody killed it.
+    pub status: Option<ExitStatus>,
+    /// It was killed for taking too long.
+    pub hung: bool,
+}
+
+/// Runs `command` until it ends or is killed.
+///
+/// # Errors
+/// It cannot be started.
+pub fn supervise(
+    command: &mut Command,
+    recording: &Recording,
+    limits: KillLimits,
+) -> std::io::Result<ProcessResult> {
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn()?;
+    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let (opened, has_opened) = std::sync::mpsc::channel();
+    let reader_recording = recording.clone();
+    let stdout_reader = thread::spawn(move || {
+        let mut output = ProcessOutput::default();
+        for line in stdout.into_iter().flat_map(|out| BufReader::new(out).lines()) {
+            let Ok(line) = line else { break };
+            let position = reader_recording.position() as u64;
+            output.record(line, position);
+            if output.entries.last().is_some_and(|entry| entry.event == Event::Opened) {
+                let _ = opened.send(());
+            }
+        }
+        output
+    });
+    let stderr_reader = thread::spawn(move || {
+        let mut text = String::new();
+        if let Some(mut stderr) = stderr {
+            let _ = stderr.read_to_string(&mut text);
+        }
+        text
+    });
+    let (status, hung) = wait(&mut child, recording, limits, &has_opened)?;
+    let joined = "the thread only reads";
+    let output = stdout_reader.join().expect(joined);
+    Ok(ProcessResult { output, stderr: stderr_reader.join().expect(joined), status, hung })
+}
+
+fn wait(
+    child: &mut Child,
+    recording: &Recording,
+    limits: KillLimits,
+    has_opened: &std::sync::mpsc::Receiver<()>,
+) -> std::io::Result<(Option<ExitStatus>, bool)> {
+    let began = Instant::now();
+    let mut opened = None;
+    loop {
+        if let Some(status) = child.try_wait()? {
+            return Ok((Some(status), false));
+        }
+        if opened.is_none() && has_opened.try_recv().is_ok() {
+            opened = Some(Instant::now());
+        }
+        let hung = began.elapsed() > limits.timeout;
+        let long =
+            opened.zip(limits.time_after_open).is_some_and(|(since, long)| since.elapsed() > long);
+        if hung || long || recording.bytes() > limits.max_bytes {
+            child.kill()?;
+            child.wait()?;
+            return Ok((None, hung));
+        }
+        thread::sleep(Duration::from_millis(1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog::{Ack, Appended, PartitionId};
+
+    use super::*;
+    use crate::content::BatchKey;
+
+    const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
+
+    fn offered(nth: u32) -> Event {
+        Event::Offered { partition: PARTITION, key: BatchKey::new(0, 0, nth), level: Ack::Durable }
+    }
+
+    fn acked(nth: u32) -> Event {
+        let appended = Appended { base_offset: nth.into(), base_timestamp: 1, message_count: 1 };
+        let (partition, key) = (PARTITION, BatchKey::new(0, 0, nth));
+        Event::Acked { partition, key, level: Ack::Durable, appended }
+    }
+
+    fn record(output: &mut ProcessOutput, position: u64, events: &[Event]) {
+        for event in events {
+            // The time that the process itself gives is of no use here.
+            output.record(Entry { at_us: 99, event: event.clone() }.to_string(), position);
+        }
+    }
+
+    fn events(ledger: &Ledger) -> Vec<Event> {
+        ledger.entries.iter().map(|entry| entry.event.clone()).collect()
+    }
+
+    #[test]
+    fn a_cuts_ledger_has_earlier_acknowledgements_and_all_submissions() {
+        let mut output = ProcessOutput::default();
+        record(&mut output, 10, &[Event::Opened, offered(0), acked(0)]);
+        record(&mut output, 20, &[offered(1), acked(1)]);
+        output.record("verdict 1 2 3 4".to_owned(), 21);
+        assert_eq!(events(&output.ledger_at(9)), [offered(0), offered(1)]);
+        assert_eq!(
+            events(&output.ledger_at(10)),
+            [Event::Opened, offered(0), acked(0), offered(1)],
+            "the line was read at 10, so it is owed from there on"
+        );
+        assert_eq!(output.ledger_at(20).entries.len(), 5);
+        assert_eq!(
+            (output.ack_positions(), output.other_lines),
+            (vec![10, 20], vec!["verdict 1 2 3 4".into()])
+        );
+    }
+
+    #[test]
+    fn a_cut_during_a_check_uses_the_checkers_last_checkpoint() {
+        let mut output = ProcessOutput::default();
+        let before = Ledger { entries: vec![Entry { at_us: 3, event: offered(7) }] };
+        record(&mut output, 10, &[offered(0), acked(0)]);
+        output.record(CHECKPOINT_MARKER.to_owned(), 11);
+        record(&mut output, 20, &[offered(0), offered(5), acked(0)]);
+        output.record(CHECKPOINT_MARKER.to_owned(), 21);
+        let at = |position| events(&output.checker_ledger_at(position, &before));
+        assert_eq!(at(10), [offered(7), offered(0), offered(5)], "nothing was known as a whole");
+        assert_eq!(at(11), [offered(0), acked(0), offered(5)]);
+        assert_eq!(at(21), [offered(0), offered(5), acked(0)]);
+    }
+}

@@ -1,0 +1,461 @@
+//! Opens a harmed data directory and holds what is served to what was stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+
+use corelog::error::{AppendError, ControlError, FailureReason, PollError, Unavailable, storage};
+use corelog::stats::{OpenDamage, OpenReport};
+use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, Poll};
+use corelog_format::BATCH_HEADER_LEN;
+use corelog_io::sim::Rng;
+
+use super::dump::DumpVerdict;
+use super::expect::ExpectedDamage;
+use super::reference::{Partition, StoredBatch, generate_batch, parse_header};
+
+/// Bytes of one poll.
+const POLL_BYTES: usize = 1 << 20;
+/// Times that are looked up in a partition, beside those next to the harm.
+const RANDOM_TIME_LOOKUPS: usize = 4;
+
+/// An engine as the rig opens it: small, and one shard, as partitions are judged one by one.
+pub(super) fn builder(dir: &Path) -> EngineBuilder {
+    let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
+    builder.shards(1).pin(false).limits(crate::checker::small_limits())
+}
+
+/// A partition through the lives of one case.
+pub(super) struct PartitionChecker<'a> {
+    partition: &'a Partition,
+    allowed_damage: &'a ExpectedDamage,
+    /// What the dump said of its files before the first life.
+    dump_verdict: DumpVerdict,
+    /// What is owed: what was stored, without what an opening cut, with what was appended since.
+    expected_batches: Vec<(Option<usize>, StoredBatch)>,
+    /// Offsets that the log must not give again are below.
+    end: u64,
+    /// Every stamp up to now is at most this.
+    max_time: u64,
+    appended: u64,
+    is_first_run: bool,
+    /// A loss in its journal is not accepted yet.
+    must_be_read_only: bool,
+}
+
+/// How the opening of the partition went.
+pub(super) enum OpenResult<'a> {
+    Clean,
+    /// It is opened on first use, so there is no report.
+    Deferred,
+    Report(&'a OpenReport),
+    Refused(&'a ControlError),
+}
+
+/// What reading a partition from its start to its end brought.
+#[derive(Default)]
+struct ReadResult {
+    /// Base offsets.
+    served: BTreeSet<u64>,
+    /// Offsets that an answer named as damaged.
+    reported_corrupt: Vec<Range<u64>>,
+    end: u64,
+}
+
+type Violation = String;
+
+impl<'a> PartitionChecker<'a> {
+    pub(super) fn new(
+        partition: &'a Partition,
+        allowed_damage: &'a ExpectedDamage,
+        dump_verdict: DumpVerdict,
+    ) -> PartitionChecker<'a> {
+        let expected = partition.batches.iter().cloned().enumerate();
+        PartitionChecker {
+            partition,
+            allowed_damage,
+            dump_verdict,
+            expected_batches: expected.map(|(number, stored)| (Some(number), stored)).collect(),
+            end: partition.end_offset(),
+            max_time: partition.batches.last().map_or(0, |last| last.time),
+            appended: 0,
+            is_first_run: true,
+            must_be_read_only: allowed_damage.must_be_read_only,
+        }
+    }
+
+    pub(super) fn id(&self) -> PartitionId {
+        self.partition.id
+    }
+
+    /// True while it has to be read-only.
+    pub(super) fn must_be_read_only(&self) -> bool {
+        self.must_be_read_only
+    }
+
+    /// The operator has accepted the loss in the journal.
+    pub(super) fn accept_loss(&mut self) {
+        self.must_be_read_only = false;
+    }
+
+    /// One life: everything is read, something is appended and read again. `dir` is the data
+    /// directory, `rng` draws the times that are looked up.
+    pub(super) fn check_run(
+        &mut self,
+        client: &Client,
+        dir: &Path,
+        open_result: &OpenResult<'_>,
+        rng: &mut Rng,
+    ) -> Result<(), Violation> {
+        let is_expected_journal_loss =
+            |damage: &OpenDamage| self.must_be_read_only && *damage == OpenDamage::Journal;
+        match open_result {
+            OpenResult::Refused(error) => return self.check_open_failure(client, error),
+            OpenResult::Report(report)
+                if report.created && !self.allowed_damage.may_restart_empty =>
+            {
+                return Err(format!("it restarted empty although its files exist: {report:?}"));
+            }
+            OpenResult::Report(report)
+                if self.allowed_damage.is_harmless()
+                    && !report.damage.iter().all(is_expected_journal_loss) =>
+            {
+                return Err(format!("its log is intact but was reported as corrupt: {report:?}"));
+            }
+            OpenResult::Clean | OpenResult::Report(_) => {
+                self.check_journal_report(report_of(open_result))?
+            }
+            OpenResult::Deferred => {}
+        }
+        let read = self.read(client, 0)?;
+        if self.is_first_run {
+            self.check_agrees_with_dump(open_result, &read)?;
+        }
+        self.check_missing_batches(dir, open_result, &read)?;
+        for number in self.pick_lookup_targets(rng) {
+            self.check_lookup_by_time(client, number, &read)?;
+        }
+        match self.must_be_read_only {
+            true => self.check_read_only(client)?,
+            false => self.check_append(client, &read)?,
+        }
+        self.is_first_run = false;
+        Ok(())
+    }
+
+    /// The opening reports what the journal has lost.
+    fn check_journal_report(&self, report: Option<&OpenReport>) -> Result<(), Violation> {
+        let damage = report.map_or(&[][..], |report| &report.damage);
+        let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });
+        if self.is_first_run && self.allowed_damage.has_journal_gap && !damage.iter().any(is_gap) {
+            return Err(format!("lost journaled batches were not reported: {report:?}"));
+        }
+        let is_reported = damage.contains(&OpenDamage::Journal);
+        match is_reported == self.must_be_read_only {
+            true => Ok(()),
+            false => {
+                Err(format!("a doubt is due: {}; reported: {report:?}", self.must_be_read_only))
+            }
+        }
+    }
+
+    /// Appends are refused with the remedy, also after reopening: they might reuse lost offsets.
+    fn check_read_only(&self, client: &Client) -> Result<(), Violation> {
+        let id = self.partition.id;
+        let is_refused = || match client.append_blocking(id, generate_batch(id, 0), Ack::Durable) {
+            Err(AppendError::Storage(error @ storage::AppendError::Poisoned(_)))
+                if error.to_string().contains("corelog-broker losses") =>
+            {
+                Ok(())
+            }
+            other => Err(format!("batches may be lost, but an append returned {other:?}")),
+        };
+        is_refused()?;
+        let _ = client.reopen_partition_blocking(id);
+        is_refused()
+    }
+
+    /// What the dump calls clean is served whole, and what it calls harmed is named by the engine.
+    fn check_agrees_with_dump(
+        &self,
+        open_result: &OpenResult<'_>,
+        read: &ReadResult,
+    ) -> Result<(), Violation> {
+        let missing = self
+            .expected_batches
+            .iter()
+            .filter(|(_, stored)| !read.served.contains(&stored.base_offset));
+        let (missing, reported_corrupt) = (missing.count(), !read.reported_corrupt.is_empty());
+        let reported = match open_result {
+            OpenResult::Clean | OpenResult::Deferred => false,
+            OpenResult::Refused(_) => true,
+            OpenResult::Report(report) => {
+                let put_aside = !(report.ignored.is_empty() && report.quarantined.is_empty());
+                report.cut_bytes > 0 || !report.damage.is_empty() || put_aside
+            }
+        };
+        match &self.dump_verdict {
+            // No file is left that could say so.
+            DumpVerdict::Clean if missing > 0 && !self.allowed_damage.may_lose_silently => {
+                Err(format!("corelog-dump reports it clean, but {missing} batches are not served"))
+            }
+            DumpVerdict::Clean if reported_corrupt => Err(format!(
+                "corelog-dump reports it clean, but {:?} are reported as corrupt",
+                read.reported_corrupt
+            )),
+            DumpVerdict::Damaged(what) if missing == 0 && !reported_corrupt && !reported => {
+                Err(format!(
+                    "corelog-dump reports that {what}, but the engine reports nothing: {:?}",
+                    report_of(open_result)
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_open_failure(&self, client: &Client, error: &ControlError) -> Result<(), Violation> {
+        if let ControlError::Unavailable(Unavailable::PartitionFailed(failure)) = error
+            && let FailureReason::Panicked(why) = &failure.reason
+        {
+            return Err(format!("it panicked: {why}"));
+        }
+        if !self.allowed_damage.may_fail_to_open {
+            return Err(format!("it was not opened: {error}"));
+        }
+        match client.poll_blocking(self.partition.id, Poll::first()) {
+            Err(PollError::PartitionFailed(_)) => Ok(()),
+            other => Err(format!("not opened, but a poll returned {other:?}")),
+        }
+    }
+
+    fn expected_by_offset(&self) -> BTreeMap<u64, &StoredBatch> {
+        self.expected_batches.iter().map(|(_, stored)| (stored.base_offset, stored)).collect()
+    }
+
+    /// Everything owed was served, or is missing for a reason and named.
+    fn check_missing_batches(
+        &mut self,
+        dir: &Path,
+        open_result: &OpenResult<'_>,
+        read: &ReadResult,
+    ) -> Result<(), Violation> {
+        let (reported_corrupt, served) = (&read.reported_corrupt, &read.served);
+        if self.allowed_damage.is_harmless() && !reported_corrupt.is_empty() {
+            return Err(format!(
+                "its log is intact, but {reported_corrupt:?} were reported as corrupt"
+            ));
+        }
+        let report = match open_result {
+            OpenResult::Report(report) => Some(*report),
+            _ => None,
+        };
+        let mut truncated = BTreeSet::new();
+        for (number, stored) in &self.expected_batches {
+            let base = stored.base_offset;
+            if served.contains(&base) {
+                continue;
+            }
+            let is_damaged =
+                number.is_some_and(|number| self.allowed_damage.damaged_batches.contains(&number));
+            if reported_corrupt.iter().any(|gap| gap.start <= base && stored.end_offset <= gap.end)
+            {
+                match is_damaged {
+                    true => continue,
+                    false => return Err(format!("offset {base} is intact but was skipped")),
+                }
+            }
+            if report.is_some_and(|report| report.created) && self.allowed_damage.may_restart_empty
+            {
+                truncated.insert(base);
+                continue;
+            }
+            let may_truncate = number
+                .zip(self.allowed_damage.may_truncate_from)
+                .is_some_and(|(it, from)| it >= from);
+            if !may_truncate || !self.is_first_run {
+                return Err(format!("offset {base} is missing without a reported gap"));
+            }
+            if is_damaged && self.allowed_damage.may_lose_silently {
+                truncated.insert(base);
+                continue;
+            }
+            let Some(report) = report.filter(|r| r.cut_bytes > 0 || !r.damage.is_empty()) else {
+                return Err(format!("offset {base} was truncated without a report"));
+            };
+            if !is_damaged && !is_in_quarantine(dir, self.partition, stored) {
+                return Err(format!(
+                    "offset {base} was truncated without a copy in quarantine: {report:?}"
+                ));
+            }
+            truncated.insert(base);
+        }
+        self.expected_batches.retain(|(_, stored)| !truncated.contains(&stored.base_offset));
+        if !truncated.is_empty() {
+            self.end = read.end;
+        }
+        Ok(())
+    }
+
+    /// Numbers, in what is owed, of batches to look up by time: next to the harm, and some others.
+    fn pick_lookup_targets(&self, rng: &mut Rng) -> BTreeSet<usize> {
+        let last = match self.expected_batches.len().checked_sub(1) {
+            Some(last) => last,
+            None => return BTreeSet::new(),
+        };
+        let damaged = self.allowed_damage.damaged_batches.iter().next().copied();
+        let near = damaged.map_or(0..0, |damaged| damaged.saturating_sub(1)..damaged + 3);
+        let drawn = (0..RANDOM_TIME_LOOKUPS).map(|_| rng.below(last as u64 + 1) as usize);
+        near.chain(drawn).chain([0, last]).map(|number| number.min(last)).collect()
+    }
+
+    /// The batch of exactly this time is found, or the damage that may hide it is named.
+    fn check_lookup_by_time(
+        &self,
+        client: &Client,
+        number: usize,
+        read: &ReadResult,
+    ) -> Result<(), Violation> {
+        let stored = &self.expected_batches[number].1;
+        let poll = Poll::timestamp(stored.time).max_bytes(1);
+        match client.poll_blocking(self.partition.id, poll) {
+            Ok(records) if records.first_offset() == Some(stored.base_offset) => Ok(()),
+            Err(PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }))
+                if !read.reported_corrupt.is_empty() =>
+            {
+                match resume_offset.is_none_or(|resume| resume > 0) {
+                    true => Ok(()),
+                    false => Err("a lookup by time resumes at 0".to_owned()),
+                }
+            }
+            Err(PollError::Storage(storage::PollError::Io(_)))
+                if self.allowed_damage.may_report_errors =>
+            {
+                Ok(())
+            }
+            other => {
+                let (time, base) = (stored.time, stored.base_offset);
+                Err(format!("looked up by time {time}, offset {base}: {other:?}"))
+            }
+        }
+    }
+
+    fn check_append(&mut self, client: &Client, read: &ReadResult) -> Result<(), Violation> {
+        let id = self.partition.id;
+        let number = self.partition.batches.len() as u64 + self.appended;
+        let bytes = generate_batch(id, number);
+        let appended = client.append_blocking(id, bytes.clone(), Ack::Durable);
+        let appended = appended.map_err(|error| format!("an append: {error}"))?;
+        if appended.base_offset < self.end {
+            let (given, end) = (appended.base_offset, self.end);
+            return Err(format!("offset {given} was assigned twice, {end} is the end"));
+        }
+        if appended.base_timestamp <= self.max_time {
+            return Err(format!("time went back to {}", appended.base_timestamp));
+        }
+        self.appended += 1;
+        self.max_time = appended.base_timestamp;
+        self.end = appended.base_offset + u64::from(appended.message_count);
+        self.expected_batches.push((
+            None,
+            StoredBatch {
+                segment: 0,
+                position: 0,
+                base_offset: appended.base_offset,
+                end_offset: self.end,
+                time: appended.base_timestamp,
+                bytes,
+            },
+        ));
+        let again = self.read(client, read.end)?;
+        match again.served.contains(&appended.base_offset) {
+            true => Ok(()),
+            false => Err(format!("offset {} was appended, and not served", appended.base_offset)),
+        }
+    }
+
+    /// Polls from `offset` to the end; every batch is held to what is owed at its offset.
+    fn read(&self, client: &Client, offset: u64) -> Result<ReadResult, Violation> {
+        let (id, expected) = (self.partition.id, self.expected_by_offset());
+        let mut reading = ReadResult { end: offset, ..ReadResult::default() };
+        loop {
+            let at = reading.end;
+            let to = match client.poll_blocking(id, Poll::offset(at).max_bytes(POLL_BYTES)) {
+                Ok(records) if records.is_empty() => return Ok(reading),
+                Ok(records) => {
+                    let mut next = at;
+                    for batch in records.batches() {
+                        let batch = batch.map_err(|why| format!("served from {at} on: {why}"))?;
+                        let base = batch.header().base_offset;
+                        if base != next {
+                            return Err(format!("{base} follows {next} without a reported gap"));
+                        }
+                        check_same_bytes(expected.get(&base).copied(), batch.bytes(), base)?;
+                        next = base + u64::from(batch.header().message_count);
+                        reading.served.insert(base);
+                    }
+                    reading.end = records.next_offset();
+                    continue;
+                }
+                Err(PollError::Storage(storage::PollError::Corrupt { resume_offset, .. })) => {
+                    resume_offset
+                }
+                // No file can be read there: whoever knows the segments goes on with the next one.
+                Err(PollError::Storage(storage::PollError::Io(_)))
+                    if self.allowed_damage.may_report_errors =>
+                {
+                    let next = expected.values().find(|b| b.base_offset > at && b.segment > at);
+                    next.map(|batch| batch.segment.min(batch.base_offset))
+                }
+                Err(error) => return Err(format!("a poll at {at}: {error}")),
+            };
+            if to.is_some_and(|to| to <= at) {
+                return Err(format!("damage at {at} has the invalid resume offset {to:?}"));
+            }
+            reading.reported_corrupt.push(at..to.unwrap_or(u64::MAX));
+            let Some(to) = to else { return Ok(reading) };
+            reading.end = to;
+        }
+    }
+}
+
+fn report_of<'a>(open_result: &OpenResult<'a>) -> Option<&'a OpenReport> {
+    match open_result {
+        OpenResult::Report(report) => Some(report),
+        _ => None,
+    }
+}
+
+/// What is served is what was stored; of an appended batch the stamps are the engine's.
+fn check_same_bytes(
+    expected: Option<&StoredBatch>,
+    bytes: &[u8],
+    base: u64,
+) -> Result<(), Violation> {
+    let Some(expected) = expected else {
+        return Err(format!("a batch at offset {base} is served unexpectedly"));
+    };
+    let is_same = match parse_header(&expected.bytes).map(|header| header.base_timestamp) {
+        Some(time) if time == expected.time => expected.bytes == bytes,
+        _ => expected.bytes[BATCH_HEADER_LEN..] == bytes[BATCH_HEADER_LEN..],
+    };
+    match is_same {
+        true => Ok(()),
+        false => Err(format!("the batch at offset {base} is served with different bytes")),
+    }
+}
+
+/// True where a file in quarantine holds the batch at its place.
+fn is_in_quarantine(dir: &Path, partition: &Partition, stored: &StoredBatch) -> bool {
+    let dir = dir.join(&partition.dir).join("quarantine");
+    let log = corelog_format::segment_file_name(stored.segment);
+    std::fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| {
+        let name = entry.file_name().into_string().unwrap_or_default();
+        let Some(rest) = name.strip_prefix(&log) else { return false };
+        let from =
+            rest.strip_prefix(".from-").and_then(|rest| rest.split('.').next()?.parse().ok());
+        let at = stored.position.checked_sub(from.unwrap_or(0));
+        let bytes = std::fs::read(entry.path()).unwrap_or_default();
+        let held = at.and_then(|at| bytes.get(at as usize..)?.get(..stored.bytes.len()));
+        held == Some(&stored.bytes[..])
+    })
+}

@@ -1,0 +1,253 @@
+//! A bit that flips, or a sector that reads as zeros.
+
+use std::fmt;
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN, SLOT_LEN};
+use corelog_io::sim::Rng;
+
+use super::case::{Case, Fault};
+use super::expect::ExpectedDamage;
+use super::reference::{Partition, ReferenceDir};
+
+const SECTOR: u64 = 512;
+/// What a slot's fields take: everything behind is zero, and under the checksum all the same.
+const SLOT_FIELD_BYTES: u64 = 96;
+/// The engine's own files.
+pub(super) const ENGINE_FILES: [&str; 3] = ["catalog.redb", "clock", "LOCK"];
+
+/// A place in a file that goes bad.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Corruption {
+    Bit { file: PathBuf, byte: u64, bit: u8 },
+    Sector { file: PathBuf, sector: u64 },
+}
+
+impl Corruption {
+    pub(super) fn file(&self) -> &Path {
+        match self {
+            Corruption::Bit { file, .. } | Corruption::Sector { file, .. } => file,
+        }
+    }
+
+    fn byte_range(&self) -> Range<u64> {
+        match self {
+            Corruption::Bit { byte, .. } => *byte..byte + 1,
+            Corruption::Sector { sector, .. } => sector * SECTOR..(sector + 1) * SECTOR,
+        }
+    }
+
+    pub(super) fn apply(&self, dir: &Path) -> io::Result<()> {
+        let file = OpenOptions::new().read(true).write(true).open(dir.join(self.file()))?;
+        match self {
+            Corruption::Bit { byte, bit, .. } => {
+                let mut contents = [0];
+                file.read_exact_at(&mut contents, *byte)?;
+                file.write_all_at(&[contents[0] ^ 1 << bit], *byte)
+            }
+            Corruption::Sector { sector, .. } => {
+                let at = sector * SECTOR;
+                let len = file.metadata()?.len().saturating_sub(at).min(SECTOR);
+                file.write_all_at(&[0; SECTOR as usize][..len as usize], at)
+            }
+        }
+    }
+
+    /// What it does to which partition; `None` where the file is the engine's.
+    pub(super) fn expected_damage(
+        &self,
+        reference: &ReferenceDir,
+    ) -> Option<(usize, ExpectedDamage)> {
+        let mut partitions = reference.partitions.iter().enumerate();
+        let (number, partition) = partitions.find(|(_, p)| self.file().starts_with(&p.dir))?;
+        let log =
+            partition.logs.iter().find(|(first, _)| partition.log_path(*first) == self.file());
+        let expect = match log {
+            Some((segment, _)) => {
+                ExpectedDamage::for_byte_range(partition, *segment, self.byte_range())
+            }
+            None => ExpectedDamage::default(),
+        };
+        Some((number, expect))
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Corruption> {
+        let words: Vec<&str> = text.split(' ').collect();
+        match words[..] {
+            ["bit", file, byte, bit] => Some(Corruption::Bit {
+                file: file.into(),
+                byte: byte.parse().ok()?,
+                bit: bit.parse().ok().filter(|bit| *bit < 8)?,
+            }),
+            ["sector", file, sector] => {
+                Some(Corruption::Sector { file: file.into(), sector: sector.parse().ok()? })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Corruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Corruption::Bit { file, byte, bit } => write!(f, "bit {} {byte} {bit}", file.display()),
+            Corruption::Sector { file, sector } => write!(f, "sector {} {sector}", file.display()),
+        }
+    }
+}
+
+/// A drawn wound of a partition.
+pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<Case> {
+    let partition = pick_ref(&reference.partitions, rng);
+    let (segment, len) = rng.pick(&partition.logs);
+    let batch = loop {
+        let batch = pick_ref(&partition.batches, rng);
+        if batch.segment == segment {
+            break batch;
+        }
+    };
+    let log = partition.log_path(segment);
+    let (file, bytes, whole) = match rng.below(16) {
+        0..=3 => (log, batch.position..batch.position + BATCH_HEADER_LEN as u64, false),
+        4..=5 => {
+            let first = batch.position + BATCH_HEADER_LEN as u64;
+            (log, first..first + FRAME_HEADER_LEN as u64, false)
+        }
+        6 => (log, batch.position..batch.end_position(), false),
+        7..=8 => (log, 0..len, true),
+        9 => (log, partition.log_end(segment).saturating_sub(8)..len, false),
+        10..=12 => {
+            let file = partition.index_path(segment);
+            let len = fs::metadata(reference.dir.join(&file))?.len();
+            (file, 0..len, rng.below(4) == 0)
+        }
+        13..=14 => {
+            let slot = rng.below(2) * SLOT_LEN as u64;
+            (partition.manifest_path(), slot..slot + SLOT_FIELD_BYTES, false)
+        }
+        _ => (partition.manifest_path(), 0..2 * SLOT_LEN as u64, rng.below(2) == 0),
+    };
+    if bytes.is_empty() {
+        return random_case(reference, rng);
+    }
+    let byte = bytes.start + rng.below(bytes.end - bytes.start);
+    Ok(case_at(file, byte, whole.then_some(()), rng))
+}
+
+/// A drawn wound of one of the engine's own files.
+pub(super) fn random_engine_file_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<Case> {
+    let file = PathBuf::from(rng.pick(&ENGINE_FILES));
+    let len = fs::metadata(reference.dir.join(&file))?.len();
+    let byte = match (file.as_os_str() == "clock", rng.below(2)) {
+        (true, 0) => rng.below(2) * SLOT_LEN as u64 + rng.below(SLOT_FIELD_BYTES),
+        _ => rng.below(len.max(1)),
+    };
+    // Most of the store's pages hold nothing: a place with something in it is drawn.
+    let contents = fs::read(reference.dir.join(&file))?;
+    let byte = (0..1_000).map(|_| rng.below(len)).fold(byte, |byte, other| {
+        match file.as_os_str() == "catalog.redb" && contents[byte as usize] == 0 {
+            true => other,
+            false => byte,
+        }
+    });
+    let sector = (rng.below(4) == 0).then_some(());
+    Ok(case_at(file, byte, sector, rng))
+}
+
+fn case_at(file: PathBuf, byte: u64, sector: Option<()>, rng: &mut Rng) -> Case {
+    Case(Fault::Corruption(match sector {
+        Some(()) => Corruption::Sector { file, sector: byte / SECTOR },
+        None => Corruption::Bit { file, byte, bit: rng.below(8) as u8 },
+    }))
+}
+
+/// Every bit of what decides most: a header of each log, indexes, manifests; every sector of all
+/// logs. A topic's partitions are alike, so each takes its share of the topic's bits.
+pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
+    let mut cases = Vec::new();
+    for (number, partition) in reference.partitions.iter().enumerate() {
+        let same = |other: &&Partition| {
+            (other.id.stream, other.id.topic) == (partition.id.stream, partition.id.topic)
+        };
+        let share = (
+            reference.partitions[..number].iter().filter(same).count(),
+            reference.partitions.iter().filter(same).count(),
+        );
+        let mut bits = |file: &Path, bytes: Range<u64>| {
+            let mine = bytes.skip(share.0).step_by(share.1);
+            for (byte, bit) in mine.flat_map(|byte| (0..8).map(move |bit| (byte, bit))) {
+                cases.push(Case(Fault::Corruption(Corruption::Bit {
+                    file: file.to_owned(),
+                    byte,
+                    bit,
+                })));
+            }
+        };
+        for slot in [0, SLOT_LEN as u64] {
+            bits(&partition.manifest_path(), slot..slot + SLOT_FIELD_BYTES);
+        }
+        for (segment_index, (segment, _)) in partition.logs.iter().enumerate() {
+            let of: Vec<_> = partition.batches.iter().filter(|b| b.segment == *segment).collect();
+            let batch = of[[0, of.len() / 2, of.len() - 1][segment_index.min(2)]];
+            let header = (BATCH_HEADER_LEN + FRAME_HEADER_LEN) as u64;
+            bits(&partition.log_path(*segment), batch.position..batch.position + header);
+            let index = partition.index_path(*segment);
+            let len = fs::metadata(reference.dir.join(&index))?.len();
+            // Entries are alike: those of the first 64.
+            bits(&index, 0..len.min(64 * 24));
+        }
+        for (segment, len) in &partition.logs {
+            let file = partition.log_path(*segment);
+            let sectors = (0..len.div_ceil(SECTOR)).skip(share.0).step_by(share.1);
+            cases.extend(sectors.map(|sector| {
+                Case(Fault::Corruption(Corruption::Sector { file: file.clone(), sector }))
+            }));
+        }
+        let sectors = (0..2 * SLOT_LEN as u64 / SECTOR).map(|sector| {
+            Case(Fault::Corruption(Corruption::Sector { file: partition.manifest_path(), sector }))
+        });
+        cases.extend(sectors);
+    }
+    Ok(cases)
+}
+
+/// Every bit of the clock record's fields and of the lock file, every sector of all three of the
+/// engine's own files, and one bit of each byte of the catalog that holds something.
+pub(super) fn all_engine_file_cases(
+    reference: &ReferenceDir,
+    rng: &mut Rng,
+) -> io::Result<Vec<Case>> {
+    let mut cases = Vec::new();
+    for name in ENGINE_FILES {
+        let (file, contents) = (PathBuf::from(name), fs::read(reference.dir.join(name))?);
+        let sectors = (0..contents.len() as u64).step_by(SECTOR as usize);
+        for sector in sectors.map(|at| at / SECTOR) {
+            cases.push(Case(Fault::Corruption(Corruption::Sector { file: file.clone(), sector })));
+        }
+        for byte in 0..contents.len() as u64 {
+            let bits = match name {
+                "catalog.redb" if contents[byte as usize] == 0 => 0..0,
+                "catalog.redb" => 0..1,
+                "clock" if byte % SLOT_LEN as u64 >= SLOT_FIELD_BYTES => 0..0,
+                _ => 0..8,
+            };
+            for bit in bits {
+                let bit = if name == "catalog.redb" { rng.below(8) as u8 } else { bit };
+                cases.push(Case(Fault::Corruption(Corruption::Bit {
+                    file: file.clone(),
+                    byte,
+                    bit,
+                })));
+            }
+        }
+    }
+    Ok(cases)
+}
+
+fn pick_ref<'a, T>(items: &'a [T], rng: &mut Rng) -> &'a T {
+    &items[rng.below(items.len() as u64) as usize]
+}

@@ -1,0 +1,307 @@
+//! Damage to a journal file, and what it must cost.
+//!
+//! | what changed | its batch, unless the segment has it | the journal's partitions |
+//! | --- | --- | --- |
+//! | one slot of the head, or unused bytes | is served | take appends |
+//! | a batch | is reported as corrupt; its offsets stay taken | take appends |
+//! | one byte of a header | is served | read-only without a record in a later group |
+//! | more of it, the head or the file | as for a batch before a later record, else gone | the same |
+//!
+//! The expectation comes from comparing the file's bytes, not from the engine's scan of them.
+
+use std::fmt;
+use std::fs;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use corelog_format::{JOURNAL_DIR, JOURNAL_RING_AT, SLOT_LEN};
+use corelog_io::sim::Rng;
+
+use super::case::{Case, Fault};
+use super::expect::ExpectedDamage;
+use super::journal::{Journal, Record};
+use super::reference::ReferenceDir;
+
+const SECTOR: usize = 512;
+const BLOCK: usize = 4096;
+const RING_START: usize = JOURNAL_RING_AT as usize;
+/// The bytes of a slot that hold its fields.
+const SLOT_FIELD_BYTES: usize = 72;
+/// The directory by which an operator accepts a loss.
+pub(super) const ACCEPT_LOSS: &str = "accept-loss";
+
+/// What happens to the journal of `shard`; `seed` draws the place.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct JournalFault {
+    kind: FaultKind,
+    shard: usize,
+    seed: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FaultKind {
+    Removed,
+    /// A bit in one slot of the head.
+    Slot,
+    /// A bit in each slot.
+    Head,
+    /// A bit in a batch that is only in the journal.
+    Batch,
+    /// The same in a partition's last batch.
+    LastBatch,
+    /// A bit in a batch that the segment has too.
+    DrainedBatch,
+    RecordHeader,
+    LastRecordHeader,
+    GroupHeader,
+    LastGroupHeader,
+    /// A sector of a record reads as zeros.
+    Sector,
+    /// The file ends within a record.
+    Truncated,
+    /// The file ends before its ring.
+    Emptied,
+    /// Both slots read as zeros.
+    BlankHead,
+    /// A bit anywhere in the ring.
+    Ring,
+}
+
+const FAULT_KINDS: [(FaultKind, &str); 15] = [
+    (FaultKind::Removed, "removed"),
+    (FaultKind::Slot, "slot"),
+    (FaultKind::Head, "head"),
+    (FaultKind::Batch, "batch"),
+    (FaultKind::LastBatch, "last-batch"),
+    (FaultKind::DrainedBatch, "drained-batch"),
+    (FaultKind::RecordHeader, "record-header"),
+    (FaultKind::LastRecordHeader, "last-record-header"),
+    (FaultKind::GroupHeader, "group-header"),
+    (FaultKind::LastGroupHeader, "last-group-header"),
+    (FaultKind::Sector, "sector"),
+    (FaultKind::Truncated, "truncated"),
+    (FaultKind::Emptied, "emptied"),
+    (FaultKind::BlankHead, "blank-head"),
+    (FaultKind::Ring, "ring"),
+];
+
+/// The `nth` drawn wound. The kinds take turns, so a short run has them all.
+pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng, nth: u64) -> Case {
+    let kind = FAULT_KINDS[nth as usize % FAULT_KINDS.len()].0;
+    let shard = rng.below(reference.journals.len() as u64) as usize;
+    Case(Fault::Journal(JournalFault { kind, shard, seed: rng.next_u64() }))
+}
+
+/// Many wounds of each kind; none for a specimen without journals.
+pub(super) fn all_cases(reference: &ReferenceDir, rng: &mut Rng) -> Vec<Case> {
+    let count = 32 * FAULT_KINDS.len() * reference.journals.len();
+    (0..count as u64).map(|nth| random_case(reference, rng, nth)).collect()
+}
+
+/// What became of a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RecordState {
+    Intact,
+    /// Its headers still say which batch it was.
+    Damaged,
+    /// It is intact, and found although a header of its group is not.
+    Salvaged,
+    Unidentified,
+}
+
+/// What a wound has destroyed.
+struct JournalDamage {
+    record_states: Vec<RecordState>,
+    /// If something cannot be identified: the records from this one on come after it.
+    loss_before: Option<usize>,
+}
+
+impl JournalFault {
+    pub(super) fn parse(text: &str) -> Option<JournalFault> {
+        let words: Vec<&str> = text.split(' ').collect();
+        let ["journal", kind, shard, seed] = words[..] else { return None };
+        let (kind, _) = *FAULT_KINDS.iter().find(|(_, name)| *name == kind)?;
+        Some(JournalFault { kind, shard: shard.parse().ok()?, seed: seed.parse().ok()? })
+    }
+
+    /// False if the specimen has no such journal.
+    pub(super) fn applies_to(&self, reference: &ReferenceDir) -> bool {
+        self.shard < reference.journals.len()
+    }
+
+    fn journal<'a>(&self, reference: &'a ReferenceDir) -> &'a Journal {
+        &reference.journals[self.shard]
+    }
+
+    pub(super) fn file(&self, reference: &ReferenceDir) -> PathBuf {
+        self.journal(reference).file.clone()
+    }
+
+    pub(super) fn apply(&self, reference: &ReferenceDir, dir: &Path) -> io::Result<()> {
+        let path = dir.join(self.file(reference));
+        match self.kind {
+            FaultKind::Removed => fs::remove_file(path),
+            _ => fs::write(path, self.damaged_bytes(reference)),
+        }
+    }
+
+    /// The record that is aimed at. A closed journal has none.
+    fn target_record<'a>(&self, reference: &'a ReferenceDir, rng: &mut Rng) -> Option<&'a Record> {
+        let records = &self.journal(reference).records;
+        let is_candidate = |record: &&Record| {
+            let batches = &reference.partitions[record.partition].batches;
+            let is_drained = batches[record.batch_index].is_in_segment();
+            match self.kind {
+                FaultKind::Batch => !is_drained,
+                FaultKind::LastBatch => !is_drained && record.batch_index + 1 == batches.len(),
+                FaultKind::DrainedBatch => is_drained,
+                _ => true,
+            }
+        };
+        let candidates: Vec<&Record> = records.iter().filter(is_candidate).collect();
+        match self.kind {
+            FaultKind::LastRecordHeader | FaultKind::LastGroupHeader => records.last(),
+            _ => (!candidates.is_empty()).then(|| rng.pick(&candidates)),
+        }
+    }
+
+    /// The file afterwards.
+    fn damaged_bytes(&self, reference: &ReferenceDir) -> Vec<u8> {
+        let mut bytes = self.journal(reference).bytes.to_vec();
+        let (mut rng, ring) = (Rng::new(self.seed), RING_START..bytes.len());
+        let target = self.target_record(reference, &mut rng);
+        let mut within = |range: Range<usize>| range.start + rng.below(range.len() as u64) as usize;
+        let target_range = match (self.kind, target) {
+            (FaultKind::Ring, _) | (_, None) => ring,
+            (FaultKind::RecordHeader | FaultKind::LastRecordHeader, Some(record)) => {
+                record.header.clone()
+            }
+            (FaultKind::GroupHeader | FaultKind::LastGroupHeader, Some(one)) => {
+                one.group_header.clone()
+            }
+            (FaultKind::Sector | FaultKind::Truncated, Some(one)) => {
+                one.header.start..one.batch.end
+            }
+            (_, Some(record)) => record.batch.clone(),
+        };
+        let (at, bit, field) =
+            (within(target_range), 1 << within(0..8), within(0..SLOT_FIELD_BYTES));
+        match self.kind {
+            FaultKind::Removed => bytes.clear(),
+            FaultKind::Slot => bytes[within(0..2) * SLOT_LEN + field] ^= bit,
+            FaultKind::Head => {
+                [0, SLOT_LEN].into_iter().for_each(|slot| bytes[slot + field] ^= bit)
+            }
+            FaultKind::BlankHead => bytes[..RING_START].fill(0),
+            FaultKind::Sector => bytes[at / SECTOR * SECTOR..][..SECTOR].fill(0),
+            FaultKind::Truncated => bytes.truncate(at),
+            FaultKind::Emptied => bytes.truncate([0, 100, RING_START][within(0..3)]),
+            _ => bytes[at] ^= bit,
+        }
+        bytes
+    }
+
+    fn assess_damage(&self, reference: &ReferenceDir) -> JournalDamage {
+        let (journal, after) = (self.journal(reference), self.damaged_bytes(reference));
+        let is_changed =
+            |range: &Range<usize>| after.get(range.clone()) != journal.bytes.get(range.clone());
+        let is_head_lost = is_changed(&(0..SLOT_LEN)) && is_changed(&(SLOT_LEN..RING_START));
+        let (mut record_states, mut broken_group) = (Vec::new(), None);
+        let mut hidden_group = None;
+        for record in &journal.records {
+            // A record is found by the lengths in the headers before it.
+            if is_changed(&record.group_header) || is_changed(&record.header) {
+                broken_group = Some(&record.group_header);
+            }
+            let changed = record.header.clone().filter(|at| is_changed(&(*at..at + 1))).count();
+            if broken_group == Some(&record.group_header)
+                && (changed > 1 || is_changed(&record.batch))
+            {
+                hidden_group = broken_group;
+            }
+            record_states.push(match is_head_lost || broken_group == Some(&record.group_header) {
+                true if !is_head_lost && hidden_group != broken_group => RecordState::Salvaged,
+                true => RecordState::Unidentified,
+                false if is_changed(&record.batch) => RecordState::Damaged,
+                false => RecordState::Intact,
+            });
+        }
+        // Nothing shows then that no further group was written.
+        let is_end_lost = journal.next_group.is_some_and(|at| at + BLOCK > after.len());
+        let loss_before = match is_head_lost || is_end_lost {
+            true => Some(record_states.len()),
+            false => record_states
+                .iter()
+                .rposition(|state| {
+                    matches!(state, RecordState::Salvaged | RecordState::Unidentified)
+                })
+                .map(|at| at + 1),
+        };
+        JournalDamage { record_states, loss_before }
+    }
+
+    /// What it does to each partition.
+    pub(super) fn expected_damage(&self, reference: &ReferenceDir) -> Vec<(usize, ExpectedDamage)> {
+        let (journal, JournalDamage { record_states, loss_before }) =
+            (self.journal(reference), self.assess_damage(reference));
+        let of = |number: usize| {
+            let batches = &reference.partitions[number].batches;
+            let own = || journal.records.iter().enumerate().filter(|(_, r)| r.partition == number);
+            let last_known = own().rfind(|(at, _)| record_states[*at] != RecordState::Unidentified);
+            let last_known = last_known.map(|(at, _)| at);
+            let mut expect = ExpectedDamage::default();
+            for (at, record) in own() {
+                if matches!(record_states[at], RecordState::Intact | RecordState::Salvaged)
+                    || batches[record.batch_index].is_in_segment()
+                {
+                    continue;
+                }
+                expect.damaged_batches.insert(record.batch_index);
+                if last_known.is_some_and(|last| at <= last) {
+                    expect.has_journal_gap = true;
+                } else {
+                    expect.may_truncate_from.get_or_insert(record.batch_index);
+                    expect.may_lose_silently = true;
+                }
+            }
+            expect.must_be_read_only = journal.partitions.contains(&number)
+                && loss_before.is_some_and(|loss| last_known.is_none_or(|last| last < loss));
+            (number, expect)
+        };
+        (0..reference.partitions.len()).map(of).collect()
+    }
+
+    /// After the last life: a damaged file is kept, no other is, and an accepted loss is used up.
+    pub(super) fn check_final_state(
+        &self,
+        reference: &ReferenceDir,
+        dir: &Path,
+    ) -> Result<(), String> {
+        let JournalDamage { record_states, loss_before } = self.assess_damage(reference);
+        let (dir, damaged) = (dir.join(JOURNAL_DIR), self.damaged_bytes(reference));
+        if dir.join(ACCEPT_LOSS).exists() {
+            return Err(format!("{ACCEPT_LOSS} was not removed, and would cover a later loss"));
+        }
+        let files = fs::read_dir(dir.join("quarantine")).into_iter().flatten().flatten();
+        let kept: Vec<_> = files.map(|file| fs::read(file.path()).unwrap_or_default()).collect();
+        let is_damaged = loss_before.is_some() || record_states.contains(&RecordState::Damaged);
+        let expected = Vec::from_iter((is_damaged && !damaged.is_empty()).then_some(damaged));
+        match kept == expected {
+            true => Ok(()),
+            false => Err(format!(
+                "the quarantine should hold {} unchanged journals, and holds {} files",
+                expected.len(),
+                kept.len()
+            )),
+        }
+    }
+}
+
+impl fmt::Display for JournalFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind =
+            FAULT_KINDS.iter().find(|(kind, _)| *kind == self.kind).map_or("", |(_, name)| name);
+        write!(f, "journal {kind} {} {}", self.shard, self.seed)
+    }
+}

@@ -1,0 +1,95 @@
+//! The judge on a real data directory: accepts what is as it was answered, and finds what is not.
+
+use std::path::{Path, PathBuf};
+
+use corelog::{Ack, PartitionId, TopicConfig};
+use corelog_crash::checker::{CheckOptions, CheckStats, check_directory, small_engine};
+use corelog_crash::content::{BatchKey, Content};
+use corelog_crash::history::{Crash, History};
+use corelog_crash::ledger::Event;
+use corelog_crash::setup::Setup;
+
+const P: PartitionId = PartitionId::new(0, 0, 0);
+const ALL_CHECKS: CheckOptions =
+    CheckOptions { setup: Setup::plain(2), check_appends: true, reopen: Some(Setup::plain(3)) };
+const BATCHES: u32 = 40;
+
+fn key(nth: u32) -> BatchKey {
+    BatchKey::new(0, 0, nth)
+}
+
+/// A data directory with some segments that was closed in order, and its history.
+fn write_data_dir(name: &str) -> (PathBuf, History) {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("judge").join(name);
+    if dir.exists() {
+        std::fs::remove_dir_all(&dir).expect("an earlier run's directory can go");
+    }
+    std::fs::create_dir_all(&dir).expect("the target is writable");
+    let content = Content::new(1);
+    let mut history = History::new(content, "this test");
+    history.add_partition(P, false);
+    let engine = small_engine(&dir, 1).open().expect("a fresh directory opens");
+    let client = engine.client();
+    let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
+    corelog_crash::topics::create_topic(&client, 0, 0, config).expect("the topic is new");
+    for nth in 0..BATCHES {
+        let (key, level) = (key(nth), Ack::Appended);
+        history.record_event(&Event::Offered { partition: P, key, level }).expect("it is new");
+        let appended = client.append_blocking(P, content.batch(P, key), level).expect("it fits");
+        history
+            .record_event(&Event::Acked { partition: P, key, level, appended })
+            .expect("it is true");
+    }
+    engine.close_blocking().expect("nothing is wrong");
+    history.record_event(&Event::Closed).expect("it is true");
+    history.record_crash(Crash::Kill);
+    (dir, history)
+}
+
+#[test]
+fn the_checker_accepts_intact_data_across_several_restarts() {
+    let (dir, mut history) = write_data_dir("sound");
+    for round in 0..3 {
+        let stats = check_directory(&mut history, &dir, ALL_CHECKS).expect("all is there");
+        let batches = u64::from(BATCHES) + round;
+        assert_eq!(stats, CheckStats { batches, ..CheckStats::default() }, "round {round}");
+        history.record_crash(Crash::Kill);
+    }
+}
+
+#[test]
+fn the_checker_detects_an_acknowledged_batch_that_was_never_stored() {
+    let (dir, mut history) = write_data_dir("missed");
+    let end = history.known_end(P);
+    let (key, level) = (key(BATCHES), Ack::Written);
+    history.record_event(&Event::Offered { partition: P, key, level }).expect("it is new");
+    let appended =
+        corelog::Appended { base_offset: end, base_timestamp: u64::MAX, message_count: 1 };
+    history.record_event(&Event::Acked { partition: P, key, level, appended }).expect("who knows");
+    let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("it is a lie");
+    assert_eq!((violation.partition, violation.offset), (Some(P), Some(end)), "{violation}");
+}
+
+/// The engine cannot know: the files are sound. Only what was answered tells.
+#[test]
+fn the_checker_detects_a_log_replaced_by_one_with_other_timestamps() {
+    let (dir, mut history) = write_data_dir("older");
+    let (_, mut other) = write_data_dir("newer");
+    std::fs::remove_dir_all(&dir).expect("it is there");
+    std::fs::rename(dir.with_file_name("newer"), &dir).expect("it is on the same file system");
+    assert!(check_directory(&mut other.clone(), &dir, ALL_CHECKS).is_ok());
+    other.record_crash(Crash::Kill);
+    let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("times differ");
+    assert!(violation.expected.contains("as acknowledged"), "{violation}");
+}
+
+#[test]
+fn the_checker_reports_a_flipped_bit_as_a_violation() {
+    let (dir, mut history) = write_data_dir("damaged");
+    let segment = dir.join("streams/0/topics/0/partitions/0/00000000000000000000.log");
+    let mut bytes = std::fs::read(&segment).expect("it is there");
+    bytes[1000] ^= 1;
+    std::fs::write(&segment, bytes).expect("it is writable");
+    let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("a byte is another");
+    assert_eq!((violation.partition, violation.offset.is_some()), (Some(P), true), "{violation}");
+}

@@ -1,0 +1,182 @@
+//! Opening an engine on a disk in trouble: a clear error, or the rest works; nothing is cut; and
+//! with the trouble gone everything is there.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use corelog::error::PollError;
+use corelog::error::storage::PollError::Corrupt;
+use corelog::{Client, Engine, PartitionId, Poll};
+use corelog_crash::history::{Crash, History};
+use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
+
+use super::support::{Running, builder, unhurt, unmet};
+use crate::mounted::{Mounted, mounted, temp_dir};
+
+/// What a killed engine has left, and what is known about it.
+struct CrashImage {
+    mounted: Mounted,
+    histories: Vec<(PartitionId, History)>,
+}
+
+/// Files whose recovery writes to a partition 0. On a busy machine, the durable mark may reach the end of
+/// the log before the copy is made, which leaves nothing to write.
+fn crash_image_needing_rewrite() -> Left {
+    let needs_a_write = |left: &Left| {
+        let trial = temp_dir();
+        copy_files(&left.mounted.backing, trial.path());
+        let engine = builder(trial.path()).open().expect("a healthy disk");
+        engine.opened().not_clean.iter().any(|(id, report)| {
+            id.partition == 0 && report.as_ref().expect("it recovers").rewritten_bytes > 0
+        })
+    };
+    (0..10).map(|_| killed()).find(needs_a_write).expect("a copy has batches after its mark")
+}
+
+/// Runs traffic for a while and copies the files under the engine's feet when all is answered: what
+/// a kill leaves.
+fn simulate_kill() -> Left {
+    let (mounted, copy) = (mounted(), mounted());
+    let running = Running::start(&mounted.point, 2);
+    let start = running.counts();
+    running.wait(&start, |_, new| unhurt(new, 25)).unwrap_or_else(|stalled| panic!("{stalled}"));
+    let Running { engine, traffic, .. } = running;
+    let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
+    copy_files(&mounted.backing, &copy.backing);
+    engine.close_blocking().expect("nothing is wrong");
+    Left { mounted: copy, histories }
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-a").arg(from.join(".")).arg(to).status();
+    assert!(copied.expect("there is cp").success());
+}
+
+/// Reads everything of partition `id`. Where an opening could not read everything, appends go on at
+/// a higher offset, and polls say so behind the last batch.
+fn verify_log(client: &Client, id: PartitionId, history: &mut History) -> Result<(), String> {
+    history.crashed(Crash::Kill);
+    let mut verifier = history.reading(id, 0).map_err(|violation| violation.to_string())?;
+    loop {
+        let next = verifier.next_offset();
+        let records = match client.poll_blocking(id, Poll::offset(next)) {
+            Ok(records) => records,
+            Err(PollError::Storage(Corrupt { resume_offset: Some(resume), .. })) => {
+                let rest = client.poll_blocking(id, Poll::offset(resume));
+                if !rest.map_err(|error| error.to_string())?.is_empty() {
+                    return Err(format!("batches at {resume}, which nobody has appended"));
+                }
+                return verifier.finish(next).map(drop).map_err(|violation| violation.to_string());
+            }
+            Err(error) => return Err(error.to_string()),
+        };
+        if records.is_empty() {
+            return verifier.finish(next).map(drop).map_err(|violation| violation.to_string());
+        }
+        for batch in records.batches() {
+            let batch = batch.map_err(|error| error.to_string())?;
+            verifier.batch(batch.bytes()).map_err(|violation| violation.to_string())?;
+        }
+    }
+}
+
+/// What opened serves all partitions that no rule is about, and says what it found in the others.
+fn assert_other_partitions_are_served(engine: &Engine, rule: &Rule, image: &Left, error: &str) {
+    for (id, opened) in &engine.opened().not_clean {
+        if rule.partition == Some(id.partition) {
+            if let Err(why) = opened {
+                assert!(why.to_string().contains(error), "{rule}: {id}: {why}");
+            }
+        } else {
+            let report = opened.as_ref().unwrap_or_else(|why| panic!("{rule}: {id}: {why}"));
+            assert!(report.damage.is_empty() && !report.read_only, "{rule}: {id}: {report:?}");
+        }
+    }
+    for (id, history) in &image.histories {
+        if rule.partition != Some(id.partition) {
+            let served = read(&engine.client(), *id, &mut history.clone());
+            served.unwrap_or_else(|violation| panic!("{rule}: {violation}"));
+        }
+    }
+}
+
+/// Opens a copy of what was left with `rule` in force, then without it. `opens`: the engine does.
+fn check_startup_with_fault(image: &Left, rule: Rule, opens: bool) {
+    println!("{rule}");
+    let mounted = mounted();
+    let _watch = mounted.disk.watch(Duration::from_secs(60), format!("opening with {rule}"));
+    copy_files(&image.mounted.backing, &mounted.backing);
+    let error = match rule.answer {
+        Answer::Errno(errno) => std::io::Error::from_raw_os_error(errno).to_string(),
+        _ => String::new(),
+    };
+    mounted.disk.begin(&[rule]);
+    match builder(&mounted.point).open() {
+        Ok(engine) => {
+            assert!(opens, "{rule}: it opens");
+            serves_the_rest(&engine, &rule, image, &error);
+            mounted.disk.end();
+            // Poisoned partitions say so.
+            let _ = engine.close_blocking();
+        }
+        Err(why) => {
+            assert!(!opens, "{rule}: {why}");
+            assert!(why.to_string().contains(&error), "{rule}: {why}");
+            mounted.disk.end();
+        }
+    }
+    assert_eq!(unmet(&mounted.disk), []);
+    let engine = builder(&mounted.point).open().unwrap_or_else(|why| panic!("{rule}: {why}"));
+    for (id, history) in &image.histories {
+        let served = read(&engine.client(), *id, &mut history.clone());
+        served.unwrap_or_else(|violation| panic!("{rule}, and gone: {id}: {violation}"));
+    }
+    engine.close_blocking().unwrap_or_else(|why| panic!("{rule}, and gone: {why}"));
+}
+
+const fn errno_rule(op: Op, kind: Kind, errno: i32) -> Rule {
+    Rule::new(op, kind, Answer::Errno(errno))
+}
+
+#[test]
+fn a_startup_fault_in_one_partition_does_not_affect_the_others() {
+    let left = left();
+    let rules = [
+        errno(Op::Read, Kind::Log, libc::EIO),
+        errno(Op::Read, Kind::Log, libc::EIO).when(When::Nth(0)),
+        errno(Op::Write, Kind::Log, libc::EIO),
+        errno(Op::Write, Kind::Log, libc::ENOSPC),
+        errno(Op::Open, Kind::Log, libc::EMFILE),
+        errno(Op::Open, Kind::Log, libc::EIO),
+        errno(Op::Truncate, Kind::Log, libc::EIO),
+        Rule::new(Op::Read, Kind::Log, Answer::Ragged),
+        errno(Op::Read, Kind::Manifest, libc::EIO),
+        errno(Op::Write, Kind::Manifest, libc::EROFS),
+        errno(Op::List, Kind::Dir, libc::EIO),
+    ];
+    for rule in rules {
+        run(&left, rule.of(0), true);
+    }
+}
+
+#[test]
+fn a_fault_in_a_file_that_the_engine_needs_fails_startup_with_a_clear_error() {
+    let left = left();
+    run(&left, errno(Op::Write, Kind::Lock, libc::ENOSPC), true);
+    run(&left, errno(Op::Write, Kind::Other, libc::ENOSPC), true);
+    std::fs::write(left.mounted.backing.join("clock"), [0; 8192]).unwrap();
+    let rules = [
+        errno(Op::Open, Kind::Lock, libc::EIO),
+        errno(Op::Write, Kind::Lock, libc::EIO),
+        errno(Op::Create, Kind::Other, libc::EROFS),
+        errno(Op::Write, Kind::Other, libc::EIO),
+        errno(Op::Open, Kind::Clock, libc::EMFILE),
+        errno(Op::Read, Kind::Clock, libc::EIO),
+        errno(Op::Open, Kind::Catalog, libc::EMFILE),
+        errno(Op::Read, Kind::Catalog, libc::EIO),
+    ];
+    for rule in rules {
+        run(&left, rule, false);
+    }
+}

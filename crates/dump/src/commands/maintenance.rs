@@ -1,0 +1,144 @@
+//! The commands that check, repair, and say something about the program itself.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap_complete::Shell;
+
+use crate::commands::about;
+use crate::commands::about::args::Output;
+use crate::commands::job::report_discovery;
+use crate::commands::repair;
+use crate::commands::repair::args::{IndexCommand, RepairArgs};
+use crate::commands::repair::index_show;
+use crate::commands::verify;
+use crate::commands::verify::args::{VerifyArgs, jobs};
+use crate::failure::Failure;
+use crate::scan::records::{self, IncompleteBackup};
+use crate::session::Session;
+use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
+
+/// One of them, ready to be done.
+pub(crate) enum MaintenanceTask {
+    Verify { found: Discovery, options: verify::VerifyOptions },
+    Index { found: Discovery, options: repair::RepairOptions, rebuild: bool },
+    IndexShow { found: Discovery, ndjson: bool, json: bool },
+    Repair { found: Discovery, options: repair::RepairOptions },
+    Schema(Output),
+    Completions(Shell),
+    Man(Vec<String>),
+}
+
+impl MaintenanceTask {
+    /// `verify` as it was typed.
+    pub(crate) fn verify(args: VerifyArgs) -> MaintenanceTask {
+        let VerifyArgs { paths, topics, json, level, jobs: requested_jobs } = args;
+        let options =
+            verify::VerifyOptions { json, level, jobs: jobs(requested_jobs), backlogs: true };
+        if topics.selects_all() {
+            // The report on a data directory already lists what is missing from it.
+            let found = match paths.iter().any(|it| it.is_dir() && !discover::is_data_dir(it)) {
+                true => topics.discover(&paths, AcceptedInputs::Streams),
+                false => discover::discover(&paths),
+            };
+            return MaintenanceTask::Verify { found, options };
+        }
+        let mut found = topics.discover(&paths, AcceptedInputs::Streams);
+        // As if the selected directories had been named.
+        found.data_dirs.clear();
+        if found.partitions.is_empty() && found.failures.is_empty() && found.missing.is_empty() {
+            let why = "no partition directory matches the selection, so nothing was verified";
+            found.failures.push(Failure::unusable_path(&paths[0], why));
+        }
+        MaintenanceTask::Verify { found, options }
+    }
+
+    /// `index check`, `index rebuild` or `index show`.
+    pub(crate) fn index(command: IndexCommand) -> MaintenanceTask {
+        let (paths, apply, json, rebuild) = match command {
+            IndexCommand::Check(args) => (args.paths, false, args.json, false),
+            IndexCommand::Rebuild(args) => (args.paths, args.apply, args.json, true),
+            IndexCommand::Show(args) => {
+                let found = discover::discover_accepting(&args.paths, AcceptedInputs::Indexes);
+                return MaintenanceTask::IndexShow { found, ndjson: args.ndjson, json: args.json };
+            }
+        };
+        let options = repair::RepairOptions { apply, json, ..repair::RepairOptions::default() };
+        let paths: Vec<PathBuf> = paths.into_iter().map(log_of_index).collect();
+        let accept = if rebuild { AcceptedInputs::InPlace } else { AcceptedInputs::Streams };
+        MaintenanceTask::Index {
+            found: discover::discover_accepting(&paths, accept),
+            options,
+            rebuild,
+        }
+    }
+
+    /// `repair`.
+    pub(crate) fn repair(args: &RepairArgs) -> MaintenanceTask {
+        let options = repair::RepairOptions {
+            apply: args.apply,
+            json: args.json,
+            ignore_bucket: args.ignore_bucket,
+        };
+        MaintenanceTask::Repair {
+            found: discover::discover_accepting(&args.paths, AcceptedInputs::InPlace),
+            options,
+        }
+    }
+
+    /// Does it.
+    pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
+        match self {
+            MaintenanceTask::Verify { found, options } => {
+                let data_dirs = found.data_dirs.clone();
+                let partitions = report_discovery(session, found)?;
+                verify::run(session, &partitions, &data_dirs, options)
+            }
+            MaintenanceTask::Index { found, options, rebuild } => {
+                let partitions = match rebuild {
+                    true => repairable_partitions(session, found)?,
+                    false => report_discovery(session, found)?,
+                };
+                repair::check_indexes(session, &partitions, options, rebuild)
+            }
+            MaintenanceTask::IndexShow { found, ndjson, json } => {
+                let partitions = report_discovery(session, found)?;
+                index_show::run(session, &partitions, ndjson, json)
+            }
+            MaintenanceTask::Repair { found, options } => {
+                let partitions = repairable_partitions(session, found)?;
+                repair::run(session, &partitions, options)
+            }
+            MaintenanceTask::Schema(output) => about::schema(session, output),
+            MaintenanceTask::Completions(shell) => about::completions(session, shell),
+            MaintenanceTask::Man(command) => about::man(session, &command),
+        }
+    }
+}
+
+/// The log beside a named index, if there is one. Any other path is returned unchanged.
+fn log_of_index(path: PathBuf) -> PathBuf {
+    let log = path.with_extension("log");
+    let is_index = path.extension().is_some_and(|extension| extension == "index");
+    if is_index && !path.is_dir() && log.is_file() { log } else { path }
+}
+
+/// Like [`announced`], but refuses incomplete backups and leaves out their partitions.
+fn repairable_partitions(
+    session: &mut Session,
+    found: Discovery,
+) -> Result<Vec<Partition>, Failure> {
+    let mut refused: BTreeSet<_> =
+        found.data_dirs.iter().filter_map(|data_dir| IncompleteBackup::at(data_dir)).collect();
+    let mut partitions = report_discovery(session, found)?;
+    partitions.retain(|partition| {
+        let backup = records::enclosing_incomplete_backup(&partition.dir);
+        let is_repairable = backup.is_none();
+        refused.extend(backup);
+        is_repairable
+    });
+    for backup in refused {
+        session.refuse(backup)?;
+    }
+    Ok(partitions)
+}

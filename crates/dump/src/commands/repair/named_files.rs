@@ -1,0 +1,110 @@
+//! Files that were named one by one: a repair takes them where they are all of their log.
+//!
+//! What is right for a file depends on its neighbours: whose offsets count where two hold the same,
+//! where the mark has to stand, what is lost between them. A copy in a directory of its own has
+//! none, and is repaired as a log of one file. Beside others it is refused: cut on its own it could
+//! lose what they and the manifest say was there.
+
+use std::borrow::Cow;
+use std::path::{Path, PathBuf};
+
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, segment_file_name};
+
+use crate::failure::{EscapedPath, Failure};
+use crate::source::discover::{self, Partition, Segment};
+use crate::source::{AccessOptions, Source};
+
+/// Why a file is not repaired on its own, and what to do instead.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum FileRefusal {
+    /// A manifest stands beside it.
+    #[error(
+        "{}: cannot be repaired on its own: its partition has a manifest; pass the partition \
+         directory",
+        EscapedPath(.0)
+    )]
+    HasManifest(PathBuf),
+    /// This segment stands beside it and was not named.
+    #[error(
+        "{}: cannot be repaired on its own: {} is in the same directory; pass the directory, \
+         or copy the file to an empty one",
+        EscapedPath(.0),
+        EscapedPath(.1)
+    )]
+    HasOtherSegment(PathBuf, PathBuf),
+    /// It is a symbolic link, or was moved meanwhile.
+    #[error(
+        "{}: cannot be repaired on its own: it is a link or no longer exists; pass the \
+         directory that contains the file",
+        EscapedPath(.0)
+    )]
+    LinkOrMoved(PathBuf),
+    /// Its batches are not consecutive, so it is not a log.
+    #[error("{}: cannot be repaired: it is an export; use extract to copy its readable batches", EscapedPath(.0))]
+    Export(PathBuf),
+    /// Its name does not say where it begins; the name that would, if its first batch says so.
+    #[error(
+        "{}: cannot be repaired on its own: its name has no base offset{}",
+        EscapedPath(.0),
+        rename_hint(.1.as_deref())
+    )]
+    NoBaseOffset(PathBuf, Option<String>),
+}
+
+fn rename_hint(name: Option<&str>) -> String {
+    match name {
+        Some(name) => format!("; rename it to {name}"),
+        None => {
+            " and its first batch is unreadable; rename it to its base offset (20 digits) plus .log"
+                .to_owned()
+        }
+    }
+}
+
+/// A file whose name does not say where it begins.
+pub(super) fn no_base_offset(path: &Path, first_offset: Option<u64>) -> FileRefusal {
+    FileRefusal::NoBaseOffset(path.to_path_buf(), first_offset.map(segment_file_name))
+}
+
+/// The partition as a repair takes it: all of a directory, or the named files where they are all
+/// that it holds of a log. Fails where one of them is no file that can be read.
+pub(super) fn complete_partition(
+    partition: &Partition,
+) -> Result<Result<Cow<'_, Partition>, FileRefusal>, Failure> {
+    if partition.is_whole_dir {
+        return Ok(Ok(Cow::Borrowed(partition)));
+    }
+    for Segment { path, named_offset, links, is_export, .. } in &partition.segments {
+        if *is_export {
+            return Ok(Err(FileRefusal::Export(path.clone())));
+        }
+        let mut source = Source::open(path, *links, AccessOptions::default())?;
+        if named_offset.is_none() {
+            let header = BatchHeader::parse(source.window(0, BATCH_HEADER_LEN as u64)?);
+            return Ok(Err(no_base_offset(path, header.ok().map(|header| header.base_offset))));
+        }
+    }
+    Ok(check_directory(partition).map(Cow::Owned))
+}
+
+/// The same where the names of all files say where they begin.
+fn check_directory(partition: &Partition) -> Result<Partition, FileRefusal> {
+    let named = &partition.segments;
+    let first = &named[0].path;
+    if partition.dir.join("manifest").symlink_metadata().is_ok() {
+        return Err(FileRefusal::HasManifest(first.clone()));
+    }
+    let found = discover::discover(std::slice::from_ref(&partition.dir));
+    let listed = found.partitions.into_iter().next();
+    let listed = listed.ok_or_else(|| FileRefusal::LinkOrMoved(first.clone()))?;
+    let is_in = |segment: &Segment, list: &[Segment]| {
+        list.iter().any(|other| other.named_offset == segment.named_offset)
+    };
+    if let Some(other) = listed.segments.iter().find(|segment| !is_in(segment, named)) {
+        return Err(FileRefusal::HasOtherSegment(first.clone(), other.path.clone()));
+    }
+    if let Some(gone) = named.iter().find(|segment| !is_in(segment, &listed.segments)) {
+        return Err(FileRefusal::LinkOrMoved(gone.path.clone()));
+    }
+    Ok(listed)
+}

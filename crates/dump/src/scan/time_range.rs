@@ -1,0 +1,198 @@
+//! Time ranges as they are typed: `A..B`, `A..`, `..B` or a single day.
+
+use std::ops::Range;
+
+use humantime::DurationError;
+
+use crate::output::time::{self, PLAUSIBLE_US, Utc};
+
+const DAY_US: u64 = 86_400_000_000;
+
+/// One end of a range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TimeBound {
+    /// Microseconds since 1970.
+    At(u64),
+    /// Microseconds before the program was started.
+    Ago(u64),
+    /// Midnight in UTC, this many days after the one that began today.
+    Midnight(i64),
+}
+
+/// A time range.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TimeRange {
+    start: TimeBound,
+    end: TimeBound,
+    /// Bounds that are valid but probably not what was meant.
+    bound_warnings: Vec<String>,
+}
+
+impl TimeRange {
+    /// The range in microseconds, `now` being the present.
+    pub(crate) fn resolve(&self, now: u64) -> Range<u64> {
+        let resolve = |moment| match moment {
+            TimeBound::At(us) => us,
+            TimeBound::Ago(us) => now.saturating_sub(us),
+            TimeBound::Midnight(days) => (now / DAY_US).saturating_add_signed(days) * DAY_US,
+        };
+        resolve(self.start)..resolve(self.end)
+    }
+
+    /// Why the range probably does not select what was meant.
+    pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
+        let range = self.resolve(now);
+        let empty = (range.start == range.end).then(|| {
+            format!(
+                "the range is empty, because its end {} is excluded; use a later end, or a date \
+                 alone for a whole day",
+                Utc(range.end)
+            )
+        });
+        self.bound_warnings
+            .iter()
+            .cloned()
+            .chain(reversed_range_message(&range))
+            .chain(empty)
+            .collect()
+    }
+}
+
+fn reversed_range_message(Range { start, end }: &Range<u64>) -> Option<String> {
+    (start > end).then(|| format!("the range start {} is after its end {}", Utc(*start), Utc(*end)))
+}
+
+/// Parses a time range.
+pub(crate) fn parse(text: &str) -> Result<TimeRange, String> {
+    let text = text.trim();
+    let mut warnings = Vec::new();
+    let Some((start, end)) = text.split_once("..") else {
+        return match parse_bound(text, &mut warnings)? {
+            TimeBound::At(day) if !text.contains(':') && time::parse(text).is_some() => {
+                Ok(TimeRange {
+                    start: TimeBound::At(day),
+                    end: TimeBound::At(day + DAY_US),
+                    bound_warnings: warnings,
+                })
+            }
+            start @ TimeBound::Midnight(days) => Ok(TimeRange {
+                start,
+                end: TimeBound::Midnight(days + 1),
+                bound_warnings: warnings,
+            }),
+            _ => Err(format!("expected a time range, such as \"{text}..\" or \"..{text}\"")),
+        };
+    };
+    let mut bound = |text: &str, open| match text.trim() {
+        "" => Ok(TimeBound::At(open)),
+        text => parse_bound(text, &mut warnings),
+    };
+    let (start, end) = (bound(start, 0)?, bound(end, u64::MAX)?);
+    if let (TimeBound::At(start), TimeBound::At(end)) = (start, end)
+        && let Some(why) = reversed_range_message(&(start..end))
+    {
+        warnings.insert(0, why);
+        return Err(warnings.join("; "));
+    }
+    Ok(TimeRange { start, end, bound_warnings: warnings })
+}
+
+fn parse_bound(text: &str, warnings: &mut Vec<String>) -> Result<TimeBound, String> {
+    if let Some(us) = time::parse(text) {
+        return Ok(TimeBound::At(us));
+    }
+    match text.to_ascii_lowercase().as_str() {
+        "now" => return Ok(TimeBound::Ago(0)),
+        "today" => return Ok(TimeBound::Midnight(0)),
+        "yesterday" => return Ok(TimeBound::Midnight(-1)),
+        _ => {}
+    }
+    let relative = text.strip_prefix("now").unwrap_or(text).trim_start().strip_prefix('-');
+    if let Some(span) = relative.or_else(|| text.strip_suffix("ago")) {
+        return parse_duration(span).map(TimeBound::Ago).map_err(|why| format!("{text:?} {why}"));
+    }
+    if let Ok(us) = text.parse() {
+        warnings.extend(implausible_number_warning(us));
+        return Ok(TimeBound::At(us));
+    }
+    // `@` marks seconds, as in date(1).
+    let since_1970 = text.strip_prefix('@').map_or_else(|| text.to_owned(), |s| format!("{s}s"));
+    match parse_duration(&since_1970) {
+        Ok(us) if us == 0 || PLAUSIBLE_US.contains(&us) => Ok(TimeBound::At(us)),
+        Ok(us) if us < PLAUSIBLE_US.start && !text.starts_with('@') => Err(format!(
+            "{text:?} after 1970 is {}; check the unit, or write -{text} for a time before now",
+            Utc(us)
+        )),
+        Ok(us) => Err(format!("{text:?} after 1970 is {}; check the unit", Utc(us))),
+        Err(_) => Err(format!(
+            "{text:?} is not a time; use 2026-11-29, 2026-11-29T20:22:24Z, -1h30m, now, today, or a \
+             Unix time with a unit (s, ms, us or ns)"
+        )),
+    }
+}
+
+/// Microseconds of a span such as `90s`, `1h30m` or `1.5 hours`.
+fn parse_duration(text: &str) -> Result<u64, &'static str> {
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("is ambiguous; write m for minutes, or months");
+    }
+    match humantime::parse_duration(&text.trim().to_lowercase().replace(['µ', 'μ'], "u")) {
+        Ok(span) => Ok(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)),
+        Err(DurationError::NumberOverflow) if !text.contains('.') => Ok(u64::MAX),
+        Err(DurationError::UnknownUnit { .. }) => {
+            Err("has a missing or unknown unit; use us, ms, s, m, h, d or w")
+        }
+        Err(_) => Err("is not a time span; use a form such as -90s or -1h30m"),
+    }
+}
+
+/// The warning for a bare number that is implausible as microseconds.
+fn implausible_number_warning(number: u64) -> Option<String> {
+    if number == 0 || number == u64::MAX || PLAUSIBLE_US.contains(&number) {
+        return None;
+    }
+    let readings = [
+        ("seconds", "s", number.saturating_mul(1_000_000)),
+        ("milliseconds", "ms", number.saturating_mul(1000)),
+        ("nanoseconds", "ns", number / 1000),
+    ];
+    let advice = match readings.into_iter().find(|(.., us)| PLAUSIBLE_US.contains(us)) {
+        Some((name, unit, us)) => {
+            format!("it looks like {name}, so write {number}{unit} for {}", Utc(us))
+        }
+        None => "write a date as 2026-11-29 and a time before now as -90s".to_owned(),
+    };
+    Some(format!("{number} is read as microseconds, which is {}; {advice}", Utc(number)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn named_days_begin_at_midnight() {
+        for now in [9 * DAY_US, 10 * DAY_US - 1] {
+            let at = |text| parse(text).unwrap().resolve(now);
+            assert_eq!(at("Today"), 9 * DAY_US..10 * DAY_US);
+            assert_eq!(at("yesterday"), 8 * DAY_US..9 * DAY_US);
+            assert_eq!(at("yesterday..today"), at("yesterday"));
+            assert_eq!(at("today..now"), 9 * DAY_US..now);
+        }
+    }
+
+    #[test]
+    fn absolute_and_relative_time_ranges_are_parsed() {
+        let at = |text| parse(text).map(|range| range.resolve(10_000_000_000));
+        assert_eq!(at("1970-01-01T00:00:01Z.."), Ok(1_000_000..u64::MAX));
+        assert_eq!(at("..1970-01-01T01:00:01.5+01:00"), Ok(0..1_500_000));
+        assert_eq!(at("-1h..-90s"), Ok(6_400_000_000..9_910_000_000));
+        assert_eq!(at("-1h30m .. now"), Ok(4_600_000_000..10_000_000_000));
+        assert_eq!(at("17..now"), Ok(17..10_000_000_000));
+        assert_eq!(at("-9d.."), Ok(0..u64::MAX));
+        assert_eq!(at("1970-01-02..1970-01-03"), Ok(DAY_US..2 * DAY_US));
+        assert_eq!(at("1970-01-02"), Ok(DAY_US..2 * DAY_US));
+        for bad in ["", "17", "-1..", "-1x..", "-h..", "soon..", "20..10", "-1h..x"] {
+            assert!(parse(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! What the program says about itself: completions, manual pages, and help with an example each.
+
+use crate::support::{binary, dump};
+
+/// Every command, as its words.
+const COMMANDS: [&[&str]; 20] = [
+    &["ls"],
+    &["show"],
+    &["hex"],
+    &["stats"],
+    &["offsets"],
+    &["follow"],
+    &["diff"],
+    &["extract"],
+    &["verify"],
+    &["journal"],
+    &["bucket"],
+    &["index"],
+    &["index", "check"],
+    &["index", "rebuild"],
+    &["index", "show"],
+    &["repair"],
+    &["decode"],
+    &["schema"],
+    &["completions"],
+    &["man"],
+];
+
+#[test]
+fn every_command_has_help_with_an_example_and_a_manual_page() {
+    for words in COMMANDS {
+        let help = dump(words.iter().chain(&["--help"])).expect_exit(0).out;
+        assert!(help.contains("Example: corelog-dump "), "{words:?}: {help}");
+        let page = dump([&["man"], words].concat()).expect_exit(0).out;
+        let name = words.join("\\-");
+        assert!(page.contains(".TH") && page.contains(".SH SYNOPSIS"), "{words:?}: {page}");
+        assert!(page.replace('-', "\\-").contains(&name), "{words:?}: {page}");
+    }
+    let page = dump(["man"]).expect_exit(0).out;
+    for words in COMMANDS.iter().filter(|words| words.len() == 1) {
+        assert!(page.contains(&format!("-{}", words[0])), "{words:?}: {page}");
+    }
+    assert!(dump(["man", "nonsense"]).expect_exit(2).err.contains("nonsense"));
+}
+
+#[test]
+fn help_wraps_to_the_terminal() {
+    for words in COMMANDS.into_iter().chain([&[][..]]) {
+        for (flag, columns) in [("-h", 80), ("--help", 80), ("--help", 300)] {
+            let mut command = binary();
+            let output = command.args(words).arg(flag).env("COLUMNS", columns.to_string()).output();
+            let help = String::from_utf8(output.unwrap().stdout).unwrap();
+            let widest = help.lines().map(|line| line.chars().count()).max().unwrap();
+            assert!(widest <= columns.min(100), "{words:?} {flag} at {columns}: {help}");
+        }
+    }
+}
+
+/// The scripts are run by the shells themselves where a shell is there: bash always is.
+#[test]
+fn shell_completions_list_every_command() {
+    for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
+        let script = dump(["completions", shell]).expect_exit(0).out;
+        for words in COMMANDS {
+            assert!(script.contains(words[words.len() - 1]), "{shell}: {words:?}");
+        }
+    }
+    let script = dump(["completions", "bash"]).expect_exit(0).out;
+    // The function's name is the generator's affair.
+    let request = format!(
+        "{script}\nCOMP_WORDS=(corelog-dump ver); COMP_CWORD=1\n\
+         function=$(complete -p corelog-dump | sed 's/.*-F \\([^ ]*\\).*/\\1/')\n\
+         \"$function\" corelog-dump ver corelog-dump; echo \"${{COMPREPLY[@]}}\""
+    );
+    let output =
+        std::process::Command::new("bash").arg("-c").arg(request).output().expect("bash runs");
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "verify", "{output:?}");
+}

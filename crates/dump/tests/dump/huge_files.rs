@@ -1,0 +1,164 @@
+//! Vast and changing files: sparse tebibytes, files that shrink under the map.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::support::{RunOutput, Scratch, Segment, binary, dump, with_path};
+
+/// What reads, in as many ways as there are.
+const COMMANDS: [&[&str]; 9] = [
+    &["ls", "--json"],
+    &["show", "--messages", "--ndjson"],
+    &["show", "--reverse"],
+    &["show", "--offset", "3"],
+    &["stats"],
+    &["extract"],
+    &["hex", "--offset", "3"],
+    &["hex", "--at", "100"],
+    &["verify"],
+];
+
+/// Runs the program after the shell commands in `setup`, and asserts that it skipped the hole: reading
+/// a tebibyte takes that many bytes through `read`, or over 500,000 faults of even the largest pages.
+fn run_skipping_holes(setup: &str, args: &[&str], path: &Path) -> RunOutput {
+    // The shell's counters include those of the children that it has waited for.
+    let script = format!(
+        "({setup} exec \"$@\"); code=$?
+         awk '/^rchar/ {{ print $2 }}' /proc/$$/io >&2
+         awk '{{ print $11 + $13 }}' /proc/$$/stat >&2
+         exit $code"
+    );
+    let output = Command::new("sh")
+        .args(["-c", &script, "sh", env!("CARGO_BIN_EXE_corelog-dump")])
+        .args(with_path(args, path))
+        .output()
+        .expect("it runs");
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    let ran = RunOutput {
+        code: output.status.code(),
+        out: text(&output.stdout),
+        err: text(&output.stderr),
+    };
+    let mut counts = ran.err.lines().rev().map(|line| line.parse::<u64>().expect(&ran.err));
+    let (faults, bytes) = (counts.next().expect("faults"), counts.next().expect("bytes"));
+    assert!(faults < 100_000 && bytes < 1 << 30, "{args:?}: {faults} faults, {bytes} bytes read");
+    ran
+}
+
+/// A tebibyte of hole behind a few batches costs neither time nor memory.
+#[test]
+fn a_trailing_hole_of_a_tebibyte_is_not_read() {
+    let scratch = Scratch::new();
+    let path = Segment::new(0, 0, &[2, 2]).write(&scratch, "p");
+    File::options().write(true).open(&path).and_then(|f| f.set_len(1 << 40)).expect("sparse");
+    for command in COMMANDS {
+        for flags in [&[][..], &["--no-mmap"], &["--direct"]] {
+            // A mapping takes as much of the address space.
+            let setup = if flags.is_empty() { "" } else { "ulimit -v 65536 &&" };
+            let ran = run_skipping_holes(setup, &[command, flags].concat(), &path);
+            assert_eq!(ran.code, Some(0), "{command:?} {flags:?}: {ran:?}");
+            assert!(!ran.out.is_empty());
+        }
+    }
+    let diff =
+        dump([std::ffi::OsStr::new("diff"), path.as_os_str(), path.as_os_str()]).expect_exit(0);
+    assert!(diff.out.starts_with("identical"));
+}
+
+/// A tebibyte that begins with rubbish: a search behind damage is bounded as well.
+#[test]
+fn garbage_before_a_tebibyte_hole_is_reported_as_damage() {
+    let scratch = Scratch::new();
+    let path = scratch.file("00000000000000000000.log", &[0xA5; 5000]);
+    File::options().write(true).open(&path).and_then(|f| f.set_len(1 << 40)).expect("sparse");
+    for command in COMMANDS {
+        let ran = dump(with_path(command, &path));
+        assert_eq!(ran.code, Some(1), "{command:?}: {ran:?}");
+        assert!(!ran.err.contains("panicked"));
+    }
+    let diff =
+        dump([std::ffi::OsStr::new("diff"), path.as_os_str(), path.as_os_str()]).expect_exit(0);
+    assert!(diff.out.starts_with("identical"));
+}
+
+/// The hole is in the middle: what stands behind it is found, in no time and no memory.
+#[test]
+fn a_batch_after_a_huge_hole_is_found() {
+    let scratch = Scratch::new();
+    let segment = Segment::new(0, 0, &[2, 2]);
+    let path = segment.write(&scratch, "p");
+    let later_batch = Segment::new(0, 4, &[2]).bytes;
+    let file = File::options().write(true).open(&path).expect("opened");
+    std::os::unix::fs::FileExt::write_all_at(&file, &later_batch, 1 << 39).expect("written");
+    file.set_len(1 << 40).expect("sparse");
+    for command in COMMANDS {
+        let ran = run_skipping_holes("", command, &path);
+        // The hole is damage for whoever comes to it.
+        assert!(ran.code < Some(2) && !ran.err.contains("panicked"), "{command:?}: {ran:?}");
+    }
+    let ran = dump(with_path(&["show", "--ndjson"], &path)).expect_exit(1);
+    assert_eq!(ran.json_lines().len(), 3, "{ran:?}");
+}
+
+/// The program waits for us to read, and finds the file cut when it goes on.
+#[test]
+fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
+    let scratch = Scratch::new();
+    let mut segment = Segment::new(0, 0, &[]);
+    while segment.bytes.len() < 8 << 20 {
+        segment.push(0, &vec![vec![b'x'; 100]; 10]);
+    }
+    for flags in [&[][..], &["--no-mmap"], &["--direct"]] {
+        let path = segment.write(&scratch, "p");
+        let mut child = binary()
+            .args(["show", "--messages", "--ndjson"])
+            .args(flags)
+            .arg(&path)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("it starts");
+        let mut out = child.stdout.take().expect("a pipe");
+        // It is under way; the pipe holds far less than all lines.
+        let mut front = [0; 1000];
+        out.read_exact(&mut front).expect("lines");
+        File::options().write(true).open(&path).and_then(|f| f.set_len(3 << 20)).expect("cut");
+        let mut lines = front.to_vec();
+        out.read_to_end(&mut lines).expect("lines");
+        let output = child.wait_with_output().expect("it ends");
+        let err = String::from_utf8_lossy(&output.stderr);
+        if flags.is_empty() {
+            assert_eq!(output.status.code(), Some(2), "{err}");
+            assert!(err.contains("shrank") && !err.contains("damage"), "{err}");
+            continue;
+        }
+        // What is read is looked at again as it is now: the batch that the cut went through is
+        // damage, and what was printed is not printed twice.
+        assert_eq!(output.status.code(), Some(1), "{flags:?}: {err}");
+        assert_eq!(err.matches("damage at").count(), 1, "{flags:?}: {err}");
+        let whole = segment.batches.iter().filter(|batch| batch.end <= 3 << 20).count();
+        let offsets: Vec<u64> = String::from_utf8(lines)
+            .expect("UTF-8")
+            .lines()
+            .map(|line| {
+                serde_json::from_str::<serde_json::Value>(line).expect("JSON")["offset"].as_u64()
+            })
+            .map(|offset| offset.expect("a number"))
+            .collect();
+        assert!(offsets.iter().copied().eq(0..10 * whole as u64), "{flags:?}: {}", offsets.len());
+    }
+}
+
+/// What --direct asks for is refused where it cannot be had, not forgotten.
+#[test]
+fn direct_reads_give_the_same_output() {
+    let scratch = Scratch::new();
+    let path = Segment::new(0, 0, &[2, 3, 4, 5]).write(&scratch, "p");
+    for command in COMMANDS {
+        let plain = dump(with_path(command, &path)).expect_exit(0);
+        let direct = dump(with_path(&[command, &["--direct"]].concat(), &path)).expect_exit(0);
+        assert_eq!(plain.out, direct.out, "{command:?}");
+    }
+}

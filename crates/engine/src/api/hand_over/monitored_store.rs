@@ -1,0 +1,145 @@
+//! A store that records how far transfers have come, and the last failure.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version};
+
+/// Verifying and repairing a segment takes fewer reads of it. Further ones are no progress.
+const READS_PER_SEGMENT_MAX: u64 = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct StoreActivity {
+    /// Bytes of segments that the store has accepted. Repeated attempts count once.
+    pub(super) uploaded_bytes: u64,
+    /// A request has had another result than an outage.
+    pub(super) has_responded: bool,
+    pub(super) last_error: Option<StoreError>,
+    /// The most bytes of one attempt, by incarnation and first offset.
+    uploads: HashMap<String, u64>,
+    /// Bytes of segments that were read.
+    pub(super) read_bytes: u64,
+    /// Those of each segment, and its known length.
+    reads: HashMap<String, (u64, u64)>,
+}
+
+/// The incarnation and first offset in the key of a log.
+fn segment_of(key: &str) -> Option<String> {
+    Some(key.strip_suffix(".log")?.split('-').next()?.to_owned())
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct MonitoredStore {
+    store: Arc<dyn ObjectStore + Send + Sync>,
+    activity: Arc<Mutex<StoreActivity>>,
+}
+
+impl MonitoredStore {
+    pub(super) fn new(store: Arc<dyn ObjectStore + Send + Sync>) -> MonitoredStore {
+        MonitoredStore { store, activity: Arc::default() }
+    }
+
+    pub(super) fn activity(&self) -> MutexGuard<'_, StoreActivity> {
+        self.activity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn monitor<T: 'static>(&self, request: Request<T>) -> Request<T> {
+        let monitored = self.clone();
+        Box::pin(async move {
+            let result = request.await;
+            match &result {
+                Err(error) if error.kind == StoreErrorKind::Unavailable => {
+                    monitored.activity().last_error = Some(error.clone());
+                }
+                _ => monitored.activity().has_responded = true,
+            }
+            result
+        })
+    }
+
+    /// Watches a write of the object `key` up to byte `end`.
+    fn monitor_write(&self, key: &str, end: u64, request: Request<()>) -> Request<()> {
+        let (monitored, request) = (self.clone(), self.monitor(request));
+        let Some(segment) = segment_of(key) else { return request };
+        Box::pin(async move {
+            request.await?;
+            let StoreActivity { uploaded_bytes, uploads, .. } = &mut *monitored.activity();
+            let most = uploads.entry(segment).or_default();
+            *uploaded_bytes += end.saturating_sub(*most);
+            *most = end.max(*most);
+            Ok(())
+        })
+    }
+}
+
+impl ObjectStore for MonitoredStore {
+    fn location(&self) -> &str {
+        self.store.location()
+    }
+
+    fn get(&self, key: &str) -> Request<(Bytes, Version)> {
+        self.monitor(self.store.get(key))
+    }
+
+    fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
+        let (monitored, end) = (self.clone(), range.end);
+        let request = self.monitor(self.store.get_range(key, range));
+        let Some(segment) = segment_of(key) else { return request };
+        Box::pin(async move {
+            let bytes = request.await?;
+            let StoreActivity { read_bytes, reads, .. } = &mut *monitored.activity();
+            let (read, len) = reads.entry(segment).or_default();
+            *len = end.max(*len);
+            if *read < READS_PER_SEGMENT_MAX * *len {
+                *read += bytes.len() as u64;
+                *read_bytes += bytes.len() as u64;
+            }
+            Ok(bytes)
+        })
+    }
+
+    fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
+        self.monitor_write(key, bytes.len() as u64, self.store.put(key, bytes))
+    }
+
+    fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
+        self.monitor(self.store.put_if(key, bytes, expected))
+    }
+
+    fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
+        let (begun, monitored, key) =
+            (self.monitor(self.store.upload(key)), self.clone(), key.to_owned());
+        Box::pin(async move {
+            Ok(Box::new(MonitoredUpload { upload: begun.await?, store: monitored, key, end: 0 })
+                as Box<dyn Upload>)
+        })
+    }
+
+    fn delete(&self, key: &str) -> Request<()> {
+        self.monitor(self.store.delete(key))
+    }
+
+    fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
+        self.monitor(self.store.list(directory))
+    }
+}
+
+struct MonitoredUpload {
+    upload: Box<dyn Upload>,
+    store: MonitoredStore,
+    key: String,
+    end: u64,
+}
+
+impl Upload for MonitoredUpload {
+    fn part(&mut self, bytes: Bytes) -> Request<()> {
+        self.end += bytes.len() as u64;
+        self.store.monitor_write(&self.key, self.end, self.upload.part(bytes))
+    }
+
+    fn finish(self: Box<Self>) -> Request<()> {
+        self.store.monitor(self.upload.finish())
+    }
+}

@@ -1,0 +1,162 @@
+//! Lookups in the catalog, as embedders get them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use corelog_format::checksum::xxh32;
+use corelog_format::{Identifier, Partitioning};
+use corelog_shard::PartitionId;
+
+use super::info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
+use super::model::{CatalogModel, Group, Stream, Topic};
+
+/// What is needed to choose a partition of one topic without the catalog's lock.
+pub(crate) struct TopicRoute {
+    stream: u32,
+    topic: u32,
+    partitions: u32,
+    round_robin: Arc<AtomicU32>,
+}
+
+impl TopicRoute {
+    pub(crate) fn choose(&self, partitioning: &Partitioning<'_>) -> Option<PartitionId> {
+        let partition = choose(partitioning, self.partitions, &self.round_robin)?;
+        Some(PartitionId::new(self.stream, self.topic, partition))
+    }
+}
+
+impl CatalogModel {
+    pub(crate) fn stream_info(&self, stream: Identifier<'_>) -> Option<StreamInfo> {
+        let (id, stream) = self.find_stream(stream)?;
+        Some(stream.info(id))
+    }
+
+    pub(crate) fn resolve(
+        &self,
+        stream: Identifier<'_>,
+        topic: Option<Identifier<'_>>,
+    ) -> Option<Resolved> {
+        let (id, found) = self.find_stream(stream)?;
+        let stream = Identity { id, created_us: found.record.created_us };
+        let Some(topic) = topic else { return Some(Resolved { stream, topic: None }) };
+        let (id, found) = found.find_topic(topic)?;
+        Some(Resolved { stream, topic: Some(Identity { id, created_us: found.record.created_us }) })
+    }
+
+    pub(crate) fn stream_infos(&self) -> Vec<StreamInfo> {
+        self.streams.iter().map(|(id, stream)| stream.info(id)).collect()
+    }
+
+    pub(crate) fn topic_info(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+    ) -> Option<TopicInfo> {
+        let (stream_id, stream) = self.find_stream(stream)?;
+        let (id, topic) = stream.find_topic(topic)?;
+        Some(topic.info(stream_id, id))
+    }
+
+    pub(crate) fn topic_infos(&self, stream: Identifier<'_>) -> Option<Vec<TopicInfo>> {
+        let (stream_id, stream) = self.find_stream(stream)?;
+        Some(stream.topics.iter().map(|(id, topic)| topic.info(stream_id, id)).collect())
+    }
+
+    pub(crate) fn group_infos(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+    ) -> Option<Vec<GroupInfo>> {
+        let (stream_id, stream) = self.find_stream(stream)?;
+        let (topic_id, topic) = stream.find_topic(topic)?;
+        Some(topic.groups.iter().map(|(id, group)| group.info(stream_id, topic_id, id)).collect())
+    }
+
+    pub(crate) fn group_info(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+        group: Identifier<'_>,
+    ) -> Option<GroupInfo> {
+        let (stream_id, stream) = self.find_stream(stream)?;
+        let (topic_id, topic) = stream.find_topic(topic)?;
+        let id = match group {
+            Identifier::Numeric(id) => id,
+            Identifier::String(name) => topic.groups.id_of(name.as_str())?,
+        };
+        Some(topic.groups.get(id)?.info(stream_id, topic_id, id))
+    }
+
+    pub(crate) fn route(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+        partitioning: &Partitioning<'_>,
+    ) -> Option<PartitionId> {
+        let (stream_id, stream) = self.find_stream(stream)?;
+        let (topic_id, topic) = stream.find_topic(topic)?;
+        let count = u32::try_from(topic.partitions.len()).expect("at most a million");
+        let partition = choose(partitioning, count, &topic.round_robin)?;
+        Some(PartitionId::new(stream_id, topic_id, partition))
+    }
+
+    pub(crate) fn route_of(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+    ) -> Option<TopicRoute> {
+        let (stream, parent) = self.find_stream(stream)?;
+        let (topic, found) = parent.find_topic(topic)?;
+        let (partitions, round_robin) = (found.record.partitions(), Arc::clone(&found.round_robin));
+        Some(TopicRoute { stream, topic, partitions, round_robin })
+    }
+
+    pub(crate) fn partition(
+        &self,
+        stream: Identifier<'_>,
+        topic: Identifier<'_>,
+        partition: u32,
+    ) -> Option<PartitionId> {
+        let (stream_id, stream) = self.find_stream(stream)?;
+        let (topic_id, topic) = stream.find_topic(topic)?;
+        let exists = (partition as usize) < topic.partitions.len();
+        exists.then(|| PartitionId::new(stream_id, topic_id, partition))
+    }
+}
+
+/// One of `count` partitions; `routed` counts the balanced batches of the topic.
+fn choose(partitioning: &Partitioning<'_>, count: u32, round_robin: &AtomicU32) -> Option<u32> {
+    match partitioning {
+        Partitioning::PartitionId(id) => Some(*id).filter(|id| *id < count),
+        Partitioning::MessagesKey(key) => xxh32(key.as_bytes()).checked_rem(count),
+        Partitioning::Balanced => round_robin.fetch_add(1, Ordering::Relaxed).checked_rem(count),
+    }
+}
+
+impl Group {
+    fn info(&self, stream: u32, topic: u32, id: u32) -> GroupInfo {
+        let (name, created_us) = (Arc::clone(&self.record.name), self.record.created_us);
+        GroupInfo { stream, topic, id, name, created_us }
+    }
+}
+
+impl Stream {
+    fn info(&self, id: u32) -> StreamInfo {
+        let (name, created_us) = (Arc::clone(&self.record.name), self.record.created_us);
+        let topics = u32::try_from(self.topics.len()).expect("at most 4,096");
+        StreamInfo { id, name, created_us, topics }
+    }
+}
+
+impl Topic {
+    fn info(&self, stream: u32, id: u32) -> TopicInfo {
+        TopicInfo {
+            stream,
+            id,
+            name: Arc::clone(&self.record.name),
+            created_us: self.record.created_us,
+            partitions: self.partitions.iter().map(|record| record.created_us).collect(),
+            options: Arc::clone(&self.record.options),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Things with an id and a name, both unique among their like. Ids are the lowest free ones.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use corelog_format::Identifier;
+
+/// What stands under an id and a name.
+pub(super) trait HasName {
+    fn name(&self) -> &Arc<str>;
+}
+
+#[derive(Debug)]
+pub(super) struct NamedMap<T> {
+    by_id: BTreeMap<u32, T>,
+    ids_by_name: HashMap<Arc<str>, u32>,
+    /// The first id of each run of free ids, so that memory does not depend on how high the ids are.
+    free_run_starts: BTreeSet<u32>,
+}
+
+impl<T> Default for NamedMap<T> {
+    fn default() -> Self {
+        NamedMap {
+            by_id: BTreeMap::new(),
+            ids_by_name: HashMap::new(),
+            free_run_starts: BTreeSet::from([0]),
+        }
+    }
+}
+
+impl<T: HasName> NamedMap<T> {
+    pub(super) fn get(&self, id: u32) -> Option<&T> {
+        self.by_id.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: u32) -> Option<&mut T> {
+        self.by_id.get_mut(&id)
+    }
+
+    /// The id of what `identifier` means; a name of digits is a name.
+    pub(super) fn find(&self, identifier: Identifier<'_>) -> Option<u32> {
+        match identifier {
+            Identifier::Numeric(id) => self.by_id.contains_key(&id).then_some(id),
+            Identifier::String(name) => self.ids_by_name.get(name.as_str()).copied(),
+        }
+    }
+
+    pub(super) fn id_of(&self, name: &str) -> Option<u32> {
+        self.ids_by_name.get(name).copied()
+    }
+
+    pub(super) fn lowest_free(&self) -> u32 {
+        self.free_run_starts.first().copied().unwrap_or(u32::MAX)
+    }
+
+    /// The lowest free id that `is_reserved` does not exclude.
+    pub(super) fn lowest_unreserved(&self, is_reserved: impl Fn(u32) -> bool) -> u32 {
+        let is_free = |id: &u32| self.get(*id).is_none() && !is_reserved(*id);
+        (self.lowest_free()..u32::MAX).find(is_free).unwrap_or(u32::MAX)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
+        self.by_id.iter().map(|(id, item)| (*id, item))
+    }
+
+    /// Puts `item` under `id`. False, with nothing changed, if the id or the name is taken.
+    pub(super) fn insert(&mut self, id: u32, item: T) -> bool {
+        if self.by_id.contains_key(&id) || self.ids_by_name.contains_key(item.name()) {
+            return false;
+        }
+        self.ids_by_name.insert(Arc::clone(item.name()), id);
+        self.free_run_starts.remove(&id);
+        self.free_run_starts
+            .extend(id.checked_add(1).filter(|next| !self.by_id.contains_key(next)));
+        self.by_id.insert(id, item);
+        true
+    }
+
+    /// Changes what stands under `id`, its name too. False, with nothing changed, where there is
+    /// nothing or the new name is another one's.
+    pub(super) fn update(&mut self, id: u32, name: &Arc<str>, change: impl FnOnce(&mut T)) -> bool {
+        if self.ids_by_name.get(name).is_some_and(|other| *other != id) {
+            return false;
+        }
+        let Some(item) = self.by_id.get_mut(&id) else { return false };
+        self.ids_by_name.remove(item.name());
+        change(item);
+        debug_assert_eq!(item.name(), name);
+        self.ids_by_name.insert(Arc::clone(name), id);
+        true
+    }
+
+    pub(super) fn remove(&mut self, id: u32) -> Option<T> {
+        let item = self.by_id.remove(&id)?;
+        self.ids_by_name.remove(item.name());
+        if let Some(next) = id.checked_add(1) {
+            self.free_run_starts.remove(&next);
+        }
+        if id.checked_sub(1).is_none_or(|previous| self.by_id.contains_key(&previous)) {
+            self.free_run_starts.insert(id);
+        }
+        Some(item)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_format::Name;
+
+    use super::*;
+
+    struct Item(Arc<str>);
+
+    impl HasName for Item {
+        fn name(&self) -> &Arc<str> {
+            &self.0
+        }
+    }
+
+    fn insert(named: &mut NamedMap<Item>, id: u32, name: &str) -> bool {
+        named.insert(id, Item(name.into()))
+    }
+
+    #[test]
+    fn the_lowest_free_id_is_reused() {
+        let mut named = NamedMap::default();
+        for name in ["a", "b", "c", "d"] {
+            let id = named.lowest_free();
+            assert!(insert(&mut named, id, name));
+        }
+        assert_eq!(named.lowest_free(), 4);
+        named.remove(1);
+        named.remove(2);
+        assert_eq!(named.lowest_free(), 1);
+        assert!(insert(&mut named, 1, "e"));
+        assert_eq!(named.lowest_free(), 2);
+        named.remove(3);
+        assert_eq!(named.lowest_free(), 2);
+        for id in [0, 1] {
+            named.remove(id);
+        }
+        assert_eq!((named.lowest_free(), named.len(), named.free_run_starts.len()), (0, 0, 1));
+        assert!(insert(&mut named, 9, "far"));
+        assert_eq!(named.lowest_free(), 0);
+    }
+
+    #[test]
+    fn high_ids_take_no_more_memory_and_are_unique() {
+        let mut named = NamedMap::default();
+        assert!(insert(&mut named, 100_000, "high"));
+        assert!(named.free_run_starts.len() <= 2);
+        assert!(!insert(&mut named, 100_000, "again"));
+        assert!(insert(&mut named, u32::MAX, "last"));
+        assert!(named.remove(u32::MAX).is_some());
+        assert_eq!(named.lowest_free(), 0);
+    }
+
+    #[test]
+    fn names_are_unique_and_lookups_reflect_renames_and_removals() {
+        let mut named = NamedMap::default();
+        assert!(insert(&mut named, 0, "7"));
+        assert!(insert(&mut named, 7, "zero"));
+        assert!(!insert(&mut named, 1, "7"));
+        let by_name =
+            |named: &NamedMap<Item>, name| named.find(Identifier::String(Name::new(name).unwrap()));
+        assert_eq!(by_name(&named, "7"), Some(0));
+        assert_eq!(named.find(Identifier::Numeric(7)), Some(7));
+        assert_eq!(named.find(Identifier::Numeric(1)), None);
+        let rename = |named: &mut NamedMap<Item>, id, to: &str| {
+            let name: Arc<str> = to.into();
+            named.update(id, &Arc::clone(&name), |item| item.0 = name)
+        };
+        assert!(!rename(&mut named, 0, "zero"));
+        assert!(rename(&mut named, 0, "7"), "its own name");
+        assert!(rename(&mut named, 0, "eight"));
+        assert!(!rename(&mut named, 5, "five"));
+        assert_eq!((by_name(&named, "7"), by_name(&named, "eight")), (None, Some(0)));
+        named.remove(0);
+        assert_eq!(by_name(&named, "eight"), None);
+        assert!(insert(&mut named, 3, "eight"));
+    }
+}

@@ -1,0 +1,108 @@
+//! Who gets which partition. Two ways, as the reference server has them (iggy-behaviour.md, 11).
+
+use super::{Group, NO_OWNER, PendingHandover};
+
+impl Group {
+    /// After somebody came: partitions that are nobody's are dealt to those that have none; then
+    /// those with more than their share give what is too much, from the end of their lists.
+    ///
+    /// Shares are counted as though everything that leaves had gone already: a partition whose
+    /// owner is not done with it gets another target where two come one after the other. So the
+    /// members are level, within one, as soon as nothing leaves any more.
+    ///
+    /// Four partitions: A comes and gets `[0, 1, 2, 3]`. B comes: two is fair, A gives from its
+    /// end, A `[0, 1]`, B `[3, 2]`. C comes: one is fair and one is left over, so the first with
+    /// too many may keep two, A `[0, 1]`, B `[3]`, C `[2]`.
+    pub(super) fn rebalance_cooperatively(&mut self, now_us: u64) {
+        let recipients = self.members_without_partitions();
+        let unowned = (0..self.partition_count)
+            .filter(|p| self.partition_states[*p as usize].owner == NO_OWNER);
+        let unowned: Vec<u32> = unowned.collect();
+        for (partition, to) in unowned.into_iter().zip(recipients.iter().cycle()) {
+            self.assign(partition, *to);
+        }
+        let recipients = self.members_without_partitions();
+        if recipients.is_empty() {
+            return;
+        }
+        let excess = self.excess_partitions();
+        for (partition, to) in excess.into_iter().zip(recipients.iter().cycle()) {
+            self.start_handover(partition, *to, now_us);
+        }
+        self.prune_member_lists();
+    }
+
+    /// After somebody left, or partitions came or went: partition `i` is the `i mod n`-th member's.
+    /// What was under way stays so where the owner stays, and comes again at another one.
+    pub(super) fn reassign_all(&mut self) {
+        self.generation += 1;
+        self.next_deadline_us = u64::MAX;
+        let occupied: Vec<u32> = self.occupied_slots().collect();
+        if occupied.is_empty() {
+            self.partition_states = Vec::new();
+            return;
+        }
+        for slot in &occupied {
+            let member = self.member_mut(*slot);
+            member.owned.clear();
+            member.incoming.clear();
+        }
+        for (partition, owner) in (0..self.partition_count).zip(occupied.iter().cycle()) {
+            self.partition_states[partition as usize].handover = None;
+            if self.partition_states[partition as usize].owner != *owner {
+                self.begin_epoch(partition, *owner);
+            }
+            self.member_mut(*owner).owned.push(partition);
+        }
+    }
+
+    fn occupied_slots(&self) -> impl Iterator<Item = u32> + '_ {
+        (0..).zip(&self.members).filter_map(|(slot, member)| member.as_ref().map(|_| slot))
+    }
+
+    /// Members that have nothing and are to get nothing.
+    fn members_without_partitions(&self) -> Vec<u32> {
+        let has_none = |slot: &u32| self.member(*slot).owned.is_empty();
+        let gets_none = |slot: &u32| self.member(*slot).incoming.is_empty();
+        self.occupied_slots().filter(|slot| has_none(slot) && gets_none(slot)).collect()
+    }
+
+    /// What is too much, from the end of each member's list.
+    fn excess_partitions(&self) -> Vec<u32> {
+        let members = u32::try_from(self.slots_by_client.len()).expect("members are limited");
+        let (fair, mut left_over) =
+            ((self.partition_count / members) as usize, self.partition_count % members);
+        let mut excess = Vec::new();
+        for slot in self.occupied_slots() {
+            let member = self.member(slot);
+            let stays = |p: &&u32| self.partition_states[**p as usize].handover.is_none();
+            let staying = member.owned.iter().filter(stays);
+            let held: Vec<u32> = staying.chain(&member.incoming).copied().collect();
+            if held.len() <= fair {
+                continue;
+            }
+            let keeps = fair + usize::from(left_over > 0);
+            left_over = left_over.saturating_sub(1);
+            excess.extend(held[keeps..].iter().rev());
+        }
+        excess
+    }
+
+    /// Gives a partition that somebody has to `to`: at once where nothing is under way in it. The
+    /// lists that it leaves have it still, until [`Group::drop_given_away`].
+    fn start_handover(&mut self, partition: u32, to: u32, now_us: u64) {
+        let entry = &mut self.partition_states[partition as usize];
+        assert_ne!(entry.owner, to, "who gets something has nothing");
+        if let Some(handover) = &mut entry.handover {
+            handover.to = to;
+            self.member_mut(to).incoming.push(partition);
+        } else if entry.progress.has_uncommitted_work() {
+            entry.handover = Some(PendingHandover { to, since_us: now_us });
+            self.next_deadline_us =
+                self.next_deadline_us.min(now_us.saturating_add(self.handover_timeout_us));
+            self.member_mut(to).incoming.push(partition);
+        } else {
+            self.assign(partition, to);
+        }
+    }
+}

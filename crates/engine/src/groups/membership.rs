@@ -1,0 +1,403 @@
+//! Memberships of the whole engine: how many there may be, and which ones a client has.
+//!
+//! A [`Roster`] is one group's members with the lock around them. It lives in the catalog's model,
+//! beside the group's record, so that a group's members end with the group, and hear of its topic's
+//! partitions in the same moment as everybody else does.
+//!
+//! Locks are taken in this order: the catalog's model (to read), a group, then either the memberships or
+//! the group's slots and one of those. None is held across a wait.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::group::{FencingReason, Group, OwnershipEpoch};
+use super::{Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionSlot};
+
+/// What consumer groups may use, in the whole engine.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct GroupLimits {
+    /// Memberships.
+    pub(crate) members: usize,
+    /// Partitions of the topics of all groups that have members, each group's counted apart.
+    pub(crate) partitions: usize,
+    /// So long a member may keep a partition that is to go to another one.
+    pub(crate) reassignment_timeout: Duration,
+}
+
+impl Default for GroupLimits {
+    fn default() -> Self {
+        GroupLimits {
+            members: 16_384,
+            partitions: 1 << 22,
+            reassignment_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The memberships of all groups.
+pub(crate) struct MembershipRegistry {
+    limits: GroupLimits,
+    created_at: Instant,
+    usage: Mutex<MembershipUsage>,
+}
+
+#[derive(Debug, Default)]
+struct MembershipUsage {
+    members: usize,
+    partitions: usize,
+    by_client: HashMap<ClientId, BTreeSet<GroupId>>,
+}
+
+impl Default for MembershipRegistry {
+    fn default() -> Self {
+        MembershipRegistry::new(GroupLimits::default())
+    }
+}
+
+impl MembershipRegistry {
+    pub(crate) fn new(limits: GroupLimits) -> MembershipRegistry {
+        MembershipRegistry { limits, created_at: Instant::now(), usage: Mutex::default() }
+    }
+
+    /// The groups in which `client` is a member.
+    pub(crate) fn groups_of(&self, client: ClientId) -> Vec<GroupId> {
+        let usage = self.lock();
+        usage.by_client.get(&client).into_iter().flatten().copied().collect()
+    }
+
+    fn add_member(&self, member: Member) -> Result<(), GroupError> {
+        let mut usage = self.lock();
+        let max = self.limits.members;
+        if usage.members >= max {
+            return Err(GroupError::TooMany { what: "group members", max });
+        }
+        usage.members += 1;
+        usage.by_client.entry(member.client).or_default().insert(member.group);
+        Ok(())
+    }
+
+    fn remove_member(&self, member: Member) {
+        let mut usage = self.lock();
+        usage.members -= 1;
+        if let Some(groups) = usage.by_client.get_mut(&member.client) {
+            groups.remove(&member.group);
+            if groups.is_empty() {
+                usage.by_client.remove(&member.client);
+            }
+        }
+    }
+
+    /// A group that has counted `before` partitions counts `after` from now on, if there is room.
+    fn update_partition_count(&self, before: u32, after: u32) -> Result<(), GroupError> {
+        let mut usage = self.lock();
+        let others = usage.partitions - before as usize;
+        let (sum, max) = (others + after as usize, self.limits.partitions);
+        if after > before && sum > max {
+            return Err(GroupError::TooMany { what: "partitions in groups with members", max });
+        }
+        usage.partitions = sum;
+        Ok(())
+    }
+
+    fn now_us(&self) -> u64 {
+        u64::try_from(self.created_at.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, MembershipUsage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Who is a member is no part of the catalog, which is shown without.
+impl fmt::Debug for MembershipRegistry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MembershipRegistry").finish_non_exhaustive()
+    }
+}
+
+/// A group's members. None of them outlives the engine: who is connected to a broker that starts
+/// anew has to join anew, too.
+pub(crate) struct Roster {
+    id: GroupId,
+    registry: Arc<MembershipRegistry>,
+    group: Mutex<Group>,
+    /// The partitions whose state is checked out of `group`.
+    slots: Mutex<HashMap<u32, Arc<PartitionSlot>>>,
+}
+
+impl Roster {
+    pub(crate) fn new(
+        id: GroupId,
+        partitions: u32,
+        registry: &Arc<MembershipRegistry>,
+    ) -> Arc<Roster> {
+        let timeout_us =
+            u64::try_from(registry.limits.reassignment_timeout.as_micros()).unwrap_or(u64::MAX);
+        let group = Mutex::new(Group::new(partitions, timeout_us));
+        Arc::new(Roster { id, registry: Arc::clone(registry), group, slots: Mutex::default() })
+    }
+
+    pub(crate) fn join(&self, client: ClientId) -> Result<Assignment, GroupError> {
+        let mut group = self.lock_all();
+        if !group.has_member(client) {
+            self.registry.add_member(self.member(client))?;
+            if group.is_empty()
+                && let Err(error) = self.registry.update_partition_count(0, group.partition_count())
+            {
+                self.registry.remove_member(self.member(client));
+                return Err(error);
+            }
+            group.join(client, self.registry.now_us());
+        }
+        Ok(group.assignment(client).expect("it is a member now"))
+    }
+
+    pub(crate) fn leave(&self, client: ClientId) -> Result<(), GroupError> {
+        let mut group = self.lock_all();
+        if !group.leave(client) {
+            return Err(GroupError::NotMember(self.member(client)));
+        }
+        self.registry.remove_member(self.member(client));
+        if group.is_empty() {
+            self.release_partition_count(&group);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn sync(&self, client: ClientId) -> Result<Assignment, GroupError> {
+        self.lock().assignment(client).map_err(|_| GroupError::NotMember(self.member(client)))
+    }
+
+    pub(crate) fn details(&self) -> GroupDetails {
+        let group = self.lock();
+        GroupDetails {
+            generation: group.generation(),
+            partitions: group.partition_count(),
+            members: group.member_infos(),
+        }
+    }
+
+    pub(crate) fn begin_poll(
+        &self,
+        client: ClientId,
+        partition: u32,
+    ) -> Result<(OwnershipEpoch, bool), GroupError> {
+        let begun = self.lock_partition(partition).begin_poll(client, partition);
+        begun.map_err(|fence| self.fencing_error(fence, client, partition))
+    }
+
+    pub(crate) fn record_offset_lookup(
+        &self,
+        partition: u32,
+        turn: OwnershipEpoch,
+        stored: Option<u64>,
+    ) {
+        self.lock_partition(partition).record_offset_lookup(partition, turn, stored);
+    }
+
+    /// Refused where the partition went elsewhere meanwhile.
+    pub(crate) fn end_poll(
+        &self,
+        client: ClientId,
+        partition: u32,
+        turn: OwnershipEpoch,
+        last: Option<u64>,
+        has_stored: bool,
+    ) -> Result<(), GroupError> {
+        let mut group = self.lock_partition(partition);
+        if group.end_poll(partition, turn, last, has_stored) {
+            return Ok(());
+        }
+        let fence = if group.has_member(client) {
+            FencingReason::NotOwner
+        } else {
+            FencingReason::NotMember
+        };
+        Err(self.fencing_error(fence, client, partition))
+    }
+
+    pub(crate) fn begin_store(
+        &self,
+        client: ClientId,
+        partition: u32,
+    ) -> Result<OwnershipEpoch, GroupError> {
+        let begun = self.lock_partition(partition).begin_store(client, partition);
+        begun.map_err(|fence| self.fencing_error(fence, client, partition))
+    }
+
+    pub(crate) fn end_store(
+        &self,
+        partition: u32,
+        turn: OwnershipEpoch,
+        stored: Option<Option<u64>>,
+    ) {
+        self.lock_partition(partition).end_store(partition, turn, stored);
+    }
+
+    fn fencing_error(&self, fence: FencingReason, client: ClientId, partition: u32) -> GroupError {
+        let member = self.member(client);
+        match fence {
+            FencingReason::NotMember => GroupError::NotMember(member),
+            FencingReason::NotOwner => GroupError::NotOwner { member, partition },
+            FencingReason::PendingHandover => GroupError::Leaving { member, partition },
+        }
+    }
+
+    /// The group's topic has so many partitions now. Where there is no room for that, the group's
+    /// members have to join again, who are told why it cannot be.
+    pub(crate) fn set_partitions(&self, count: u32) {
+        let mut group = self.lock_all();
+        if !group.is_empty()
+            && self.registry.update_partition_count(group.partition_count(), count).is_err()
+        {
+            self.remove_all_members(&mut group);
+        }
+        group.set_partitions(count);
+    }
+
+    /// A partition of the group's topic was emptied.
+    pub(crate) fn on_purge(&self, partition: u32) {
+        self.lock_partition(partition).on_purge(partition);
+    }
+
+    /// The group is deleted. Calls that are on their way find nobody here.
+    pub(crate) fn close(&self) {
+        let mut group = self.lock_all();
+        if !group.is_empty() {
+            self.remove_all_members(&mut group);
+        }
+    }
+
+    fn remove_all_members(&self, group: &mut Group) {
+        for client in group.clients() {
+            self.registry.remove_member(self.member(client));
+        }
+        self.release_partition_count(group);
+        group.clear();
+    }
+
+    fn release_partition_count(&self, group: &Group) {
+        self.registry.update_partition_count(group.partition_count(), 0).expect("less always fits");
+    }
+
+    fn member(&self, client: ClientId) -> Member {
+        Member { group: self.id, client }
+    }
+
+    /// The slot of `partition`. It is empty unless the partition is stable.
+    pub(crate) fn slot(self: &Arc<Self>, partition: u32) -> Arc<PartitionSlot> {
+        let group = self.lock();
+        let new = |state| PartitionSlot::new(self, self.id, partition, state);
+        match group.check_out(partition) {
+            None => new(None),
+            state => Arc::clone(self.slots().entry(partition).or_insert_with(|| new(state))),
+        }
+    }
+
+    fn slots(&self) -> MutexGuard<'_, HashMap<u32, Arc<PartitionSlot>>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the group with all partitions checked in.
+    fn lock_all(&self) -> MutexGuard<'_, Group> {
+        let mut group = self.lock();
+        std::mem::take(&mut *self.slots()).values().for_each(|slot| slot.check_in_to(&mut group));
+        group
+    }
+
+    /// Locks the group with `partition` checked in.
+    fn lock_partition(&self, partition: u32) -> MutexGuard<'_, Group> {
+        let mut group = self.lock();
+        if let Some(slot) = self.slots().remove(&partition) {
+            slot.check_in_to(&mut group);
+        }
+        group
+    }
+
+    /// Locks the group, and completes the reassignments that have timed out.
+    fn lock(&self) -> MutexGuard<'_, Group> {
+        let mut group = self.group.lock().unwrap_or_else(PoisonError::into_inner);
+        #[cfg(test)]
+        LOCKS.set(LOCKS.get() + 1);
+        group.expire_handovers(self.registry.now_us());
+        group
+    }
+}
+
+/// As that of [`Seats`].
+impl fmt::Debug for Roster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Roster").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// How often this thread has locked a group.
+    pub(super) static LOCKS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLIENT: ClientId = ClientId(1);
+
+    fn rosters(members: usize, partitions: usize) -> (Arc<MembershipRegistry>, [Arc<Roster>; 2]) {
+        let reassignment_timeout = Duration::from_secs(30);
+        let registry = Arc::new(MembershipRegistry::new(GroupLimits {
+            members,
+            partitions,
+            reassignment_timeout,
+        }));
+        let rosters = [0, 1].map(|group| Roster::new(GroupId::new(0, 0, group), 4, &registry));
+        (registry, rosters)
+    }
+
+    fn usage_counts(registry: &MembershipRegistry) -> (usize, usize, usize) {
+        let usage = registry.lock();
+        (usage.members, usage.partitions, usage.by_client.len())
+    }
+
+    #[test]
+    fn the_member_limit_is_enforced_and_leaving_or_closing_frees_capacity() {
+        let (registry, [first, second]) = rosters(3, 100);
+        for client in [1, 2] {
+            first.join(ClientId(client)).unwrap();
+        }
+        second.join(CLIENT).unwrap();
+        second.join(CLIENT).expect("it is a member");
+        assert_eq!(usage_counts(&registry), (3, 8, 2));
+        let error = second.join(ClientId(4)).unwrap_err();
+        assert!(matches!(error, GroupError::TooMany { max: 3, .. }), "{error}");
+        assert_eq!(registry.groups_of(CLIENT), [first.id, second.id]);
+
+        second.leave(CLIENT).unwrap();
+        assert_eq!(
+            (usage_counts(&registry), registry.groups_of(CLIENT)),
+            ((2, 4, 2), vec![first.id])
+        );
+        first.close();
+        assert_eq!((usage_counts(&registry), registry.groups_of(CLIENT)), ((0, 0, 0), vec![]));
+    }
+
+    #[test]
+    fn a_group_that_outgrows_the_partition_limit_loses_its_members() {
+        let (registry, [first, second]) = rosters(10, 10);
+        first.join(CLIENT).unwrap();
+        first.join(ClientId(2)).unwrap();
+        second.join(CLIENT).unwrap();
+        second.set_partitions(6);
+        assert_eq!(usage_counts(&registry), (3, 10, 2));
+        first.set_partitions(5);
+        assert_eq!(usage_counts(&registry), (1, 6, 1));
+        assert_eq!(first.sync(CLIENT), Err(GroupError::NotMember(first.member(CLIENT))));
+        let error = first.join(CLIENT).unwrap_err();
+        assert!(matches!(error, GroupError::TooMany { max: 10, .. }), "{error}");
+        assert_eq!(usage_counts(&registry), (1, 6, 1));
+        second.set_partitions(5);
+        assert_eq!(first.join(CLIENT).unwrap().partitions, [0, 1, 2, 3, 4]);
+    }
+}

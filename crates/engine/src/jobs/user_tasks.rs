@@ -1,0 +1,340 @@
+//! Code of the embedder on a shard: how it gets there, and how it is ended.
+//!
+//! [`Door`] is seen from other threads: jobs are put in, the shard takes them out. [`Guests`] lives
+//! on the shard: the tasks that came through the door or were spawned by others. When the shard has
+//! closed they are dropped, on their own thread, before its executor goes.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Poll, Waker};
+
+use crate::jobs::run::{CancelReply, ReplySlot};
+
+/// Jobs that wait for one shard; more are answered `Busy`.
+const QUEUED_JOBS_MAX: usize = 1024;
+
+/// A job: called on the shard with its context `C`; the future runs there.
+pub(crate) type Job<C> = Box<dyn FnOnce(C) -> UserTask + Send>;
+/// A task of a guest.
+pub(crate) type UserTask = Pin<Box<dyn Future<Output = ()>>>;
+
+/// The way onto a shard from other threads.
+pub(crate) struct JobQueue<C> {
+    state: Mutex<JobQueueState<C>>,
+}
+
+impl<C> Default for JobQueue<C> {
+    fn default() -> Self {
+        let (jobs, replies) = (VecDeque::new(), Vec::new());
+        JobQueue {
+            state: Mutex::new(JobQueueState {
+                jobs,
+                waker: None,
+                closed: false,
+                replies,
+                prune_at_len: 0,
+            }),
+        }
+    }
+}
+
+struct JobQueueState<C> {
+    jobs: VecDeque<Job<C>>,
+    waker: Option<Waker>,
+    closed: bool,
+    /// Where jobs answer that went in. Those that are gone are taken off when there are `looked_at`.
+    replies: Vec<Weak<dyn CancelReply>>,
+    prune_at_len: usize,
+}
+
+impl<C> JobQueueState<C> {
+    fn register_reply(&mut self, reply: Weak<dyn CancelReply>) {
+        if self.replies.len() >= self.prune_at_len {
+            self.replies.retain(|reply| reply.strong_count() > 0);
+            self.prune_at_len = (2 * self.replies.len()).max(64);
+        }
+        self.replies.push(reply);
+    }
+}
+
+/// Why a job did not get in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EnqueueError {
+    Busy,
+    Closed,
+}
+
+impl<C> JobQueue<C> {
+    /// Puts a job in. Never waits.
+    pub(crate) fn push(&self, job: Job<C>) -> Result<(), EnqueueError> {
+        let mut state = self.lock();
+        if state.closed {
+            return Err(EnqueueError::Closed);
+        }
+        if state.jobs.len() >= QUEUED_JOBS_MAX {
+            return Err(EnqueueError::Busy);
+        }
+        state.jobs.push_back(job);
+        let waker = state.waker.take();
+        drop(state);
+        waker.into_iter().for_each(Waker::wake);
+        Ok(())
+    }
+
+    /// [`Door::enter`], for a job that answers at `answer`: [`Door::fail`] tells whoever waits there.
+    pub(crate) fn push_with_reply<T: Send + 'static>(
+        &self,
+        job: Job<C>,
+        reply: &Arc<ReplySlot<T>>,
+    ) -> Result<(), EnqueueError> {
+        // Before the job goes in: the shard may end at any time behind that.
+        let weak = Arc::downgrade(reply);
+        self.lock().register_reply(weak);
+        self.push(job)
+    }
+
+    /// The next job; `None` once the door is closed. One task at a time may await this.
+    pub(crate) async fn next(&self) -> Option<Job<C>> {
+        poll_fn(|cx| {
+            let mut state = self.lock();
+            if let Some(job) = state.jobs.pop_front() {
+                return Poll::Ready(Some(job));
+            }
+            if state.closed {
+                return Poll::Ready(None);
+            }
+            let old = state.waker.replace(cx.waker().clone());
+            drop(state);
+            drop(old);
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Lets nobody in any more and drops who waits. Callable from any thread, any number of times.
+    pub(crate) fn close(&self) {
+        let mut state = self.lock();
+        state.closed = true;
+        let (jobs, waker) = (std::mem::take(&mut state.jobs), state.waker.take());
+        drop(state);
+        drop(jobs);
+        waker.into_iter().for_each(Waker::wake);
+    }
+
+    /// Closes, and answers for the jobs that went in and were not dropped: their shard is gone, or
+    /// dead. Callable from any thread, any number of times.
+    pub(crate) fn close_and_cancel(&self) {
+        self.close();
+        let replies = std::mem::take(&mut self.lock().replies);
+        replies.iter().filter_map(Weak::upgrade).for_each(|reply| reply.cancel());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, JobQueueState<C>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The embedder's tasks on one shard. Cheap to clone; local to the shard's thread.
+#[derive(Clone, Default)]
+pub(crate) struct UserTasks {
+    registry: Rc<TaskRegistry>,
+}
+
+#[derive(Default)]
+struct TaskRegistry {
+    closed: Cell<bool>,
+    /// Wakers of the tasks that are here, by their places.
+    slots: RefCell<Vec<TaskSlot>>,
+    free_slots: RefCell<Vec<usize>>,
+    live_tasks: Cell<usize>,
+    shutdown_waker: RefCell<Option<Waker>>,
+}
+
+#[derive(Default)]
+enum TaskSlot {
+    #[default]
+    Free,
+    Occupied(Option<Waker>),
+}
+
+impl UserTasks {
+    /// `task` as one that [`Guests::leave`] ends. Its panics pass through, for the spawner's own
+    /// containment; what it owns is dropped when it ends, and a panic of that is contained here.
+    pub(crate) fn track<F>(&self, task: F) -> impl Future<Output = ()> + use<F>
+    where
+        F: Future<Output = ()> + 'static,
+    {
+        let registration = TaskRegistration {
+            registry: Rc::clone(&self.registry),
+            slot: self.registry.allocate_slot(),
+        };
+        let mut task = Some(Box::pin(task));
+        async move {
+            poll_fn(|cx| {
+                if registration.registry.closed.get() {
+                    let task = task.take();
+                    let _ = catch_unwind(AssertUnwindSafe(|| drop(task)));
+                    return Poll::Ready(());
+                }
+                registration.registry.store_waker(registration.slot, cx.waker());
+                task.as_mut().map_or(Poll::Ready(()), |task| task.as_mut().poll(cx))
+            })
+            .await;
+            drop(registration);
+        }
+    }
+
+    /// Ends all tasks, and is done when all of them are dropped. Later ones end at once.
+    pub(crate) async fn cancel_all(&self) {
+        self.registry.closed.set(true);
+        let slots = std::mem::take(&mut *self.registry.slots.borrow_mut());
+        let wakers = slots.into_iter().filter_map(|slot| match slot {
+            TaskSlot::Occupied(waker) => waker,
+            TaskSlot::Free => None,
+        });
+        wakers.for_each(Waker::wake);
+        poll_fn(|cx| {
+            if self.registry.live_tasks.get() == 0 {
+                return Poll::Ready(());
+            }
+            self.registry.shutdown_waker.replace(Some(cx.waker().clone()));
+            Poll::Pending
+        })
+        .await;
+    }
+}
+
+impl TaskRegistry {
+    fn allocate_slot(&self) -> usize {
+        self.live_tasks.set(self.live_tasks.get() + 1);
+        let mut slots = self.slots.borrow_mut();
+        let slot = self.free_slots.borrow_mut().pop().unwrap_or_else(|| {
+            slots.push(TaskSlot::Free);
+            slots.len() - 1
+        });
+        if let Some(entry) = slots.get_mut(slot) {
+            *entry = TaskSlot::Occupied(None);
+        }
+        slot
+    }
+
+    fn store_waker(&self, slot: usize, waker: &Waker) {
+        let mut slots = self.slots.borrow_mut();
+        if let Some(TaskSlot::Occupied(known)) = slots.get_mut(slot) {
+            match known {
+                Some(known) => known.clone_from(waker),
+                None => *known = Some(waker.clone()),
+            }
+        }
+    }
+}
+
+/// A task's stay, which ends when this is dropped.
+struct TaskRegistration {
+    registry: Rc<TaskRegistry>,
+    slot: usize,
+}
+
+impl Drop for TaskRegistration {
+    fn drop(&mut self) {
+        let removed = self.registry.slots.borrow_mut().get_mut(self.slot).map(std::mem::take);
+        if removed.is_some() {
+            self.registry.free_slots.borrow_mut().push(self.slot);
+        }
+        drop(removed);
+        self.registry.live_tasks.set(self.registry.live_tasks.get() - 1);
+        if self.registry.live_tasks.get() == 0 {
+            let waiter = self.registry.shutdown_waker.take();
+            waiter.into_iter().for_each(Waker::wake);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::Context;
+
+    use super::*;
+
+    fn poll<T>(future: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
+        future.poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn cancel_all_drops_every_task_and_prevents_new_ones() {
+        let user_tasks = UserTasks::default();
+        let held = Rc::new(());
+        let inside = Rc::clone(&held);
+        let mut task = pin!(user_tasks.track(async move {
+            std::future::pending::<()>().await;
+            drop(inside);
+        }));
+        let mut done = pin!(user_tasks.track(async {}));
+        assert!(poll(done.as_mut()).is_ready());
+        assert!(poll(task.as_mut()).is_pending());
+        let other = user_tasks.clone();
+        let mut cancel = pin!(other.cancel_all());
+        assert!(poll(cancel.as_mut()).is_pending(), "a task is still here");
+        assert!(poll(task.as_mut()).is_ready());
+        assert_eq!(Rc::strong_count(&held), 1, "what it owned is dropped");
+        assert!(poll(cancel.as_mut()).is_ready());
+        let mut late = pin!(user_tasks.track(async { panic!("it must not run") }));
+        assert!(poll(late.as_mut()).is_ready());
+    }
+
+    #[test]
+    fn a_task_dropped_before_its_first_poll_is_unregistered() {
+        let user_tasks = UserTasks::default();
+        drop(user_tasks.track(async {}));
+        assert!(poll(pin!(user_tasks.cancel_all())).is_ready());
+    }
+
+    #[test]
+    fn the_slots_of_finished_tasks_are_reused() {
+        let user_tasks = UserTasks::default();
+        for _ in 0..100 {
+            assert!(poll(pin!(user_tasks.track(async {}))).is_ready());
+        }
+        assert_eq!(user_tasks.registry.slots.borrow().len(), 1);
+    }
+
+    #[test]
+    fn the_queue_accepts_jobs_until_it_is_full_or_closed() {
+        let queue = JobQueue::default();
+        let job = || -> Job<()> { Box::new(|_| Box::pin(async {})) };
+        for _ in 0..QUEUED_JOBS_MAX {
+            queue.push(job()).unwrap();
+        }
+        assert_eq!(queue.push(job()), Err(EnqueueError::Busy));
+        assert!(matches!(poll(pin!(queue.next())), Poll::Ready(Some(_))));
+        queue.close();
+        assert_eq!(queue.push(job()), Err(EnqueueError::Closed));
+        assert!(matches!(poll(pin!(queue.next())), Poll::Ready(None)));
+    }
+
+    #[test]
+    fn cancelling_the_queue_fails_the_reply_of_a_leaked_job() {
+        let queue = JobQueue::default();
+        let job = || -> Job<()> { Box::new(|_| Box::pin(async {})) };
+        let (done, reply) = oneshot::channel::<u8>();
+        let slot = ReplySlot::new(done);
+        queue.push_with_reply(job(), &slot).unwrap();
+        std::mem::forget(poll(pin!(queue.next())));
+        queue.close_and_cancel();
+        assert!(reply.recv().is_err());
+        drop(slot);
+        // Answers of jobs that are gone are forgotten.
+        let queue = JobQueue::default();
+        for _ in 0..1_000 {
+            queue.push_with_reply(job(), &ReplySlot::new(oneshot::channel::<u8>().0)).unwrap();
+            drop(poll(pin!(queue.next())));
+        }
+        assert!(queue.lock().replies.len() <= 64);
+    }
+}

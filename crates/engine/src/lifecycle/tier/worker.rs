@@ -1,0 +1,291 @@
+//! A thread that keeps the bucket's catalog current, and deletes the objects of ended partitions.
+
+mod claim;
+pub(crate) mod discard;
+mod files;
+mod publisher;
+pub(crate) mod saved;
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use corelog_format::tier::{OWNER_FILE, READ_ONLY_FILE};
+use corelog_io::{IoError, IoOp};
+use corelog_storage::{Ownership, TierError};
+use futures_lite::future::{block_on, or};
+use futures_timer::Delay;
+
+use super::settings::Tier;
+use super::{new_dir, owner_file};
+use crate::catalog::{
+    CatalogError, CatalogHandle, CatalogJobQueue, CatalogQueueError, CatalogWriter,
+    TierCatalogView, now_us,
+};
+use crate::data_dir::DataDir;
+use crate::data_dir::volumes::Volumes;
+use crate::observe::Events;
+use files::FilesAtStartup;
+use publisher::CatalogPublisher;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The operator's marker that a copied or moved directory replaces its original.
+const CONFIRM_MARKER: &str = "tier-confirm";
+
+/// An engine's tiering status: whether it owns its bucket, and whether the bucket is up to date.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierStatus {
+    /// The bucket has the current catalog and files, so every partition may upload.
+    pub is_current: bool,
+    /// Another data directory owns the bucket. This engine only reads it until it is restarted.
+    pub is_fenced: bool,
+    /// The directory was restored read-only, and never writes to the bucket.
+    pub is_read_only: bool,
+    /// The directory may be a copy. It deletes nothing that it inherited until the entry `tier-confirm` is
+    /// created in it, as `corelog-broker tier confirm` does.
+    pub is_provisional: bool,
+    /// The bucket's catalog has changes that the local one lacks. Nothing is written to the bucket.
+    pub is_outdated: bool,
+    /// [Checked files](Tier::checked_file) of which only the bucket has a sound copy.
+    pub lost_files: u64,
+    /// Failed attempts to store the catalog or to delete the objects of ended partitions.
+    pub errors: u64,
+    /// Deleted or purged partitions whose objects may remain.
+    pub ended_partitions: u64,
+    /// The directory was opened without messages, and its bucket is unread or another directory's. An append
+    /// would prevent a [`restore`](crate::tier::restore) into it, so the broker refuses sends.
+    pub is_new: bool,
+    /// The directory is new, and the bucket has another one's data.
+    pub needs_restore: bool,
+}
+
+impl TierStatus {
+    /// Why the directory does not own its bucket, with the remedy, if it is fenced or new.
+    pub fn ownership_error(&self) -> Option<TierError> {
+        match self {
+            TierStatus { needs_restore: true, .. } => Some(TierError::NotRestored),
+            TierStatus { is_new: true, .. } => Some(TierError::Unread),
+            _ => self.is_fenced.then_some(TierError::Fenced),
+        }
+    }
+}
+
+/// The handle of the thread. Dropping it stops the thread.
+pub(crate) struct TierWorker {
+    state: Arc<WorkerState>,
+    thread: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
+}
+
+struct WorkerState {
+    tier: Tier,
+    dir: DataDir,
+    ownership: Arc<Ownership>,
+    jobs: CatalogJobQueue,
+    catalog_change_count: Arc<AtomicU64>,
+    events: Events,
+    /// The count of catalog changes that the bucket has, plus one; 0 if it needs an update anyway.
+    published_change_count: AtomicU64,
+    /// See [`TierStatus::is_new`]. Every send of a broker reads it.
+    is_new: AtomicBool,
+    status: Mutex<TierStatus>,
+}
+
+impl TierWorker {
+    /// Starts the thread if there is a `tier`. Call it before the catalog accepts deletions.
+    pub(crate) fn start(
+        tier: Option<Tier>,
+        is_paused: bool,
+        dir: DataDir,
+        ownership: Arc<Ownership>,
+        catalog: &CatalogHandle,
+        events: Events,
+    ) -> io::Result<Option<TierWorker>> {
+        let Some(tier) = tier else {
+            if dir.root().join(OWNER_FILE).exists() {
+                catalog.set_tiered();
+                if !is_paused {
+                    events.tier_not_configured();
+                    saved::discard(&dir);
+                }
+            }
+            return Ok(None);
+        };
+        catalog.set_tiered();
+        let (jobs, catalog_change_count) = (catalog.jobs(), Arc::clone(&catalog.change_count));
+        let is_new = new_dir::mark_if_new(&dir, &catalog.model()).into();
+        let (published_change_count, status) = Default::default();
+        let state = Arc::new(WorkerState {
+            tier,
+            dir,
+            ownership,
+            jobs,
+            catalog_change_count,
+            events,
+            published_change_count,
+            is_new,
+            status,
+        });
+        if is_paused || state.has_entry(READ_ONLY_FILE) {
+            state.status().is_read_only = true;
+            state.ownership.set_read_only();
+            return Ok(Some(TierWorker { state, thread: Mutex::default() }));
+        }
+        state.confirm_if_marked();
+        if owner_file::may_be_copy(&state.dir) {
+            state.ownership.set_provisional(true);
+            state.events.tier_unconfirmed(&state.dir.root().join(CONFIRM_MARKER));
+        }
+        let at_startup = state.files_at_startup();
+        let view = TierCatalogView::from_model(&catalog.model());
+        let ((stop, stopped), worker) = (oneshot::channel::<()>(), Arc::clone(&state));
+        let run = move || {
+            let work = or(worker.monitor_local_state(), worker.run(view, at_startup));
+            block_on(or(async { stopped.await.unwrap_or_default() }, work));
+        };
+        let thread = thread::Builder::new().name("corelog-bucket".to_owned()).spawn(run)?;
+        Ok(Some(TierWorker { state, thread: Mutex::new(Some((stop, thread))) }))
+    }
+
+    /// Ends the thread without waiting for the store.
+    pub(crate) fn stop(&self) {
+        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some((stop, thread)) = thread {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+
+    pub(crate) fn is_new(&self) -> bool {
+        self.state.is_new.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn status(&self) -> TierStatus {
+        let (state, status) = (&self.state, *self.state.status());
+        TierStatus {
+            is_current: state.is_current(),
+            is_fenced: state.ownership.is_fenced(),
+            is_provisional: state.ownership.is_provisional(),
+            is_new: self.is_new(),
+            ..status
+        }
+    }
+}
+
+impl Drop for TierWorker {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl WorkerState {
+    fn status(&self) -> MutexGuard<'_, TierStatus> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_current(&self) -> bool {
+        self.published_change_count.load(Ordering::Acquire)
+            > self.catalog_change_count.load(Ordering::Acquire)
+            && !self.ownership.is_fenced()
+    }
+
+    /// Makes the next round publish the catalog.
+    fn invalidate(&self) {
+        self.published_change_count.store(0, Ordering::Release);
+    }
+
+    /// True if the data directory has an entry `name`.
+    fn has_entry(&self, name: &str) -> bool {
+        self.dir.root().join(name).exists()
+    }
+
+    /// Runs `job` on the catalog's thread, between two changes.
+    fn run_on_catalog_thread<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&CatalogWriter) -> Result<T, CatalogError> + Clone + Send + 'static,
+    ) -> Result<T, TierError> {
+        let result = loop {
+            let ((done, result), job) = (mpsc::channel(), job.clone());
+            match self.jobs.submit(move |writer| drop(done.send(job(writer)))) {
+                Ok(()) => break result.recv().map_err(|_| TierError::Closed)?,
+                Err(CatalogQueueError::Busy) => thread::sleep(Duration::from_millis(1)),
+                Err(CatalogQueueError::Closed) => return Err(TierError::Closed),
+            }
+        };
+        result.map_err(|why| {
+            IoError::new(IoOp::Write, self.dir.catalog_path(), io::Error::other(why)).into()
+        })
+    }
+
+    async fn run(&self, view: TierCatalogView, at_startup: FilesAtStartup) {
+        let (mut publisher, mut retry) =
+            (CatalogPublisher::new(self, view, at_startup).await, POLL_INTERVAL);
+        loop {
+            match publisher.run_round().await {
+                Err(TierError::Fenced | TierError::Occupied)
+                    if self.is_new.load(Ordering::Relaxed) =>
+                {
+                    self.status().needs_restore = true;
+                    if self.ownership.is_fenced() {
+                        return self
+                            .events
+                            .tier_fenced(self.tier.store.location(), &TierError::NotRestored);
+                    }
+                    self.back_off(&TierError::NotRestored, &mut retry).await;
+                }
+                Ok(pause) => {
+                    retry = POLL_INTERVAL;
+                    Delay::new(pause).await;
+                }
+                Err(TierError::Closed) => return,
+                Err(error @ TierError::Fenced) => {
+                    self.record_fenced(publisher.bucket.owner());
+                    return self.events.tier_fenced(self.tier.store.location(), &error);
+                }
+                Err(error) => self.back_off(&error, &mut retry).await,
+            }
+        }
+    }
+
+    /// Reports `error`, doubles `pause` and waits that long.
+    async fn back_off(&self, error: &TierError, pause: &mut Duration) {
+        self.status().errors += 1;
+        let location = self.tier.store.location();
+        match error {
+            TierError::Outdated => self.events.tier_catalog_outdated(location, error),
+            _ => self.events.tier_catalog_failed(location, error),
+        }
+        *pause = (2 * *pause).min(BACKOFF_MAX);
+        Delay::new(*pause).await;
+    }
+
+    fn confirm_if_marked(&self) {
+        if self.has_entry(CONFIRM_MARKER) {
+            match owner_file::confirm(&self.dir)
+                .and_then(|()| owner_file::remove(&self.dir, CONFIRM_MARKER))
+            {
+                Ok(()) => {
+                    self.invalidate();
+                    self.ownership.set_provisional(false);
+                    self.events.tier_confirmed(self.tier.store.location());
+                }
+                Err(error) => self.events.tier_not_saved(&error),
+            }
+        }
+    }
+
+    /// The checks that must not wait for the store. Never returns.
+    async fn monitor_local_state(&self) {
+        let mut volumes = Volumes::new(vec![self.dir.root().to_owned()], Vec::new());
+        loop {
+            for volume in volumes.measure() {
+                self.ownership.report_space(volume.free_bytes, volume.total_bytes, now_us());
+            }
+            self.confirm_if_marked();
+            Delay::new(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The owner record is stored twice, in its file and in the catalog. Either restores the other, and the
+//! catalog can be written on a full disk.
+
+use corelog_format::tier::{
+    MANIFEST_COPY_FILE, OWNER_FILE, Owner, RemoteManifest, RemotePartition,
+};
+use corelog_io::IoError;
+use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
+use corelog_shard::PartitionId;
+
+use super::WorkerState;
+use crate::catalog::{OwnerClaim, TierCatalogView};
+use crate::data_dir::read_small;
+use crate::lifecycle::tier::owner_file;
+
+impl WorkerState {
+    /// The owner record, and the last generation that this directory held. That is 0 if it held none, or
+    /// has been replaced since.
+    pub(super) fn load_owner(&self, view: &TierCatalogView) -> Result<(Owner, u64), IoError> {
+        let file = owner_file::read(&self.dir)?;
+        if let Some(owner) = file.filter(owner_file::is_disowned) {
+            return Ok((owner, 0));
+        }
+        let uploaded = || view.catalog.partitions.iter().filter_map(|p| self.highest_generation(p));
+        let claim = view.claim.filter(|claim| file.is_none_or(|file| file.id == claim.owner));
+        let mut owner = match file {
+            Some(owner) => owner,
+            None => Owner {
+                id: claim.map_or_else(|| owner_file::new_id(&self.dir), |claim| Ok(claim.owner))?,
+                sequence: 1,
+                is_claimed: uploaded().next().is_some(),
+            },
+        };
+        if let Some(claim) = claim.filter(|claim| file.is_none() || claim.sequence > owner.sequence)
+        {
+            owner.sequence = owner.sequence.max(claim.sequence);
+            if owner_file::store(&self.dir, &owner).is_ok() {
+                self.events.tier_file_restored(&self.dir.root().join(OWNER_FILE));
+            }
+        }
+        let generation = match claim {
+            Some(OwnerClaim { is_fenced: true, .. }) => 0,
+            Some(OwnerClaim { generation: generation @ 1.., .. }) => generation,
+            _ => uploaded().max().unwrap_or(0),
+        };
+        Ok((owner, generation))
+    }
+
+    /// Advances the claim over what an older release has published from this catalog during a rollback.
+    pub(super) fn catch_up_claim(&self, view: &mut TierCatalogView, owner: &Owner) {
+        if let Some(claim) = view.claim.filter(|claim| claim.owner == owner.id)
+            && owner_file::is_advanced_by_older_release(&self.dir, owner, claim.sequence)
+        {
+            let claim = *view.claim.insert(OwnerClaim { sequence: owner.sequence, ..claim });
+            // The catalog logs a failure, and the next publication stores the claim again.
+            let _ = self.run_on_catalog_thread(move |writer| writer.set_claim(claim));
+        }
+    }
+
+    /// The highest generation in a partition's local copy of its manifest.
+    fn highest_generation(&self, p: &RemotePartition) -> Option<u64> {
+        let dir = self.dir.partition_dir(PartitionId::new(p.stream, p.topic, p.partition));
+        let bytes = read_small(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize);
+        let copy = RemoteManifest::decode(&bytes.ok()?, p.incarnation).ok()?;
+        copy.segments.iter().map(|segment| segment.generation).chain([copy.generation]).max()
+    }
+
+    /// Stores the record durably, in at least one of its two places.
+    pub(super) fn store_owner(&self, owner: &Owner, generation: u64) -> Result<(), IoError> {
+        let claim =
+            OwnerClaim { owner: owner.id, sequence: owner.sequence, generation, is_fenced: false };
+        // The file comes first, so that a crash does not make it look outdated.
+        let is_stored = owner_file::read(&self.dir).is_ok_and(|stored| stored == Some(*owner));
+        let stored = if is_stored { Ok(()) } else { owner_file::store(&self.dir, owner) };
+        let committed = self.run_on_catalog_thread(move |writer| writer.set_claim(claim));
+        match stored {
+            Err(error) if error.is_full() && committed.is_ok() => Ok(()),
+            stored => stored,
+        }
+    }
+
+    /// Keeps later runs from reclaiming the bucket if its catalog is lost. The catalog logs a failure.
+    pub(super) fn record_fenced(&self, owner: Owner) {
+        if owner.is_claimed && !owner_file::is_disowned(&owner) {
+            let _ = self.run_on_catalog_thread(move |writer| writer.set_fenced(owner.id));
+        }
+    }
+}

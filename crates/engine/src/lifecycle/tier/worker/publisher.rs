@@ -1,0 +1,252 @@
+//! Compares the local catalog with the bucket's, publishes it, and carries out its tombstones.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use corelog_format::tier::{
+    ORIGIN_FILE, RemoteCatalog, SAVED_CATALOG_FILE, SavedCatalog, generation_of_key,
+};
+use corelog_storage::{Bucket, TierError};
+
+use super::discard::{self, CatalogConflict};
+use super::files::{FileVersions, FilesAtStartup};
+use super::{POLL_INTERVAL, WorkerState, saved};
+use crate::catalog::{OwnerClaim, TierCatalogView, now_us};
+use crate::lifecycle::tier::new_dir;
+use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED_FILE};
+
+/// How often an unchanged catalog is read, to notice its loss or a restore elsewhere.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Ended partitions whose objects are deleted at a time.
+const CONCURRENT_DELETIONS_MAX: usize = 16;
+/// The operator's marker that allows a catalog to be written to a bucket without a sound one.
+const CLAIM_MARKER: &str = "tier-claim";
+
+pub(super) struct CatalogPublisher<'a> {
+    state: &'a WorkerState,
+    pub(super) bucket: Bucket,
+    /// The last generation that this directory held, or 0.
+    generation: u64,
+    /// The catalog at startup, until it is known not to be behind the bucket's.
+    unverified_view: Option<TierCatalogView>,
+    files_at_startup: FilesAtStartup,
+    /// As of the start of the round, so that a confirmation is published before it deletes anything.
+    is_provisional: bool,
+    published_file_versions: FileVersions,
+    last_checked: Instant,
+    /// When the grace period of each ended partition is over.
+    deletion_deadlines: HashMap<u64, Instant>,
+}
+
+impl<'a> CatalogPublisher<'a> {
+    pub(super) async fn new(
+        state: &'a WorkerState,
+        mut view: TierCatalogView,
+        files_at_startup: FilesAtStartup,
+    ) -> Self {
+        let mut pause = POLL_INTERVAL;
+        let (owner, generation) = loop {
+            match state.load_owner(&view) {
+                Ok(loaded) => break loaded,
+                Err(error) => state.back_off(&error.into(), &mut pause).await,
+            }
+        };
+        state.catch_up_claim(&mut view, &owner);
+        let (store, ownership) = (state.tier.retrying_store(), Arc::clone(&state.ownership));
+        CatalogPublisher {
+            state,
+            bucket: Bucket::new(store, ownership, owner, now_us()),
+            generation,
+            unverified_view: Some(view),
+            files_at_startup,
+            is_provisional: state.ownership.is_provisional(),
+            published_file_versions: FileVersions::new(),
+            last_checked: Instant::now(),
+            deletion_deadlines: HashMap::new(),
+        }
+    }
+
+    /// Does what is due, and returns the time until the next round.
+    pub(super) async fn run_round(&mut self) -> Result<Duration, TierError> {
+        let state = self.state;
+        self.is_provisional = state.ownership.is_provisional();
+        if state.file_versions() != self.published_file_versions {
+            state.invalidate();
+        }
+        if !state.is_current() || self.last_checked.elapsed() >= RECHECK_INTERVAL {
+            let updated = self.update_bucket_catalog().await;
+            // A full store accepts the catalog only after the deletions.
+            if matches!(updated, Err(TierError::Store(_))) {
+                while self.delete_due_objects().await? {}
+            }
+            updated?;
+        }
+        // A burial fails if the catalog is lost, which the next update repairs.
+        let has_deleted = self.delete_due_objects().await.inspect_err(|_| state.invalidate())?;
+        Ok(if has_deleted { Duration::ZERO } else { POLL_INTERVAL })
+    }
+
+    /// Reads the bucket's catalog, and replaces it unless it is current or ahead of the local one.
+    async fn update_bucket_catalog(&mut self) -> Result<(), TierError> {
+        let (state, owner) = (self.state, self.bucket.owner());
+        let (changes, files) =
+            (state.catalog_change_count.load(Ordering::Acquire), state.file_versions());
+        let mut view = state
+            .run_on_catalog_thread(|writer| Ok(TierCatalogView::from_model(&writer.model())))?;
+        let is_forced = state.has_entry(CLAIM_MARKER) && !owner_file::is_disowned(&owner);
+        let examined =
+            self.bucket.examine(&view.catalog.partitions, self.generation, is_forced).await;
+        let stored = examined.inspect_err(|_| state.invalidate())?;
+        new_dir::remove_marker(&state.dir)?;
+        state.is_new.store(false, Ordering::Relaxed);
+        state.status().needs_restore = false;
+        let saved = saved::load(&state.dir).map(|saved| saved.catalog);
+        let is_lost = stored.0.as_ref().map_or(owner.is_claimed, |stored| {
+            let is_later =
+                |it: &RemoteCatalog| it.owner == owner.id && it.sequence > stored.sequence;
+            self.bucket.is_older(stored) || saved.as_ref().is_some_and(is_later)
+        });
+        if is_lost {
+            state.invalidate();
+        }
+        let is_saved = saved == stored.0;
+        let newest = saved.filter(|_| is_lost).or_else(|| stored.0.clone()).unwrap_or_default();
+        if !state.is_current() {
+            self.check_not_outdated(&mut view, &newest).await?;
+            self.schedule_deletions(&view.catalog.ended)?;
+            view.catalog.files =
+                state.files_to_publish(newest.files, &mut self.files_at_startup)?;
+            view.catalog.files.retain(|(name, _)| name != UNCONFIRMED_FILE);
+            if self.is_provisional {
+                view.catalog.ended.clear();
+                view.catalog.files.push((UNCONFIRMED_FILE.to_owned(), Vec::new()));
+            }
+            let generation = self.generation;
+            let remember = |owner: &_| state.store_owner(owner, generation);
+            let catalog = self.bucket.replace(stored, view.catalog, remember).await?;
+            if std::mem::replace(&mut self.generation, catalog.generation) != catalog.generation {
+                state.events.tier_started(state.tier.store.location());
+                if self.bucket.may_bury() {
+                    // It continues in the background, and the next start makes up for a failure.
+                    drop(state.tier.store.remove_unfinished(catalog.generation));
+                }
+            }
+            if is_lost {
+                state.events.tier_catalog_replaced(state.tier.store.location());
+            }
+            self.schedule_deletions(&catalog.ended)?;
+            self.save_local_copy(catalog, view.pending_directories);
+            self.published_file_versions = files;
+        } else if !is_saved {
+            self.save_local_copy(newest, view.pending_directories);
+        }
+        state.store_owner(&self.bucket.owner(), self.generation)?;
+        // A marker must not cover a later loss.
+        owner_file::remove(&state.dir, CLAIM_MARKER)?;
+        discard::clear_conflict(&state.dir)?;
+        self.last_checked = Instant::now();
+        // After a confirmation meanwhile, the tombstones remain to be published.
+        if self.is_provisional == state.ownership.is_provisional() {
+            state.published_change_count.store(changes + 1, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// Fails if publishing `view` would lose part of `stored`, unless the operator has decided that.
+    async fn check_not_outdated(
+        &mut self,
+        view: &mut TierCatalogView,
+        stored: &RemoteCatalog,
+    ) -> Result<(), TierError> {
+        let (state, unknown) = (self.state, view.unknown_incarnations(stored));
+        let is_behind =
+            |first: &TierCatalogView| first.is_behind(stored, state.has_entry(SAVED_CATALOG_FILE));
+        if self.unverified_view.as_ref().is_some_and(is_behind)
+            || self.has_segments(&unknown).await?
+        {
+            let conflict = CatalogConflict::between(&state.dir, view, stored);
+            if !conflict.is_discard_approved() {
+                conflict.report().unwrap_or_else(|error| state.events.tier_not_saved(&error));
+                if saved::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
+                    // The startup could not know about these changes.
+                    state.ownership.restrictions.set_policy_unverified();
+                    self.save_local_copy(stored.clone(), view.pending_directories.clone());
+                }
+                state.status().is_outdated = true;
+                return Err(TierError::Outdated);
+            }
+            let partitions = unknown.len();
+            view.catalog.ended.extend(&unknown);
+            let owner = self.bucket.owner().id;
+            let held = view.claim.filter(|it| it.owner == owner).unwrap_or_default();
+            let claim = OwnerClaim { owner, sequence: held.sequence.max(stored.sequence), ..held };
+            state.run_on_catalog_thread(move |writer| writer.discard_unknown(&unknown, claim))?;
+            state.events.tier_discarded(partitions);
+        }
+        self.unverified_view = None;
+        state.ownership.restrictions.set_verified();
+        state.status().is_outdated = false;
+        // The local catalog has the whole effect of the decision, even if it is not published in this run.
+        Ok(discard::clear_conflict(&state.dir)?)
+    }
+
+    async fn has_segments(&self, incarnations: &[u64]) -> Result<bool, TierError> {
+        for incarnation in incarnations {
+            let objects = self.state.tier.store.list(&incarnation.to_string()).await?;
+            if objects.iter().any(|(key, _)| generation_of_key(key).is_some()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Writes the local copy. Uploads must not wait for disk space, so the next update retries a failure.
+    fn save_local_copy(&self, catalog: RemoteCatalog, unmade: Vec<u64>) {
+        let state = self.state;
+        let is_first = !state.has_entry(ORIGIN_FILE) && !state.ownership.is_provisional();
+        let recorded = if is_first { owner_file::confirm(&state.dir) } else { Ok(()) };
+        let copy = SavedCatalog { catalog, unmade };
+        if let Err(error) = recorded.and_then(|()| saved::store(&state.dir, &copy)) {
+            state.events.tier_not_saved(&error);
+        }
+    }
+
+    /// Starts or resumes the grace period of the incarnations that are new among `ended`.
+    fn schedule_deletions(&mut self, ended: &[u64]) -> Result<(), TierError> {
+        let (state, grace) = (self.state, self.state.tier.deletion_grace_period());
+        let new = Vec::from_iter(
+            ended.iter().copied().filter(|it| !self.deletion_deadlines.contains_key(it)),
+        );
+        if !new.is_empty() {
+            for (ended, age) in
+                state.run_on_catalog_thread(move |writer| Ok(writer.start_grace_periods(&new)))?
+            {
+                self.deletion_deadlines.insert(ended, Instant::now() + grace.saturating_sub(age));
+            }
+        }
+        state.status().ended_partitions = self.deletion_deadlines.len() as u64;
+        Ok(())
+    }
+
+    /// Deletes the objects of some partitions whose grace period is over. False if there are none.
+    async fn delete_due_objects(&mut self) -> Result<bool, TierError> {
+        let (state, now) = (self.state, Instant::now());
+        let due = self.deletion_deadlines.iter().filter(|(_, due)| **due <= now);
+        let due: Vec<u64> = due.map(|(ended, _)| *ended).take(CONCURRENT_DELETIONS_MAX).collect();
+        if due.is_empty() || self.is_provisional || !self.bucket.may_bury() {
+            return Ok(false);
+        }
+        self.bucket.bury(&due).await?;
+        for ended in &due {
+            self.deletion_deadlines.remove(ended);
+        }
+        state.run_on_catalog_thread(move |writer| writer.drop_bucket_tombstones(&due))?;
+        if self.deletion_deadlines.is_empty() {
+            state.invalidate();
+        }
+        state.status().ended_partitions = self.deletion_deadlines.len() as u64;
+        Ok(true)
+    }
+}

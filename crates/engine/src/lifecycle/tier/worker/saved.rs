@@ -1,0 +1,29 @@
+//! The local copy of the bucket's catalog. It restores a lost catalog or file without the store.
+
+use corelog_format::tier::{SAVED_CATALOG_FILE, SavedCatalog};
+use corelog_io::IoError;
+use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
+
+use crate::data_dir::{DataDir, durable, read_small};
+use crate::lifecycle::tier::owner_file;
+
+/// `None` if it is missing, unreadable or damaged.
+pub(crate) fn load(dir: &DataDir) -> Option<SavedCatalog> {
+    let path = dir.root().join(SAVED_CATALOG_FILE);
+    SavedCatalog::decode(&read_small(&path, WHOLE_OBJECT_BYTES_MAX as usize).ok()?).ok()
+}
+
+/// Replaces the copy. After a failure there is none.
+pub(super) fn store(dir: &DataDir, saved: &SavedCatalog) -> Result<(), IoError> {
+    replace_private_file(dir, SAVED_CATALOG_FILE, &saved.encode()).inspect_err(|_| discard(dir))
+}
+
+/// Removes a copy that would become stale. The next publication writes it again.
+pub(super) fn discard(dir: &DataDir) {
+    let _ = owner_file::remove(dir, SAVED_CATALOG_FILE);
+}
+
+/// Atomically and durably replaces a file that may hold credentials.
+pub(super) fn replace_private_file(dir: &DataDir, name: &str, bytes: &[u8]) -> Result<(), IoError> {
+    durable::replace(&dir.root().join(name), "catalog.tier.tmp", bytes, 0o600)
+}

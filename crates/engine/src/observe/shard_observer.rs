@@ -1,0 +1,192 @@
+//! What a shard tells: times go to its meter, news to the events.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use corelog_shard::{FailureReason, Observer, PartitionId, ShardNotice, Took};
+use corelog_storage::{Ack, JournalNotice, Notice, OpenError};
+
+use super::panics::PanicStats;
+use super::{Meter, Timed};
+
+/// Of one shard, on its thread.
+pub(crate) struct ShardObserver {
+    meter: Rc<Meter>,
+    panics: Arc<PanicStats>,
+}
+
+impl ShardObserver {
+    pub(crate) fn new(meter: Rc<Meter>, panics: Arc<PanicStats>) -> ShardObserver {
+        ShardObserver { meter, panics }
+    }
+
+    fn log_notice(&self, id: PartitionId, notice: &Notice<'_>) {
+        let (shard, events) = (self.meter.shard(), self.meter.events());
+        match notice {
+            Notice::Poisoned(fault) => events.partition_poisoned(shard, id, fault),
+            Notice::StorageFull(error) => events.storage_full(shard, id, error),
+            Notice::SpaceIsBack => events.storage_back(shard, id),
+            Notice::OffsetsUnread(error) => events.offsets_unread(shard, id, error),
+            Notice::OffsetsRead { damaged } => events.offsets_read(shard, id, *damaged),
+            Notice::FilesRemoved(path) => events.files_removed(shard, id, path),
+            Notice::FilesReturned => events.files_returned(shard, id),
+            Notice::NoFile(error) => events.no_file(shard, id, error),
+            Notice::GapSkipped { from, resume } => events.gap_skipped(shard, id, *from, *resume),
+            Notice::RetentionBlocked(hold) => events.retention_blocked(shard, id, *hold),
+            Notice::ConsumerOvertaken { consumer, offset } => {
+                events.consumer_overtaken(shard, id, *consumer, *offset)
+            }
+            Notice::TimestampsAhead { by_us } => events.timestamps_ahead(shard, id, *by_us),
+            Notice::MarkLags(error) => events.mark_lags(shard, id, error),
+            Notice::Sealed { segment, bytes, next } => {
+                events.segment_sealed(shard, id, *segment, *bytes, *next);
+            }
+            Notice::TierFailed(error) => events.tier_failed(shard, id, error),
+            Notice::UploadedDamaged { segment } => events.damage_uploaded(shard, id, *segment),
+            Notice::RemoteManifestReplaced => events.remote_manifest_replaced(shard, id),
+            Notice::Evicted { local_start, segments } => {
+                events.segments_evicted(shard, id, *local_start, *segments);
+            }
+            Notice::Dropped { start, segments } => {
+                events.segments_dropped(shard, id, *start, *segments);
+            }
+            other => events.log_repair_notice(shard, id, other),
+        }
+    }
+}
+
+impl Observer for ShardObserver {
+    fn took(&self, what: Took, ns: u64) {
+        self.took_weighted(what, ns, 1);
+    }
+
+    fn took_weighted(&self, what: Took, ns: u64, weight: u32) {
+        let what = match what {
+            Took::Crossing => Timed::Crossing,
+            Took::Append(Ack::Appended) => Timed::AppendAppended,
+            Took::Append(Ack::Written) => Timed::AppendWritten,
+            Took::Append(Ack::Durable) => Timed::AppendDurable,
+            Took::PollOfMemory => Timed::PollMemory,
+            Took::PollOfFiles => Timed::PollFiles,
+            _ => return,
+        };
+        (0..weight).for_each(|_| self.meter.took(what, ns));
+    }
+
+    fn journal(&self, notice: &JournalNotice<'_>) {
+        let (shard, events) = (self.meter.shard(), self.meter.events());
+        match notice {
+            JournalNotice::Failed(error) => events.journal_failed(shard, error),
+            JournalNotice::Stalled => events.journal_stalled(shard),
+            JournalNotice::Resumed => events.journal_resumed(shard),
+            _ => {}
+        }
+    }
+
+    fn notice(&self, id: PartitionId, notice: &ShardNotice<'_>) {
+        let (shard, events) = (self.meter.shard(), self.meter.events());
+        match notice {
+            ShardNotice::Opened { report, reopened } => {
+                events.partition_opened(shard, id, report, *reopened);
+            }
+            ShardNotice::Failed(failure) => match &failure.reason {
+                FailureReason::Panicked(message) => {
+                    self.panics.record(shard, message);
+                    events.partition_panicked(shard, id, message);
+                }
+                // The opener waits for the lock, and reports the failure if it gives up.
+                FailureReason::Open(error) if matches!(**error, OpenError::Locked { .. }) => {}
+                FailureReason::Open(error) => events.partition_not_opened(shard, id, error),
+                _ => {}
+            },
+            ShardNotice::Damaged(error) => events.damage_read(shard, id, error),
+            ShardNotice::NotTrimmed(error) => events.segments_stay(shard, id, error),
+            ShardNotice::Log(notice) => self.log_notice(id, notice),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+    use std::sync::Mutex;
+
+    use corelog_shard::PartitionFailure;
+    use tracing::field::{Field, Visit};
+    use tracing::span::{Attributes, Id, Record};
+    use tracing::{Event, Metadata, Subscriber};
+
+    use super::super::Events;
+    use super::*;
+
+    /// Remembers the names of events with target and level, and what they say; panics at those that
+    /// it does not like.
+    #[derive(Clone, Default)]
+    struct RecordingSubscriber(Arc<Mutex<Vec<String>>>, Arc<Mutex<RecordedFields>>);
+
+    /// Fields and their values.
+    #[derive(Debug, Default)]
+    struct RecordedFields(Vec<(&'static str, String)>);
+
+    impl Visit for RecordedFields {
+        fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+            self.0.push((field.name(), format!("{value:?}")));
+        }
+    }
+
+    impl Subscriber for RecordingSubscriber {
+        fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+            metadata.target().starts_with("corelog::")
+        }
+
+        fn new_span(&self, _: &Attributes<'_>) -> Id {
+            Id::from_u64(1)
+        }
+
+        fn record(&self, _: &Id, _: &Record<'_>) {}
+        fn record_follows_from(&self, _: &Id, _: &Id) {}
+        fn enter(&self, _: &Id) {}
+        fn exit(&self, _: &Id) {}
+
+        fn event(&self, event: &Event<'_>) {
+            let metadata = event.metadata();
+            let (name, target, level) = (metadata.name(), metadata.target(), metadata.level());
+            self.0.lock().unwrap().push(format!("{name} {target} {level}"));
+            event.record(&mut *self.1.lock().unwrap());
+            assert_ne!(name, "storage_back", "a subscriber that panics");
+        }
+    }
+
+    /// No input makes a partition's code panic; if one ever does, it is told and counted. And an
+    /// embedder's subscriber that panics takes nothing with it.
+    #[test]
+    fn a_partition_panic_is_logged_and_a_subscriber_panic_is_caught() {
+        let (subscriber, panics) =
+            (RecordingSubscriber::default(), Arc::new(PanicStats::default()));
+        let observer =
+            ShardObserver::new(Rc::new(Meter::new(2, Events::for_test())), Arc::clone(&panics));
+        let partition = PartitionId::new(0, 1, 2);
+        tracing::subscriber::with_default(subscriber.clone(), || {
+            observer.notice(partition, &ShardNotice::Log(&Notice::SpaceIsBack));
+            let reason = FailureReason::Panicked("a bug".into());
+            let failure = PartitionFailure { partition, reason };
+            observer.notice(partition, &ShardNotice::Failed(&failure));
+        });
+        assert_eq!(
+            *subscriber.0.lock().unwrap_or_else(|e| e.into_inner()),
+            ["storage_back corelog::space INFO", "partition_panicked corelog::panic ERROR"]
+        );
+        let fields = subscriber.1.lock().unwrap_or_else(|e| e.into_inner());
+        for (field, value) in [
+            ("shard", "2"),
+            ("stream", "0"),
+            ("topic", "1"),
+            ("partition", "2"),
+            ("panic", "\"a bug\""),
+        ] {
+            assert!(fields.0.contains(&(field, value.to_owned())), "{field}: {fields:?}");
+        }
+        assert_eq!(panics.count_and_last_message(), (1, Some("shard 2: a bug".to_owned())));
+    }
+}

@@ -1,0 +1,208 @@
+//! Between catalog and directories, on real files: a crash behind each step of each change. What it
+//! leaves is put together from the directory before the change and the one after it: the catalog of
+//! the later one, and of the partitions' directories as many steps as were taken.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use corelog::error::ChangeError;
+use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
+use corelog_format::Manifest;
+
+use crate::support::{
+    batch, batches, builder, fresh_dir, reopen_clean, small_segments, until_trash_has,
+};
+
+type Change = fn(&Client) -> Result<(), ChangeError>;
+
+/// Each kind of change that ends or begins partitions, of what `begin` makes.
+const CHANGES: [(&str, Change); 8] = [
+    ("create a topic", |c| c.catalog().create_topic(0, "new", topic_config(3)).wait().map(drop)),
+    ("delete a topic", |c| c.catalog().delete_topic(0, "x").wait()),
+    ("purge a topic", |c| c.catalog().purge_topic(0, "x").wait()),
+    ("add partitions", |c| c.catalog().add_partitions(0, "x", 2).wait().map(drop)),
+    ("remove partitions", |c| c.catalog().remove_partitions(0, "x", 2).wait().map(drop)),
+    ("delete a stream", |c| c.catalog().delete_stream("s").wait()),
+    ("purge a stream", |c| c.catalog().purge_stream("s").wait()),
+    ("delete and create again", |c| {
+        let deleted = c.catalog().delete_topic(0, "x").wait();
+        deleted.and(c.catalog().create_topic(0, "z", topic_config(2)).wait().map(drop))
+    }),
+];
+
+fn topic_config(partitions: u32) -> TopicConfig {
+    TopicConfig { partitions, ..small_segments() }
+}
+
+/// Two streams; the first has two topics of three and of one partition. Each partition has messages.
+fn create_initial_state(data: &Path) {
+    let engine = builder(data, 2).open().expect("a fresh directory opens");
+    let client = engine.client();
+    let catalog = client.catalog();
+    for name in ["s", "other"] {
+        catalog.create_stream(name).wait().expect("it is new");
+    }
+    for (stream, name, partitions) in [(0, "x", 3), (0, "y", 1), (1, "x", 1)] {
+        catalog.create_topic(stream, name, topic_config(partitions)).wait().expect("it is new");
+    }
+    for id in partition_ids(&client) {
+        let tag = u64::from(id.stream * 100 + id.topic * 10 + id.partition) + 1;
+        for number in 0..tag % 7 + 1 {
+            let bytes = batch(tag * 1_000 + number, 1, 500);
+            client.append_blocking(id, bytes, Ack::Durable).expect("it fits");
+        }
+    }
+    engine.close_blocking().expect("nothing is wrong");
+}
+
+/// All partitions that the catalog has.
+fn partition_ids(client: &Client) -> Vec<PartitionId> {
+    let catalog = client.catalog();
+    let mut ids = Vec::new();
+    for stream in catalog.streams() {
+        for topic in catalog.topics(stream.id).expect("it is there") {
+            let partitions = 0..topic.partitions.len() as u32;
+            ids.extend(
+                partitions.map(|partition| PartitionId::new(stream.id, topic.id, partition)),
+            );
+        }
+    }
+    ids
+}
+
+/// What is served, by partition.
+fn batches_by_partition(client: &Client) -> BTreeMap<PartitionId, Vec<Vec<u8>>> {
+    let all = |id| {
+        let poll = Poll::first().max_bytes(1 << 20);
+        batches(&client.poll_blocking(id, poll).unwrap_or_else(|error| panic!("{id}: {error}")))
+    };
+    partition_ids(client).into_iter().map(|id| (id, all(id))).collect()
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("the target is writable");
+    for entry in fs::read_dir(from).expect("it is there") {
+        let entry = entry.expect("it can be listed");
+        let to = to.join(entry.file_name());
+        if entry.file_type().expect("it has one").is_dir() {
+            copy_dir(&entry.path(), &to);
+        } else {
+            fs::copy(entry.path(), to).expect("it can be copied");
+        }
+    }
+}
+
+/// The partitions' directories below `data`, and the life that each manifest names.
+fn incarnations_on_disk(data: &Path) -> BTreeMap<PathBuf, u64> {
+    let mut found = BTreeMap::new();
+    let mut todo = vec![data.join("streams")];
+    while let Some(dir) = todo.pop() {
+        let Ok(entries) = fs::read_dir(&dir) else { continue };
+        for entry in entries.map(|entry| entry.expect("it can be listed")) {
+            if entry.file_type().expect("it has one").is_dir() {
+                todo.push(entry.path());
+            } else if entry.file_name() == "manifest" {
+                let bytes = fs::read(entry.path()).expect("it is there");
+                let (a, b) = bytes.split_at(bytes.len() / 2);
+                let (manifest, _) = Manifest::pick(a, b).expect("ours").expect("it is stored");
+                let path = dir.strip_prefix(data).expect("it is below").to_owned();
+                found.insert(path, manifest.incarnation);
+            }
+        }
+    }
+    found
+}
+
+/// What one step of a change does to the directories.
+enum DirectoryStep {
+    MoveToTrash(PathBuf, u64),
+    Create(PathBuf),
+}
+
+fn apply_step(step: &DirectoryStep, data: &Path, after: &Path) {
+    match step {
+        DirectoryStep::MoveToTrash(path, incarnation) => {
+            let numbers: Vec<_> = path
+                .iter()
+                .filter_map(|part| part.to_str().and_then(|part| part.parse::<u32>().ok()))
+                .map(|number| number.to_string())
+                .collect();
+            let trash = data.join("trash");
+            fs::create_dir_all(&trash).expect("the target is writable");
+            let to = trash.join(format!("{}-{incarnation}", numbers.join("-")));
+            fs::rename(data.join(path), to).expect("it is there");
+        }
+        DirectoryStep::Create(path) => copy_dir(&after.join(path), &data.join(path)),
+    }
+}
+
+/// Waits until nothing is in the trash and no partition has a directory that it should not have.
+fn assert_cleaned_up(data: &Path, wanted: &BTreeMap<PathBuf, u64>, what: &str) {
+    until_trash_has(data, 0);
+    assert_eq!(&incarnations_on_disk(data), wanted, "{what}: directories and their lives");
+}
+
+/// Applies `change` to `data` and returns the catalog from before any deletion was completed.
+fn committed_catalog(data: &Path, change: Change) -> Vec<u8> {
+    let (engine, client) = reopen_clean(data, 1);
+    // A file in place of the trash makes deletions fail after the commit, so tombstones stay.
+    fs::write(data.join("trash"), "").expect("nothing was deleted yet");
+    let _ = change(&client);
+    let catalog = fs::read(data.join("catalog.redb")).expect("it is there");
+    drop(engine);
+    fs::remove_file(data.join("trash")).expect("it is there");
+    drop(builder(data, 1).open().expect("the start completes the change"));
+    catalog
+}
+
+#[test]
+fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
+    let root = fresh_dir("protocol");
+    let before = root.join("before");
+    create_initial_state(&before);
+    let mut crashes = 0;
+    for (number, (what, change)) in CHANGES.iter().enumerate() {
+        let [live, after] = ["live", "after"].map(|name| root.join(format!("{name}_{number}")));
+        copy_dir(&before, &live);
+        let (engine, client) = reopen_clean(&live, 1);
+        change(&client).unwrap_or_else(|error| panic!("{what}: {error}"));
+        let wanted = batches_by_partition(&client);
+        engine.close_blocking().expect("nothing is wrong");
+        copy_dir(&before, &after);
+        let catalog = committed_catalog(&after, *change);
+        assert!(
+            incarnations_on_disk(&after).keys().eq(incarnations_on_disk(&live).keys()),
+            "{what}"
+        );
+        let (old, new) = (incarnations_on_disk(&before), incarnations_on_disk(&after));
+        let ended = old.iter().filter(|(path, incarnation)| new.get(*path) != Some(incarnation));
+        let begun = new.iter().filter(|(path, incarnation)| old.get(*path) != Some(incarnation));
+        let moves =
+            ended.map(|(path, incarnation)| DirectoryStep::MoveToTrash(path.clone(), *incarnation));
+        let steps: Vec<DirectoryStep> =
+            moves.chain(begun.map(|(path, _)| DirectoryStep::Create(path.clone()))).collect();
+        assert!(!steps.is_empty(), "{what}");
+        for taken in 0..=steps.len() {
+            let what = format!("{what}, {taken} of {} steps", steps.len());
+            let data = root.join("crashed");
+            let _ = fs::remove_dir_all(&data);
+            copy_dir(&before, &data);
+            fs::write(data.join("catalog.redb"), &catalog).expect("it is there");
+            steps[..taken].iter().for_each(|step| apply_step(step, &data, &after));
+            for restart in 0..2 {
+                let engine = builder(&data, 1 + restart).open();
+                let engine = engine.unwrap_or_else(|error| panic!("{what}: {error}"));
+                let client = engine.client();
+                assert_eq!(batches_by_partition(&client), wanted, "{what}");
+                let gone = old.len().max(4) as u32 + 7;
+                let orphan = PartitionId::new(0, 0, gone);
+                assert!(client.poll_blocking(orphan, Poll::first()).is_err());
+                assert_cleaned_up(&data, &new, &what);
+                engine.close_blocking().expect("nothing is wrong");
+            }
+            crashes += 1;
+        }
+    }
+    assert!(crashes > 25, "{crashes}");
+}

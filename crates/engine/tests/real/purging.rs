@@ -1,0 +1,176 @@
+//! Topics that are emptied and deleted while somebody reads, waits and appends; and where that fails
+//! half way.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::error::{AppendError, PollError, storage};
+use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
+use corelog_format::BatchHeader;
+use corelog_testkit::campaign_size;
+use corelog_testkit::wait::until;
+
+use crate::support::{
+    P, batch, batches, builder, fresh_dir, open_with_topic, partition_dir, reopen_clean,
+    small_segments,
+};
+
+const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+const PARTITION: PartitionId = P;
+
+/// The partition is away for a moment, or for good.
+fn is_partition_gone(error: &PollError) -> bool {
+    let away = [PollError::UnknownPartition(PARTITION).to_string(), PollError::Closed.to_string()];
+    away.contains(&error.to_string())
+        || matches!(error, PollError::Storage(storage::PollError::Closed))
+}
+
+/// Appends batches that say in which round they were sent.
+fn produce(client: &Client, round: &AtomicU64, end: &AtomicBool) -> u64 {
+    let mut stored = 0;
+    while !end.load(Ordering::Relaxed) {
+        let tag = round.load(Ordering::SeqCst);
+        match client.append_blocking(P, batch(tag, 1, 20_000), Ack::Written) {
+            Ok(_) => stored += 1,
+            Err(AppendError::UnknownPartition(_) | AppendError::Storage(_)) => {}
+            Err(error) => panic!("{error}"),
+        }
+    }
+    stored
+}
+
+/// Reads from the front again and again: what is served is whole, in order, and not older than the
+/// last round that had ended before the poll.
+fn consume(
+    client: &Client,
+    round: &AtomicU64,
+    end: &AtomicBool,
+    wait: Duration,
+    served: &AtomicU64,
+) {
+    let mut next = 0;
+    while !end.load(Ordering::Relaxed) {
+        let over = round.load(Ordering::SeqCst).saturating_sub(1);
+        let poll = Poll::offset(next).max_bytes(200_000).max_wait(wait);
+        let records = match client.poll_blocking(P, poll) {
+            Ok(records) => records,
+            Err(error) if is_partition_gone(&error) => {
+                next = 0;
+                continue;
+            }
+            Err(error) => panic!("{error}"),
+        };
+        let mut expected = records.first_offset();
+        for stored in batches(&records) {
+            let header = BatchHeader::parse(&stored).expect("it was verified");
+            assert_eq!(Some(header.base_offset), expected);
+            expected = header.end_offset();
+            let payload = &stored[stored.len() - 20_000..];
+            let text = std::str::from_utf8(&payload[..20]).expect("it is text");
+            let tag: u64 = text.split('/').next().expect("a tag").parse().expect("a number");
+            assert!(tag >= over, "round {tag} is served after the end of round {over}");
+            served.fetch_add(1, Ordering::Relaxed);
+        }
+        next = if records.is_empty() { 0 } else { records.next_offset() };
+    }
+}
+
+#[test]
+fn polls_never_return_batches_from_before_a_purge() {
+    let dir = fresh_dir("emptying_meanwhile");
+    let (engine, client) = open_with_topic(&dir, 2, small_segments());
+    let (round, end) = (AtomicU64::new(1), AtomicBool::new(false));
+    let served = [0; 3].map(AtomicU64::new);
+    thread::scope(|scope| {
+        let (round, end, client, served) = (&round, &end, &client, &served);
+        let producer = scope.spawn(move || produce(client, round, end));
+        for (wait, served) in [0, 0, 3_600].map(Duration::from_secs).into_iter().zip(served) {
+            scope.spawn(move || consume(client, round, end, wait, served));
+        }
+        // In a thread, so that the others are stopped after a failure too.
+        let rounds = scope.spawn(move || {
+            for _ in 0..campaign_size(6, 20) {
+                let progress = || {
+                    let appended = client.watermarks_blocking(P).map(|marks| marks.appended());
+                    (appended.ok(), served.each_ref().map(|count| count.load(Ordering::Relaxed)))
+                };
+                until(
+                    "a sealed segment, and batches for every reader",
+                    progress,
+                    |(appended, served)| *appended > Some(60) && !served.contains(&0),
+                );
+                let stored = client.store_offset(P, CONSUMER, 0, Ack::Durable).wait();
+                assert!(stored.is_ok(), "{stored:?}");
+                client.catalog().purge_topic(0, 0).wait().expect("it is there");
+                // What was appended before has gone. Two rounds may meet in one log, since who appends
+                // may have looked at the number before.
+                round.fetch_add(1, Ordering::SeqCst);
+                let left = client.offset(P, CONSUMER).wait().expect("it is known");
+                assert_eq!(left, None, "what was stored goes with the messages");
+            }
+        });
+        let rounds = rounds.join();
+        client.catalog().delete_topic(0, 0).wait().expect("it is there");
+        end.store(true, Ordering::Relaxed);
+        rounds.expect("no panic");
+        assert!(producer.join().expect("no panic") > 10);
+        // The scope ends only if the end of the topic answers the reader that waits an hour.
+    });
+    assert!(client.poll_blocking(P, Poll::first()).is_err());
+    engine.close_blocking().expect("nothing is wrong");
+}
+
+/// The manifest says whose a directory is. Where it is damaged, emptying the topic must not bring the
+/// old messages back as those of the new log.
+#[test]
+fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
+    for delete in [false, true] {
+        let dir = fresh_dir(&format!("emptying_unreadable_{delete}"));
+        let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
+        client.append_blocking(P, batch(1, 1, 100), Ack::Durable).expect("it fits");
+        engine.close_blocking().expect("nothing is wrong");
+        fs::write(partition_dir(&dir, P).join("manifest"), [0xEE; 8192]).expect("it is there");
+        let engine = builder(&dir, 1).open().expect("it is read without a mark");
+        let client = engine.client();
+        assert_eq!(client.poll_blocking(P, Poll::first()).expect("it is served").messages(), 1);
+        fs::write(partition_dir(&dir, P).join("manifest"), [0xEE; 8192]).expect("it is there");
+        if delete {
+            client.catalog().delete_topic(0, 0).wait().expect("it is there");
+            client.catalog().create_topic(0, "0", TopicConfig::default()).wait().expect("it goes");
+        } else {
+            client.catalog().purge_topic(0, 0).wait().expect("it is there");
+        }
+        let records = client.poll_blocking(P, Poll::first()).expect("it is served");
+        assert!(records.is_empty(), "{} messages came back", records.messages());
+        engine.close_blocking().expect("nothing is wrong");
+    }
+}
+
+/// A partition that comes again under the number of one that went has nothing that was stored there.
+#[test]
+fn stored_offsets_are_deleted_with_a_removed_partition() {
+    let dir = fresh_dir("emptying_stored");
+    let (engine, client) =
+        open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments() });
+    let id = PartitionId { partition: 1, ..P };
+    let catalog = client.catalog();
+    let append = |tag| client.append_blocking(id, batch(tag, 1, 9), Ack::Durable).expect("it fits");
+    for tag in 0..3 {
+        append(tag);
+    }
+    client.store_offset(id, CONSUMER, 2, Ack::Durable).wait().expect("it is there");
+    catalog.remove_partitions(0, 0, 1).wait().expect("there are two");
+    catalog.add_partitions(0, 0, 1).wait().expect("there is room");
+    append(9);
+    assert_eq!(client.offset(id, CONSUMER).wait().expect("it is known"), None);
+    let first = client.poll_blocking(id, Poll::next(CONSUMER)).expect("it is served");
+    assert_eq!((first.first_offset(), first.messages()), (Some(0), 1));
+    drop(first);
+    engine.close_blocking().expect("nothing is wrong");
+    let (engine, client) = reopen_clean(&dir, 1);
+    assert_eq!(client.offset(id, CONSUMER).wait().expect("it is known"), None);
+    engine.close_blocking().expect("nothing is wrong");
+}

@@ -1,0 +1,89 @@
+//! On the file system of the target directory.
+
+use std::fs::{self, File};
+use std::os::fd::AsFd;
+use std::os::unix::fs::symlink;
+
+use corelog_io::IoOp;
+use tempfile::TempDir;
+
+use super::*;
+
+fn temp_dir() -> TempDir {
+    let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp");
+    fs::create_dir_all(&base).expect("it is writable");
+    // The name without `..`, which the engine's paths do not have either.
+    tempfile::tempdir_in(base.canonicalize().expect("it is there")).expect("a directory")
+}
+
+/// A directory with a file of five bytes in it.
+fn dir_with_file() -> (TempDir, FastOpenDir, PathBuf) {
+    let dir = temp_dir();
+    let file = dir.path().join("a");
+    fs::write(&file, [1; 5]).expect("it is new");
+    // Built directly, so that the tests run on every file system.
+    let opened = File::open(dir.path()).expect("it is there");
+    let device = rustix::fs::fstat(&opened).expect("it is open").st_dev;
+    let fast_open_dir = FastOpenDir { path: dir.path().to_owned(), dir: opened.into(), device };
+    (dir, fast_open_dir, file)
+}
+
+#[test]
+fn the_fast_path_is_available_only_on_ext4() {
+    let (dir, expected, _) = dir_with_file();
+    let is_ext4 = rustix::fs::statfs(dir.path()).expect("it is there").f_type == 0xef53;
+    assert_eq!(
+        FastOpenDir::try_new(dir.path()).map(|fast_open_dir| fast_open_dir.device),
+        is_ext4.then_some(expected.device)
+    );
+}
+
+const OPEN_LOCKED: Open =
+    Open { write: true, lock: true, create_new: false, dsync: false, short: false };
+
+#[test]
+fn a_cached_file_is_opened_and_locked_on_the_fast_path() {
+    let (_dir, fast_open_dir, file) = dir_with_file();
+    let opened = fast_open_dir.open(&file, OPEN_LOCKED).expect("it is in memory");
+    let (fd, len) = opened.expect("nothing is wrong with it");
+    assert_eq!(len, 5);
+    let flags = rustix::fs::fcntl_getfl(&fd).expect("it is open");
+    assert!(flags.contains(OFlags::DIRECT | OFlags::RDWR) && !flags.contains(OFlags::NONBLOCK));
+    let second =
+        fast_open_dir.open(&file, OPEN_LOCKED).expect("it is in memory").expect_err("it is locked");
+    assert_eq!(second.op, IoOp::Lock);
+    drop(fd);
+    fast_open_dir.open(&file, OPEN_LOCKED).expect("it is in memory").expect("it is free again");
+}
+
+#[test]
+fn new_missing_symlinked_and_outside_files_skip_the_fast_path() {
+    let (dir, fast_open_dir, file) = dir_with_file();
+    let new = Open { create_new: true, ..OPEN_LOCKED };
+    assert!(
+        fast_open_dir.open(&dir.path().join("b"), new).is_none() && !dir.path().join("b").exists()
+    );
+    assert!(fast_open_dir.open(&dir.path().join("absent"), OPEN_LOCKED).is_none());
+    let link = dir.path().join("link");
+    symlink(&file, &link).expect("it is new");
+    assert!(fast_open_dir.open(&link, OPEN_LOCKED).is_none(), "a link to a file");
+    // /proc is a file system of its own, and in memory.
+    let out = dir.path().join("out");
+    symlink("/proc/self", &out).expect("it is new");
+    let read = Open { write: false, lock: false, ..OPEN_LOCKED };
+    assert!(fast_open_dir.open(&out.join("status"), read).is_none(), "another file system");
+    assert!(fast_open_dir.open(Path::new("/etc/passwd"), read).is_none(), "elsewhere");
+    assert!(FastOpenDir::try_new(Path::new("/proc/self")).is_none());
+    assert!(FastOpenDir::try_new(&file).is_none(), "no directory");
+}
+
+#[test]
+fn unlinked_files_and_other_file_systems_cannot_use_the_fast_close() {
+    let (_dir, fast_open_dir, file) = dir_with_file();
+    let open = File::open(&file).expect("it is there");
+    assert!(fast_open_dir.can_close(open.as_fd()));
+    fs::remove_file(&file).expect("it is there");
+    assert!(!fast_open_dir.can_close(open.as_fd()), "its blocks go with the descriptor");
+    let other = File::open("/proc/self/status").expect("it is there");
+    assert!(!fast_open_dir.can_close(other.as_fd()));
+}

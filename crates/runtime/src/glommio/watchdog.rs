@@ -1,0 +1,224 @@
+//! A thread that wakes executors whose pulse has stopped.
+//!
+//! An executor can sleep over tasks that are ready to run, and over those that would keep its pulse
+//! going (see `timers`): on a machine with more work than CPUs a thread loses its CPU at nearly every
+//! wake, so that eight reads in a row are soon slept over, and then it sleeps for ever. A wake from
+//! another thread reaches it all the same: glommio asks for the event of those anew before each
+//! sleep, without a task. So this thread looks ten times a second whether each pulse has gone on, and
+//! wakes a task of the executor where it has not.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use std::{io, mem};
+
+/// Between two looks; the slowest pulse beats 25 times in it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Looks between two wakes of an executor that does not come to itself, at most: one that is kept
+/// busy by a task takes no wakes, and each that waits costs one of 32,767 references.
+const BACKOFF_CHECKS_MAX: u32 = 128;
+
+/// What an executor shows of itself.
+#[derive(Default)]
+pub(crate) struct Heartbeat {
+    beats: AtomicU64,
+    /// Of a task that never ends, or of the thread before its first task. `None` without an executor.
+    waker: Mutex<Option<Waker>>,
+}
+
+impl Heartbeat {
+    /// The pulse goes on.
+    pub(crate) fn beat(&self) {
+        self.beats.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whom to wake where it does not.
+    pub(crate) fn set_waker(&self, waker: &Waker) {
+        let old = self.lock().replace(waker.clone());
+        drop(old);
+    }
+
+    /// Nobody is woken any more when this returns. Called on the executor's thread, before the
+    /// executor is dropped.
+    pub(crate) fn clear_waker(&self) {
+        let old = self.lock().take();
+        drop(old);
+    }
+
+    /// As [`Heart::leave`], where the executor is leaked and its task may not be touched.
+    pub(crate) fn leak_waker(&self) {
+        mem::forget(self.lock().take());
+    }
+
+    /// Wakes the task, under the lock: it is there as long as its waker is.
+    fn wake(&self) {
+        self.lock().iter().for_each(Waker::wake_by_ref);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Waker>> {
+        self.waker.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The thread, for all executors of an engine. Ends when this is dropped.
+pub(crate) struct Watchdog {
+    shared: Arc<WatchdogShared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct WatchdogShared {
+    state: Mutex<WatchdogState>,
+    stop_signal: Condvar,
+}
+
+#[derive(Default)]
+struct WatchdogState {
+    executors: Vec<WatchedExecutor>,
+    is_stopped: bool,
+}
+
+struct WatchedExecutor {
+    heartbeat: Arc<Heartbeat>,
+    last_beats: u64,
+    /// Looks since the pulse was seen to go on.
+    stalled_checks: u32,
+}
+
+impl Watchdog {
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// There are no threads left.
+    pub(crate) fn start() -> io::Result<Watchdog> {
+        let shared = Arc::new(WatchdogShared::default());
+        let watching = Arc::clone(&shared);
+        let thread = thread::Builder::new()
+            .name("corelog-watch".to_owned())
+            .spawn(move || watching.run())?;
+        Ok(Watchdog { shared, thread: Some(thread) })
+    }
+
+    /// The heart of one more executor.
+    pub(crate) fn add_heartbeat(&self) -> Arc<Heartbeat> {
+        let heartbeat = Arc::new(Heartbeat::default());
+        let watched =
+            WatchedExecutor { heartbeat: Arc::clone(&heartbeat), last_beats: 0, stalled_checks: 0 };
+        self.shared.lock().executors.push(watched);
+        heartbeat
+    }
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        self.shared.lock().is_stopped = true;
+        self.shared.stop_signal.notify_all();
+        // It panics nowhere; and if it did, there is nothing left for it to do.
+        self.thread.take().into_iter().for_each(|thread| drop(thread.join()));
+    }
+}
+
+impl WatchdogShared {
+    fn run(&self) {
+        let mut state = self.lock();
+        while !state.is_stopped {
+            state.executors.iter_mut().for_each(WatchedExecutor::check);
+            let waited = self.stop_signal.wait_timeout(state, CHECK_INTERVAL);
+            state = waited.map_or_else(|poisoned| poisoned.into_inner().0, |(state, _)| state);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, WatchdogState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl WatchedExecutor {
+    fn check(&mut self) {
+        let beats = self.heartbeat.beats.load(Ordering::Relaxed);
+        self.stalled_checks =
+            if beats == self.last_beats { self.stalled_checks.saturating_add(1) } else { 0 };
+        self.last_beats = beats;
+        // At once, then after twice as long each time.
+        let is_due = self.stalled_checks.is_power_of_two()
+            || self.stalled_checks.is_multiple_of(BACKOFF_CHECKS_MAX);
+        if self.stalled_checks > 0 && is_due {
+            self.heartbeat.wake();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicU32;
+    use std::task::Wake;
+
+    use corelog_testkit::wait::until;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct WakeCounter(AtomicU32);
+
+    impl Wake for WakeCounter {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn watched() -> (WatchedExecutor, Arc<WakeCounter>) {
+        let (heartbeat, woken) = (Arc::new(Heartbeat::default()), Arc::new(WakeCounter::default()));
+        heartbeat.set_waker(&Waker::from(Arc::clone(&woken)));
+        (WatchedExecutor { heartbeat, last_beats: 0, stalled_checks: 0 }, woken)
+    }
+
+    #[test]
+    fn an_executor_with_a_live_heartbeat_is_not_woken() {
+        let (mut watched, woken) = watched();
+        for _ in 0..100 {
+            watched.heartbeat.beat();
+            watched.check();
+        }
+        assert_eq!(woken.0.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn a_stalled_executor_is_woken_with_exponential_backoff() {
+        let (mut watched, woken) = watched();
+        let mut at = Vec::new();
+        for check in 1..=400_u32 {
+            let before = woken.0.load(Ordering::Relaxed);
+            watched.check();
+            if woken.0.load(Ordering::Relaxed) > before {
+                at.push(check);
+            }
+        }
+        assert_eq!(at, [1, 2, 4, 8, 16, 32, 64, 128, 256, 384]);
+        watched.heartbeat.beat();
+        watched.check();
+        watched.check();
+        assert_eq!(woken.0.load(Ordering::Relaxed), 11, "at once, when it stops again");
+    }
+
+    #[test]
+    fn an_executor_that_cleared_its_waker_is_not_woken() {
+        let (mut watched, woken) = watched();
+        watched.heartbeat.clear_waker();
+        watched.check();
+        assert_eq!(woken.0.load(Ordering::Relaxed), 0);
+        assert_eq!(Arc::strong_count(&woken), 1);
+    }
+
+    #[test]
+    fn the_watchdog_thread_wakes_stalled_executors_and_stops_on_drop() {
+        let watch = Watchdog::start().unwrap();
+        let (heartbeat, woken) = (watch.add_heartbeat(), Arc::new(WakeCounter::default()));
+        heartbeat.set_waker(&Waker::from(Arc::clone(&woken)));
+        until("a wake", || woken.0.load(Ordering::Relaxed), |wakes| *wakes > 0);
+        drop(watch);
+        assert_eq!(Arc::strong_count(&heartbeat), 1);
+    }
+}

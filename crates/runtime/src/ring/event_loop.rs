@@ -1,0 +1,278 @@
+//! The event loop and its shutdown.
+//!
+//! A turn collects wake-ups and due timers, runs tasks, submits their I/O and reaps completions. An idle
+//! loop submits and waits in one system call. Neither tasks nor I/O can delay the other for longer than
+//! [`TURN`] and one task.
+
+use std::cell::Cell;
+use std::future::Future;
+use std::mem;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use super::local::{self, LocalState};
+use super::queues::IoQueues;
+use super::request::{Completion, Wait};
+use super::tasks::{ReadyTask, ignore_panic};
+use crate::polling::{Polling, SCHEDULER};
+
+/// The most tasks that run in one turn.
+const TASKS_PER_ITERATION: usize = 32;
+
+/// No further task starts after a turn has lasted this long.
+const TIME_SLICE: Duration = Duration::from_micros(50);
+
+/// Completions that are reaped at a time.
+const REAP_BATCH: usize = 64;
+
+/// How long operations that nobody waits for may take when a run ends, and again before they are
+/// cancelled when the executor goes.
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the kernel may take to end what was cancelled, before the memory of it is leaked.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl LocalState {
+    /// Collects the tasks that other threads have woken, and fires due timers.
+    pub(super) fn begin_iteration(&self) {
+        self.collect_remote_wakes();
+        if self.timers.next_deadline().is_some() {
+            let now = Instant::now();
+            while let Some(waker) = self.timers.pop_due(now) {
+                ignore_panic(|| waker.wake());
+            }
+        }
+    }
+
+    fn collect_remote_wakes(&self) {
+        self.remote.take(|ready| self.remote_run_queue.borrow_mut().push_back(ready));
+    }
+
+    /// The next task. Tasks that other threads have woken alternate with local ones, because their callers wait.
+    fn next_task(&self) -> Option<ReadyTask> {
+        let (mut first, mut second) = (&self.remote_run_queue, &self.run_queue);
+        if self.task_polls.get() % 2 == 1 {
+            mem::swap(&mut first, &mut second);
+        }
+        let next = first.borrow_mut().pop_front();
+        next.or_else(|| second.borrow_mut().pop_front())
+    }
+
+    /// Tasks that are ready.
+    fn ready_count(&self) -> usize {
+        self.remote_run_queue.borrow().len() + self.run_queue.borrow().len()
+    }
+
+    /// Runs tasks until none is left or the turn is over. Wake-ups from other threads join at once.
+    pub(super) fn run_tasks(&self) {
+        let mut until = None;
+        for _ in 0..TASKS_PER_ITERATION {
+            let Some(ready) = self.next_task() else { return };
+            self.task_polls.set(self.task_polls.get() + 1);
+            let until = *until.get_or_insert_with(|| Instant::now() + TIME_SLICE);
+            ignore_panic(|| _ = ready.run());
+            if !self.iteration_waiters.borrow().is_empty() || Instant::now() >= until {
+                return;
+            }
+            self.collect_remote_wakes();
+        }
+    }
+
+    /// Submits I/O and reaps completions. If nothing is ready to run, it waits, at most until `until`.
+    pub(super) fn end_iteration(
+        &self,
+        polling: Polling,
+        until: Option<Instant>,
+        is_woken: &dyn Fn() -> bool,
+    ) {
+        let is_idle = || self.ready_count() == 0 && self.remote.is_empty() && !is_woken();
+        let waiters = mem::take(&mut *self.iteration_waiters.borrow_mut());
+        if !waiters.is_empty() || !is_idle() {
+            self.enter(Wait::NonBlocking);
+        } else if !self.poll_for_work(polling, &is_idle) {
+            self.remote.prepare_to_sleep();
+            self.enter(if is_idle() { self.sleep_limit(until) } else { Wait::NonBlocking });
+            self.remote.mark_awake();
+        }
+        self.reap();
+        self.iterations.set(self.iterations.get() + 1);
+        for waker in waiters {
+            ignore_panic(|| waker.wake());
+        }
+    }
+
+    /// How long the loop may sleep.
+    fn sleep_limit(&self, until: Option<Instant>) -> Wait {
+        let next = self.timers.next_deadline().into_iter().chain(until).min();
+        next.map_or(Wait::Forever, |at| Wait::AtMost(at.saturating_duration_since(Instant::now())))
+    }
+
+    /// Polls as long as the policy allows. True if work has arrived.
+    fn poll_for_work(&self, polling: Polling, is_idle: &dyn Fn() -> bool) -> bool {
+        let in_flight = self.count_ops(IoQueues::outstanding_file_ops);
+        let has_changed = self.in_flight_at_idle.replace(Some(in_flight)) != Some(in_flight);
+        let expected = polling.expected_event(in_flight, has_changed);
+        let (timer, is_submitted) = (self.timers.next_deadline(), Cell::new(false));
+        let has_work = || {
+            // Not before polling has begun: a loop that sleeps submits in the same call.
+            if !is_submitted.replace(true) {
+                self.enter(Wait::NonBlocking);
+            }
+            self.has_events() || !is_idle() || timer.is_some_and(|at| at <= Instant::now())
+        };
+        let found = expected.is_some_and(|expected| SCHEDULER.poll(expected, has_work));
+        if found {
+            // The kernel posts deferred completions only during a call.
+            self.enter(Wait::NonBlocking);
+        }
+        found
+    }
+
+    fn has_events(&self) -> bool {
+        self.io_queues.borrow_mut().as_mut().is_some_and(IoQueues::has_events)
+    }
+
+    fn enter(&self, wait: Wait) {
+        let entered = match &mut *self.io_queues.borrow_mut() {
+            Some(queues) => queues.enter(wait),
+            None => Ok(()),
+        };
+        if let Err((call, error)) = entered {
+            panic!("{call} failed: {error}");
+        }
+    }
+
+    /// Wakes the tasks whose operations have completed.
+    fn reap(&self) {
+        let before = self.count_ops(IoQueues::outstanding_file_ops);
+        let mut batch = [Completion { key: 0, result: 0 }; REAP_BATCH];
+        loop {
+            let count = match &mut *self.io_queues.borrow_mut() {
+                Some(queues) => queues.take(&mut batch),
+                None => 0,
+            };
+            batch[..count].iter().for_each(|completion| self.ops.complete(*completion));
+            if count < REAP_BATCH {
+                break;
+            }
+        }
+        if self.count_ops(IoQueues::outstanding_file_ops) < before {
+            self.in_flight_at_idle.set(None);
+        }
+    }
+
+    fn count_ops(&self, of: impl Fn(&IoQueues) -> usize) -> usize {
+        self.io_queues.borrow().as_ref().map_or(0, of)
+    }
+
+    /// Runs what is ready now, and goes on until no operation is under way or `patience` has
+    /// passed. Waits, which may never end, are not waited for.
+    pub(super) fn drain(&self, timeout: Duration) {
+        let until = Instant::now() + timeout;
+        let mut ready = self.ready_count() as u64;
+        loop {
+            self.begin_iteration();
+            let before = self.task_polls.get();
+            self.run_tasks();
+            ready = ready.saturating_sub(self.task_polls.get() - before);
+            let is_over = (ready == 0 && self.count_ops(IoQueues::outstanding_file_ops) == 0)
+                || Instant::now() >= until;
+            // Some tasks wait for the end of a turn, so there is always a last one.
+            self.end_iteration(Polling::default(), Some(until), &|| is_over);
+            if is_over {
+                return;
+            }
+        }
+    }
+
+    /// Drops every task. False if one is missing, because a thread stalled while it was waking it.
+    pub(super) fn drop_tasks(&self) -> bool {
+        let until = Instant::now() + DRAIN_TIMEOUT;
+        loop {
+            // A task that is woken is dropped as it comes out of the queue.
+            for waker in self.live_tasks.all_wakers() {
+                ignore_panic(|| waker.wake());
+            }
+            self.collect_remote_wakes();
+            while let Some(ready) = self.next_task() {
+                ignore_panic(|| drop(ready));
+            }
+            if self.live_tasks.is_empty() {
+                return true;
+            }
+            if Instant::now() >= until {
+                return false;
+            }
+            std::thread::yield_now();
+        }
+    }
+
+    /// Waits until the kernel has answered every operation; true where it has.
+    pub(super) fn finish_io(&self) -> bool {
+        let ended = |timeout: Duration, cancel: bool| {
+            let until = Instant::now() + timeout;
+            while self.count_ops(IoQueues::outstanding_ops) > 0 {
+                let now = Instant::now();
+                if now >= until {
+                    return false;
+                }
+                if cancel && let Some(queues) = &mut *self.io_queues.borrow_mut() {
+                    queues.cancel_all();
+                }
+                // Those that were waiting for room come with the next round, and are cancelled
+                // then.
+                self.remote.prepare_to_sleep();
+                self.enter(Wait::AtMost((until - now).min(Duration::from_millis(100))));
+                self.remote.mark_awake();
+                self.reap();
+            }
+            true
+        };
+        ended(DRAIN_TIMEOUT, false) || ended(CANCEL_TIMEOUT, true)
+    }
+}
+
+/// Lets the tasks that are ready run first.
+pub(crate) fn yield_now() -> impl Future<Output = ()> + 'static {
+    let mut yielded = false;
+    std::future::poll_fn(move |cx| {
+        if mem::replace(&mut yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+}
+
+/// Ends the turn, and completes once earlier I/O is submitted and completions are reaped.
+pub(crate) fn turn_to_io() -> impl Future<Output = ()> + 'static {
+    IterationEnd { started_in: None }
+}
+
+struct IterationEnd {
+    started_in: Option<u64>,
+}
+
+impl Future for IterationEnd {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let local = local::expect_current();
+        let turns = local.iterations.get();
+        if *self.started_in.get_or_insert(turns) != turns {
+            return Poll::Ready(());
+        }
+        local.iteration_waiters.borrow_mut().push(cx.waker().clone());
+        Poll::Pending
+    }
+}
+
+/// The number of turns that this thread's executor has completed.
+///
+/// # Panics
+///
+/// On a thread without an executor.
+pub(crate) fn turns() -> u64 {
+    local::expect_current().iterations.get()
+}

@@ -1,0 +1,56 @@
+//! The shard's side of [`crate::transport::polling`]: it stays awake for a thread that blocks on it.
+
+use std::sync::Arc;
+
+use corelog_io::{Platform, Spawn};
+
+use crate::transport::polling::{Expected, Scheduler, SharedPolling};
+use crate::transport::records::Lend;
+use crate::worker::shard::{BytesOf, Shard, ShardState};
+
+impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
+    /// Lets this shard and a thread that blocks on it poll briefly before they sleep.
+    pub fn poll_before_sleeping(&self, scheduler: Scheduler) {
+        let (handle, polling) =
+            (&self.state.endpoint.handle, Arc::new(SharedPolling::new(scheduler)));
+        for cell in [
+            &handle.appends.polling,
+            &handle.flushes.polling,
+            &handle.polls.polling,
+            &handle.offset_stores.polling,
+        ] {
+            cell.get_or_init(|| Arc::clone(&polling));
+        }
+    }
+}
+
+impl<P: Platform, L> ShardState<P, L> {
+    /// Polls until the next request, if a blocked caller is likely to send one soon. Tasks and I/O go on.
+    pub(super) async fn busy_poll(&self) {
+        let handle = &self.endpoint.handle;
+        let Some(polling) = handle.appends.polling.get() else { return };
+        let has_work = || {
+            !self.endpoint.inbox.is_empty()
+                || !handle.wake_queue.is_empty()
+                || self.is_shutting_down()
+        };
+        let awaited =
+            || handle.appends.budget().in_flight().0 + handle.flushes.budget().in_flight().0;
+        while polling.has_remote_caller() && !has_work() {
+            let awaited_before = awaited();
+            if awaited_before > 1 {
+                return;
+            }
+            let is_serving = awaited_before > 0;
+            let expected = if is_serving { Expected::Response } else { Expected::Request };
+            let Some(mut wait) = polling.scheduler.begin(expected) else { return };
+            loop {
+                match wait.step(|| has_work() || (is_serving && awaited() == 0)) {
+                    Some(true) => break,
+                    Some(false) => return polling.forget_caller(),
+                    None => self.platform().spawn().turn_to_io().await,
+                }
+            }
+        }
+    }
+}

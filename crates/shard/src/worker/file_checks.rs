@@ -1,0 +1,78 @@
+//! Periodically checks that the journal and the active segments are still at their paths.
+
+use std::collections::BTreeMap;
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_io::{Clock, Platform};
+use corelog_storage::Partition;
+
+use crate::panics::catch_panic_async;
+use crate::placement::PartitionId;
+use crate::transport::records::Lend;
+use crate::worker::shard::{BytesOf, Shard, ShardState};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Partitions that are checked per interval. If the shard has more, they take turns.
+const PARTITIONS_PER_CHECK_MAX: usize = 1024;
+/// Lookups in one request to the disk.
+const LOOKUPS_PER_REQUEST: usize = 64;
+
+/// Each target has at most one check in flight, so a device that hangs delays only its own checks.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum CheckTarget {
+    Journal,
+    Device(Option<u64>),
+}
+
+impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
+    /// Detects files that are removed, moved or replaced while they are in use. The future never
+    /// completes: run it beside [`Shard::run`], and drop it afterwards.
+    pub fn watch_files(&self) -> impl Future<Output = ()> + use<P, L> {
+        Rc::clone(&self.state).watch_files()
+    }
+}
+
+impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+    async fn watch_files(self: Rc<Self>) {
+        let mut checks: BTreeMap<CheckTarget, Pin<Box<dyn Future<Output = ()> + '_>>> =
+            BTreeMap::new();
+        let mut unchecked = Vec::new();
+        loop {
+            let mut interval = pin!(self.platform().clock().sleep(CHECK_INTERVAL));
+            poll_fn(|cx| {
+                checks.retain(|_, check| check.as_mut().poll(cx).is_pending());
+                interval.as_mut().poll(cx)
+            })
+            .await;
+            if let Some(journal) = self.journal.get() {
+                checks
+                    .entry(CheckTarget::Journal)
+                    .or_insert_with(|| Box::pin(journal.check_file()));
+            }
+            if unchecked.is_empty() {
+                unchecked = self.partitions.borrow().ids();
+            }
+            let mut by_device = BTreeMap::<_, Vec<_>>::new();
+            for id in unchecked.drain(unchecked.len().saturating_sub(PARTITIONS_PER_CHECK_MAX)..) {
+                if let Some(partition) = self.partitions.borrow().instance(id) {
+                    by_device.entry(CheckTarget::Device(partition.device())).or_default().push(id);
+                }
+            }
+            for (device, ids) in by_device {
+                checks.entry(device).or_insert_with(|| Box::pin(self.check_files(ids)));
+            }
+        }
+    }
+
+    async fn check_files(&self, ids: Vec<PartitionId>) {
+        for batch in ids.chunks(LOOKUPS_PER_REQUEST) {
+            let open =
+                Vec::from_iter(batch.iter().filter_map(|id| self.partitions.borrow().get(*id)));
+            // A partition that panics poisons itself, and must not end the checks of the others.
+            let _ = catch_panic_async(Partition::check_files(&open)).await;
+        }
+    }
+}

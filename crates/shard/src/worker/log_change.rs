@@ -1,0 +1,64 @@
+//! Truncates, resets or widens a partition. Its other requests wait meanwhile, in order.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use corelog_io::Platform;
+use corelog_storage::{LogBounds, LogError, OpenReport};
+
+use crate::error::{ControlError, FailureReason};
+use crate::panics::catch_panic_async;
+use crate::placement::PartitionId;
+use crate::transport::records::Lend;
+use crate::transport::reply::Reply;
+use crate::transport::request::LogChange;
+use crate::worker::partitions::OpenPartition;
+use crate::worker::shard::{BytesOf, ShardState};
+
+/// The partition that replaces a cut one, or why there is none.
+type ReopenResult<P> = Result<(OpenPartition<P>, OpenReport), FailureReason>;
+
+impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+    pub(crate) fn change_log(
+        self: &Rc<Self>,
+        id: PartitionId,
+        old: OpenPartition<P>,
+        change: LogChange,
+        reply: Reply<LogBounds, ControlError>,
+    ) {
+        let paused = self.partitions.borrow_mut().pause(id);
+        if let Err(error) = paused {
+            return reply.send(Err(error));
+        }
+        let state = Rc::clone(self);
+        self.spawn(async move {
+            let done = catch_panic_async(apply_change(&old, change)).await;
+            match done.unwrap_or_else(|message| Ok(Some(Err(FailureReason::Panicked(message))))) {
+                Ok(Some(successor)) => {
+                    // Before the requests that waited change them.
+                    let bounds = successor.as_ref().map_or(&old, |(new, _)| new).bounds();
+                    reply.send(state.finish_open(id, successor, false).map(|_| bounds));
+                }
+                unchanged => {
+                    let result = unchanged.map(|_| old.bounds()).map_err(ControlError::Log);
+                    let waiting = state.partitions.borrow_mut().finish_open(id, Ok(old));
+                    waiting.into_iter().for_each(|op| state.dispatch(id, op));
+                    reply.send(result);
+                }
+            }
+        });
+    }
+}
+
+/// `None` if there is nothing to change.
+async fn apply_change<P: Platform>(
+    old: &OpenPartition<P>,
+    change: LogChange,
+) -> Result<Option<ReopenResult<P>>, LogError> {
+    let plan = match change {
+        LogChange::TruncateOrReset(cut) => Some(old.plan_cut(cut).await?),
+        LogChange::ExtendOffsetRange(offsets) => old.plan_holes(offsets).await?,
+    };
+    let Some(plan) = plan else { return Ok(None) };
+    Ok(Some(old.cut(plan).await.map_err(|error| FailureReason::Open(Arc::new(error)))))
+}

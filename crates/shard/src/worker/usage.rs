@@ -1,0 +1,135 @@
+//! What the partitions of a shard hold, in one answer for many of them.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_io::{Clock, Platform};
+use corelog_storage::Figures;
+
+use crate::error::{ControlError, Unavailable};
+use crate::panics::catch_panic_async;
+use crate::placement::PartitionId;
+use crate::transport::control_types::Scope;
+use crate::transport::records::Lend;
+use crate::transport::reply::Reply;
+use crate::worker::shard::{BytesOf, ShardState};
+
+/// Partitions between two looks of the shard at what else there is to do.
+const PARTITIONS_PER_YIELD: usize = 64;
+
+/// A request for known figures waits this many pauses for the measurement that it has started.
+const MEASUREMENT_CHECKS_MAX: usize = 50;
+const MEASUREMENT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
+    /// Answers `reply` with what the open partitions of `scope` hold, by id.
+    pub(crate) fn serve_usage(
+        self: &Rc<Self>,
+        scope: Scope,
+        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+    ) {
+        let unopened = self.deferred.in_scope(scope, false);
+        if unopened.is_empty() {
+            return self.serve_usage_without_opening(scope, reply);
+        }
+        let state = Rc::clone(self);
+        self.spawn(async move {
+            state.wait_until_opened(&unopened).await;
+            match state.is_shutting_down() {
+                true => reply.send(Err(Unavailable::Closed.into())),
+                false => state.serve_usage_without_opening(scope, reply),
+            }
+        });
+    }
+
+    fn serve_usage_without_opening(
+        self: &Rc<Self>,
+        scope: Scope,
+        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+    ) {
+        let state = Rc::clone(self);
+        let partitions = self.partitions.borrow();
+        let mut unused = self.deferred.in_scope(scope, true);
+        unused.retain(|id| partitions.instance(*id).is_none());
+        let selected: Vec<_> = match scope {
+            Scope::Partition(id) => partitions.get(id).map(|open| (id, open)).into_iter().collect(),
+            _ => {
+                let open =
+                    partitions.open_partitions().into_iter().filter(|(id, _)| scope.holds(*id));
+                open.map(|(id, open)| (id, open.clone())).collect()
+            }
+        };
+        drop(partitions);
+        self.spawn(async move {
+            let mut all = Vec::with_capacity(selected.len());
+            for (number, (id, partition)) in selected.into_iter().enumerate() {
+                match catch_panic_async(partition.figures()).await {
+                    Ok(usage) => all.push((id, usage)),
+                    Err(message) => drop(state.fail_partition(id, message)),
+                }
+                if number % PARTITIONS_PER_YIELD == PARTITIONS_PER_YIELD - 1 {
+                    state.yield_now().await;
+                }
+            }
+            all.extend(unused.into_iter().map(empty_usage));
+            all.sort_by_key(|(id, _)| *id);
+            reply.send(Ok(all));
+        });
+    }
+
+    /// Responds with the figures of all partitions that need no opening. A slow disk does not delay that.
+    pub(crate) fn serve_known_usage(
+        self: &Rc<Self>,
+        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+    ) {
+        let state = Rc::clone(self);
+        self.spawn(async move {
+            let mut all = state.collect_known_usage().await;
+            let unmeasured = all.iter().filter(|(_, usage)| usage.unmeasured_segments > 0);
+            let unmeasured: Vec<_> = unmeasured.map(|(id, _)| *id).collect();
+            if !unmeasured.is_empty() && !state.is_measuring.replace(true) {
+                state.spawn(Rc::clone(&state).measure_segments(unmeasured));
+                for _ in (0..MEASUREMENT_CHECKS_MAX).take_while(|_| state.is_measuring.get()) {
+                    state.platform().clock().sleep(MEASUREMENT_CHECK_INTERVAL).await;
+                }
+                all = state.collect_known_usage().await;
+            }
+            reply.send(Ok(all));
+        });
+    }
+
+    async fn collect_known_usage(&self) -> Vec<(PartitionId, Figures)> {
+        let mut ids = self.partitions.borrow().ids();
+        let unused = self.deferred.in_scope(Scope::All, true);
+        ids.extend(&unused);
+        ids.sort_unstable();
+        ids.dedup();
+        let mut all = Vec::with_capacity(ids.len());
+        for run in ids.chunks(PARTITIONS_PER_YIELD) {
+            all.extend(run.iter().filter_map(|&id| match self.partitions.borrow().instance(id) {
+                Some(partition) => Some((id, partition.known_figures())),
+                None => unused.binary_search(&id).is_ok().then(|| empty_usage(id)),
+            }));
+            self.yield_now().await;
+        }
+        all
+    }
+
+    /// Measures the sealed segments of these partitions, one at a time.
+    async fn measure_segments(self: Rc<Self>, ids: Vec<PartitionId>) {
+        for id in ids.into_iter().take_while(|_| !self.is_shutting_down()) {
+            let Some(partition) = self.partitions.borrow().get(id) else { continue };
+            if let Err(message) = catch_panic_async(partition.figures()).await {
+                drop(self.fail_partition(id, message));
+            }
+        }
+        self.is_measuring.set(false);
+    }
+}
+
+/// The figures of a partition that has never been used.
+fn empty_usage(id: PartitionId) -> (PartitionId, Figures) {
+    let mut usage = Figures::default();
+    usage.segments = 1;
+    (id, usage)
+}

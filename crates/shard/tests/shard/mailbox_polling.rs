@@ -1,0 +1,155 @@
+//! What comes from other threads reaches a shard that is busy: its runtime has it look around between
+//! two tasks, and nobody has to turn to I/O for it.
+
+use crate::common::*;
+
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread;
+
+use corelog_io::sim::Sim;
+use corelog_shard::{ClientLimits, PollError, ShardLimits, Shards, WatermarksCall, glance};
+
+#[derive(Default)]
+struct WakeCounter(AtomicUsize);
+
+impl Wake for WakeCounter {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl WakeCounter {
+    fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+fn poll<F: Future>(future: Pin<&mut F>, wakes: &Arc<WakeCounter>) -> Poll<F::Output> {
+    future.poll(&mut Context::from_waker(&Waker::from(Arc::clone(wakes))))
+}
+
+/// `work` on a thread of its own, to its end.
+fn on_other_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    thread::scope(|scope| scope.spawn(work).join().unwrap())
+}
+
+/// A partition of shard `owner`.
+fn partition_owned_by(shards: &Shards, owner: usize) -> corelog_shard::PartitionId {
+    (0..).map(id).find(|id| shards.owner(*id) == owner).unwrap()
+}
+
+/// A call that waits on this thread for shard `of`, which never answers.
+fn pending_call(shards: &Shards, of: usize, wakes: &Arc<WakeCounter>) -> WatermarksCall {
+    let client = shards.client(&ClientLimits::default());
+    let mut call = client.watermarks(partition_owned_by(shards, of));
+    assert!(poll(Pin::new(&mut call), wakes).is_pending());
+    call
+}
+
+fn assert_all_closed<const N: usize>(calls: [WatermarksCall; N]) {
+    for mut call in calls {
+        let answer = poll(Pin::new(&mut call), &Arc::default());
+        assert!(matches!(answer, Poll::Ready(Err(PollError::Closed))), "{answer:?}");
+    }
+}
+
+#[test]
+fn a_mailbox_poll_serves_one_round_and_leaves_the_rest_to_the_main_loop() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let limits = ShardLimits { run_requests: 2, ..ShardLimits::default() };
+        let (shards, mut seats) = Shards::new(1, &limits);
+        let mut run = pin!(shard(seats.remove(0), &sim).run());
+        let loop_wakes = Arc::new(WakeCounter::default());
+        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
+        let client = shards.client(&ClientLimits::default());
+        let call_wakes = Arc::new(WakeCounter::default());
+        let send_request = || on_other_thread(|| client.watermarks(id(0)));
+        let mut call = send_request();
+        // This wake a runtime takes in when it turns to its I/O.
+        assert_eq!(loop_wakes.count(), 1);
+        assert!(poll(Pin::new(&mut call), &call_wakes).is_pending());
+        glance();
+        let answer = poll(Pin::new(&mut call), &call_wakes);
+        assert!(matches!(answer, Poll::Ready(Err(PollError::UnknownPartition(_)))), "{answer:?}");
+        assert_eq!(loop_wakes.count(), 1, "it has nothing to do");
+
+        let mut calls: Vec<_> = (0..5).map(|_| send_request()).collect();
+        let mut waiting = || {
+            calls.retain_mut(|call| poll(Pin::new(call), &call_wakes).is_pending());
+            calls.len()
+        };
+        glance();
+        assert_eq!((waiting(), loop_wakes.count()), (3, 2), "a run, and the loop is called");
+        glance();
+        assert_eq!((waiting(), loop_wakes.count()), (3, 2), "it is under way");
+        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
+    });
+}
+
+#[test]
+fn a_task_on_a_shard_is_woken_by_that_shard_not_by_the_responding_thread() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
+        let mut run = Box::pin(shard(seats.remove(0), &sim).run());
+        let (loop_wakes, task_wakes) =
+            (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
+        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
+
+        let calls = [(); 2].map(|()| pending_call(&shards, 1, &task_wakes));
+        on_other_thread(|| shards.fail_all(1));
+        assert_eq!(task_wakes.count(), 0, "woken by the thread that answered");
+        assert_eq!(loop_wakes.count(), 1, "the shard may sleep");
+        glance();
+        assert_eq!(task_wakes.count(), 2);
+        assert_all_closed(calls);
+        drop(run);
+    });
+}
+
+#[test]
+fn a_sleeping_shard_wakes_tasks_with_responses_when_it_next_runs() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
+        let mut run = pin!(shard(seats.remove(0), &sim).run());
+        let (loop_wakes, task_wakes) =
+            (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
+        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
+        let calls = [pending_call(&shards, 1, &task_wakes)];
+        on_other_thread(|| shards.fail_all(1));
+        assert_eq!((loop_wakes.count(), task_wakes.count()), (1, 0));
+        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
+        assert_eq!(task_wakes.count(), 1);
+        assert_all_closed(calls);
+    });
+}
+
+#[test]
+fn the_responding_thread_wakes_a_task_if_the_wake_queue_is_full_or_closed() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        // Room for one request in each mailbox, and for one wake.
+        let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
+        let (shards, mut seats) = Shards::new(4, &limits);
+        let mut run = Box::pin(shard(seats.remove(0), &sim).run());
+        let (loop_wakes, task_wakes) =
+            (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
+        assert!(poll(run.as_mut(), &loop_wakes).is_pending());
+        let calls = [1, 2, 3].map(|of| pending_call(&shards, of, &task_wakes));
+        on_other_thread(|| shards.fail_all(1));
+        assert_eq!(task_wakes.count(), 0);
+        on_other_thread(|| shards.fail_all(2));
+        assert_eq!(task_wakes.count(), 1, "there was no room");
+        drop(run);
+        assert_eq!(task_wakes.count(), 2, "the end wakes those who are left");
+        on_other_thread(|| shards.fail_all(3));
+        assert_eq!(task_wakes.count(), 3, "nobody looks any more");
+        assert_all_closed(calls);
+    });
+}

@@ -1,0 +1,258 @@
+//! Makes the world misbehave, and keeps book of it: what has no entry must not fail.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, Rng, errno};
+
+use crate::engine::partition_dir;
+use crate::file_damage;
+use crate::probes::Probe;
+use crate::world::World;
+
+/// Operations that are made to fail, and the number they answer.
+const ERRORS: &[(IoOp, i32)] = &[
+    (IoOp::Write, errno::EIO),
+    (IoOp::Write, errno::ENOSPC),
+    (IoOp::Sync, errno::EIO),
+    (IoOp::Read, errno::EIO),
+    (IoOp::Open, errno::EACCES),
+    (IoOp::Allocate, errno::EIO),
+    (IoOp::SetLen, errno::EIO),
+    (IoOp::SyncDir, errno::EIO),
+    (IoOp::Rename, errno::EIO),
+    (IoOp::Close, errno::EIO),
+    (IoOp::List, errno::EIO),
+    (IoOp::Remove, errno::EIO),
+];
+
+/// Files that a fault is narrowed to.
+const FILES: &[&str] = &[".log", ".log", ".index", "manifest", "consumer_offsets", "/"];
+
+/// One thing that goes wrong.
+#[derive(Clone, Copy)]
+enum FaultKind {
+    Slow,
+    Stall,
+    Error,
+    DiskFull,
+    FewDescriptors,
+    FewBuffers,
+    Clock,
+    BitFlip,
+    BadWrite,
+    Hang,
+    JournalError,
+}
+
+/// One after the other, with pauses; ends when the life winds down.
+pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
+    let faults = world.params.wrongs;
+    let kinds = [
+        (faults.slow, FaultKind::Slow),
+        (faults.stall, FaultKind::Stall),
+        (faults.errors, FaultKind::Error),
+        (faults.errors, FaultKind::Error),
+        (faults.full, FaultKind::DiskFull),
+        (faults.descriptors, FaultKind::FewDescriptors),
+        (faults.buffers, FaultKind::FewBuffers),
+        (faults.clock, FaultKind::Clock),
+        (faults.rot, FaultKind::BitFlip),
+        (faults.lies, FaultKind::BadWrite),
+        (faults.stall && world.params.journal, FaultKind::Hang),
+        (faults.errors && world.params.journal, FaultKind::JournalError),
+    ];
+    let kinds: Vec<FaultKind> = kinds.iter().filter(|(is, _)| *is).map(|(_, kind)| *kind).collect();
+    // Early, while there are batches to come.
+    match (world.params.journal && faults.actions > 0).then(|| rng.below(4)) {
+        Some(0) if faults.stall => hang_partition_io(&world, &mut rng),
+        Some(1) if faults.errors => fail_journal(&world, &mut rng),
+        _ => {}
+    }
+    for _ in 0..faults.actions {
+        world.sleep_us(rng.below(if world.params.journal { 60_000 } else { 20_000 })).await;
+        if world.winding_down.get() || kinds.is_empty() {
+            return;
+        }
+        match kinds[rng.index(kinds.len())] {
+            FaultKind::Slow => delay_operations(&world, &mut rng),
+            FaultKind::Stall => stall_operations(&world, &mut rng).await,
+            FaultKind::Error => fail_operations(&world, &mut rng),
+            FaultKind::DiskFull => fill_disk(&world, &mut rng).await,
+            FaultKind::FewDescriptors => limit_descriptors(&world, &mut rng).await,
+            FaultKind::FewBuffers => limit_buffers(&world, &mut rng).await,
+            FaultKind::Clock => disturb_clock(&world, &mut rng).await,
+            FaultKind::BitFlip => {
+                let partition = rng.index(world.partitions.len());
+                file_damage::flip_log_bit(&world, partition, &mut rng);
+            }
+            FaultKind::BadWrite => lose_or_misdirect_write(&world, &mut rng),
+            FaultKind::Hang => hang_partition_io(&world, &mut rng),
+            FaultKind::JournalError => fail_journal(&world, &mut rng),
+        }
+    }
+}
+
+/// One partition's drains hang until the life winds down, so that it pins its journal.
+fn hang_partition_io(world: &World, rng: &mut Rng) {
+    let (op, partition) =
+        ([IoOp::Write, IoOp::Sync][rng.index(2)], rng.index(world.partitions.len()));
+    world.log_event(&format!("p{partition} every {op:?} hangs"));
+    let dir = partition_dir(partition).to_string_lossy().into_owned();
+    world.sim.disk().inject(Fault::stall().of(op).on(dir).for_ever());
+}
+
+fn fail_journal(world: &World, rng: &mut Rng) {
+    let (op, nth) = ([IoOp::Write, IoOp::Sync][rng.index(2)], rng.between(1, 8));
+    let times = [1, 1, 3, u64::MAX][rng.index(4)];
+    world.log_event(&format!("{op:?} of a journal fails, from the {nth}th on, {times} times"));
+    world.injected_faults.borrow_mut().record_error(op, errno::EIO);
+    let fault = Fault::fail(errno::EIO).of(op).on(".journal");
+    world.sim.disk().inject(fault.from_nth(nth).times(times));
+}
+
+/// A write is answered Ok and is lost, or lands elsewhere in its file.
+fn lose_or_misdirect_write(world: &World, rng: &mut Rng) {
+    let file = [".log", ".log", ".index"][rng.index(3)];
+    let by = rng.between(1, 20) as i64 - 10;
+    let fault = if by == 0 { Fault::lose_write() } else { Fault::misdirect_write(by) };
+    let fault = if rng.chance(1, 2) { Fault::lose_write() } else { fault };
+    world.log_event(&format!("a write to {file} will lie ({by})"));
+    world.sim.disk().inject(fault.on(file).from_nth(rng.between(1, 6)));
+}
+
+/// Before a life's first opening: some openings meet errors.
+pub(crate) fn inject_recovery_faults(world: &World, rng: &mut Rng) {
+    if world.params.journal && world.params.wrongs.full && rng.chance(1, 3) {
+        world.log_event("the disk is full");
+        world.injected_faults.borrow_mut().may_be_full = true;
+        world.sim.disk().set_capacity(world.sim.disk().used() + [0, 16 << 10][rng.index(2)]);
+    }
+    if !world.params.wrongs.errors || !rng.chance(1, 2) {
+        return;
+    }
+    if rng.chance(1, 2) {
+        return fail_operations(world, rng);
+    }
+    if world.params.journal && rng.chance(1, 2) {
+        let at = rng.below(64) << 12;
+        world.log_event(&format!("byte {at} of the journals is unreadable"));
+        world.injected_faults.borrow_mut().record_error(IoOp::Read, errno::EIO);
+        let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".journal");
+        world.sim.disk().inject(fault.over(at..at + 1).for_ever());
+        return;
+    }
+    world.log_event("a read of a log will fail");
+    world.injected_faults.borrow_mut().record_error(IoOp::Read, errno::EIO);
+    let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
+    world.sim.disk().inject(fault.from_nth(rng.between(1, 4)));
+}
+
+/// Everything works again.
+pub(crate) fn lift_faults(world: &World) {
+    let disk = world.sim.disk();
+    disk.lift_all();
+    disk.set_capacity(u64::MAX);
+    disk.set_open_files_max(usize::MAX);
+    disk.buffers().set_limit(world.params.pool_bytes);
+    world.sim.clock().hold_ceiling(false);
+    world.log_event("everything works again");
+}
+
+fn random_op(rng: &mut Rng) -> IoOp {
+    ERRORS[rng.index(ERRORS.len())].0
+}
+
+fn random_file(rng: &mut Rng) -> &'static str {
+    FILES[rng.index(FILES.len())]
+}
+
+fn delay_operations(world: &World, rng: &mut Rng) {
+    let (op, file) = (random_op(rng), random_file(rng));
+    let by = Duration::from_micros(rng.between(1_000, 100_000));
+    let times = rng.between(1, 20);
+    world.log_event(&format!("{times} x {op:?} of {file} take {by:?} longer"));
+    world.sim.disk().inject(Fault::delay(by).of(op).on(file).times(times));
+}
+
+async fn stall_operations(world: &World, rng: &mut Rng) {
+    let (op, file) = (random_op(rng), random_file(rng));
+    world.log_event(&format!("{op:?} of {file} stalls"));
+    let fault = Fault::stall().of(op).on(file).from_nth(rng.between(1, 4));
+    let fault = world.sim.disk().inject(fault.times(rng.between(1, 3)));
+    world.sleep_us(rng.between(1_000, 300_000)).await;
+    world.sim.disk().lift(fault);
+    if world.sim.disk().hits(fault) > 0 {
+        world.hit(Probe::Stalled);
+    }
+}
+
+fn fail_operations(world: &World, rng: &mut Rng) {
+    let ((op, errno), file) = (ERRORS[rng.index(ERRORS.len())], random_file(rng));
+    let (nth, times) = (rng.between(1, 8), [1, 1, 3, u64::MAX][rng.index(4)]);
+    world.log_event(&format!(
+        "{op:?} of {file} answers {errno}, from the {nth}th on, {times} times"
+    ));
+    world.injected_faults.borrow_mut().record_error(op, errno);
+    world.sim.disk().inject(Fault::fail(errno).of(op).on(file).from_nth(nth).times(times));
+}
+
+/// Space runs out, and returns.
+async fn fill_disk(world: &World, rng: &mut Rng) {
+    let disk = world.sim.disk();
+    let left = [0, 4 << 10, 100 << 10, 2 << 20][rng.index(4)];
+    world.log_event(&format!("{left} bytes of space are left"));
+    world.injected_faults.borrow_mut().may_be_full = true;
+    disk.set_capacity(disk.used() + left);
+    world.sleep_us(rng.between(1_000, 100_000)).await;
+    disk.set_capacity(u64::MAX);
+    world.log_event("space is back");
+}
+
+async fn limit_descriptors(world: &World, rng: &mut Rng) {
+    let disk = world.sim.disk();
+    let left = rng.below(2) as usize;
+    world.log_event(&format!("{left} descriptors are left"));
+    world.injected_faults.borrow_mut().may_lack_descriptors = true;
+    disk.set_open_files_max(disk.open_files() + left);
+    world.sleep_us(rng.between(1_000, 300_000)).await;
+    disk.set_open_files_max(usize::MAX);
+    world.log_event("descriptors are back");
+}
+
+/// Others use the shard's memory.
+async fn limit_buffers(world: &World, rng: &mut Rng) {
+    let buffers = world.sim.disk().buffers();
+    let left = [0, 4 << 10, 64 << 10][rng.index(3)];
+    world.log_event(&format!("{left} bytes of buffers are left"));
+    world.injected_faults.borrow_mut().may_lack_buffers = true;
+    buffers.set_limit(buffers.used() + left);
+    world.sleep_us(rng.between(1_000, 50_000)).await;
+    buffers.set_limit(world.params.pool_bytes);
+    world.log_event("buffers are back");
+}
+
+async fn disturb_clock(world: &World, rng: &mut Rng) {
+    world.latest_us();
+    let clock = world.sim.clock();
+    if rng.chance(1, 3) {
+        world.log_event("the ceiling of the clock is held");
+        clock.hold_ceiling(true);
+        // The ceiling lies up to two seconds ahead: only a step brings the clock there.
+        clock.step(rng.between(0, 3_000_000) as i64);
+        world.latest_us();
+        world.sleep_us(rng.between(1_000, 100_000)).await;
+        if corelog_io::Clock::now_us(clock) >= corelog_io::Clock::ceiling_us(clock) {
+            world.hit(Probe::CeilingHeld);
+        }
+        clock.hold_ceiling(false);
+        return;
+    }
+    let by = [-3_600_000_000, -1_500_000, -1, 500_000, 3_600_000_000][rng.index(5)];
+    world.log_event(&format!("the clock steps by {by} us"));
+    if by < 0 {
+        world.hit(Probe::ClockBack);
+    }
+    clock.step(by);
+}

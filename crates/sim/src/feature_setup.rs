@@ -1,0 +1,96 @@
+//! Starts the journal and the tiering of a single shard, as the engine does.
+
+use std::cell::Cell;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use corelog_format::tier::{Owner, RemoteCatalog, RemotePartition};
+use corelog_format::{JOURNAL_BYTES_MIN, JOURNAL_RING_AT};
+use corelog_io::sim::{Event, Sim};
+use corelog_io::{Clock, Disk, IoOp, Platform, Spawn};
+use corelog_shard::Shards;
+use corelog_storage::{Bucket, JournalConfig, TierError};
+
+/// Claims the bucket for one partition in the background. `keep` stores the owner record.
+pub(crate) fn claim_bucket(
+    sim: &Sim,
+    mut bucket: Bucket,
+    incarnation: u64,
+    keep: impl Fn(Owner) + 'static,
+) {
+    let clock = sim.platform().clock().clone();
+    sim.platform().spawn().spawn(async move {
+        let partition = RemotePartition { stream: 0, topic: 0, partition: 0, incarnation };
+        let catalog = RemoteCatalog { partitions: vec![partition], ..RemoteCatalog::default() };
+        let remember = |owner: &Owner| {
+            keep(*owner);
+            Ok(())
+        };
+        while let Err(TierError::Store(_)) =
+            bucket.publish(catalog.clone(), |_| false, remember).await
+        {
+            clock.sleep(Duration::from_millis(20)).await;
+        }
+    });
+}
+
+/// Gives the shard the batches of the last run's journal.
+pub(crate) async fn restore_journal(
+    path: PathBuf,
+    exists: &Cell<bool>,
+    shards: &Shards,
+) -> Result<(), Box<dyn Error>> {
+    if !exists.get() {
+        return Ok(shards.restore_journal(0, Vec::new()).await?);
+    }
+    let read = shards.read_journal(0, path).await?;
+    if read.is_absent || read.loss.is_some() || read.damaged_batches > 0 {
+        return Err("the journal is damaged".into());
+    }
+    Ok(shards.restore_journal(0, read.replays.into_iter().collect()).await?)
+}
+
+/// Waits until those batches are in the segments, and starts a new journal.
+pub(crate) async fn replace_journal(
+    sim: &Sim,
+    path: PathBuf,
+    exists: &Cell<bool>,
+    shards: &Shards,
+) -> Result<(), Box<dyn Error>> {
+    let (disk, clock) = (sim.disk(), sim.clock());
+    while shards.totals(0).await?.journal.is_some_and(|stats| stats.replays > 0) {
+        clock.sleep(Duration::from_millis(20)).await;
+    }
+    exists.set(false);
+    if disk.exists(&path) {
+        disk.remove(&path).await?;
+    }
+    let mut config = JournalConfig::new(path, JOURNAL_BYTES_MIN, sim.steps());
+    config.direct_partitions = 0;
+    shards.create_journal(0, config).await?;
+    exists.set(true);
+    Ok(shards.start_journal(0).await?)
+}
+
+/// Where a node's journaled batches are, according to its disk operations.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum BacklogState {
+    #[default]
+    Empty,
+    Journaled,
+    /// Written to the segment, which is not synced yet.
+    Draining,
+}
+
+impl BacklogState {
+    pub(crate) fn after(self, event: &Event, journal: &Path, is_log: bool) -> BacklogState {
+        let is_ring = || event.at >= Some(JOURNAL_RING_AT) && event.path == journal;
+        match (self, event.op) {
+            (BacklogState::Empty, IoOp::Write) if is_ring() => BacklogState::Journaled,
+            (BacklogState::Journaled, IoOp::Write) if is_log => BacklogState::Draining,
+            (BacklogState::Draining, IoOp::Sync) if is_log => BacklogState::Empty,
+            _ => self,
+        }
+    }
+}

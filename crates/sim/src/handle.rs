@@ -1,0 +1,374 @@
+//! One way into a partition, whichever it is: `Partition` itself, a client, a producer, or code on
+//! the shard. Answers come back in one shape.
+
+use std::cell::RefCell;
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+
+use bytes::Bytes;
+use corelog_io::sim::SimPlatform;
+use corelog_io::{IoError, IoOp};
+use corelog_shard::{
+    Client, ControlError, CopyOut, FailureReason, PartitionId, Producer, Records, ShardContext,
+    Unavailable,
+};
+use corelog_storage::{
+    Ack, AdmittedBatch, Answer, AppendError, Appended, CloseError, OpenError, Partition, PollError,
+    PollQuery, Polled, ReopenError, Watermarks,
+};
+
+use crate::oracle::{CorruptionReport, PollBounds, PollResponse};
+
+/// A partition without a shard.
+pub(crate) type DirectPartition = Partition<SimPlatform, ResponseSlot>;
+
+type BoxedFuture<T> = Pin<Box<dyn Future<Output = T>>>;
+
+/// A failed disk operation, as far as the judge needs it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct IoCause {
+    pub(crate) op: IoOp,
+    pub(crate) errno: Option<i32>,
+    pub(crate) kind: io::ErrorKind,
+}
+
+impl From<&IoError> for IoCause {
+    fn from(error: &IoError) -> Self {
+        let (errno, kind) = (error.source.raw_os_error(), error.source.kind());
+        IoCause { op: error.op, errno, kind }
+    }
+}
+
+/// How an append or a flush ended.
+#[derive(Debug, Clone)]
+pub(crate) enum AppendOutcome<T> {
+    Ok(T),
+    /// Nothing was stored.
+    Full(IoCause),
+    NoSegment(IoCause),
+    NoFile(IoCause),
+    /// What consumers have stored is not known.
+    NoOffsets(IoCause),
+    Closed,
+    Busy,
+    OutOfTurn,
+    /// Stored or not.
+    Poisoned(IoCause),
+    Gone,
+    /// An opening failed, so the partition is not served.
+    Unopened(IoCause),
+    /// The directory still holds this other incarnation, so nothing was stored.
+    OtherIncarnation(u64),
+    /// Nothing that the world could have caused.
+    Bug(String),
+}
+
+/// How a poll ended.
+#[derive(Debug, Clone)]
+pub(crate) enum PollOutcome {
+    Ok(PollResponse),
+    Corrupt(CorruptionReport, #[expect(dead_code, reason = "for the message")] String),
+    Io(IoCause),
+    Closed,
+    Busy,
+    Unopened(IoCause),
+    Bug(#[expect(dead_code, reason = "for the message")] String),
+}
+
+/// How an opening or a close ended.
+#[derive(Debug)]
+pub(crate) enum ControlFailure {
+    Io(IoCause),
+    /// A trim has moved the start to this offset, but could not remove every file.
+    Unremoved(u64, IoCause),
+    Poisoned(IoCause),
+    Locked,
+    /// There are files of another life of the id.
+    OtherLife(u64),
+    /// Nothing was done: ask again.
+    Busy,
+    /// Another one is at it, or it is not there.
+    Refused,
+    Bug(#[expect(dead_code, reason = "for the message")] String),
+}
+
+/// Where a partition's answer goes.
+#[derive(Clone, Default)]
+pub(crate) struct ResponseSlot(Rc<RefCell<SlotState>>);
+
+#[derive(Default)]
+struct SlotState {
+    response: Option<Result<Appended, AppendError>>,
+    is_resolved: bool,
+    waker: Option<Waker>,
+}
+
+impl Answer for ResponseSlot {
+    fn answer(self, result: Result<Appended, AppendError>) {
+        let mut state = self.0.borrow_mut();
+        assert!(!state.is_resolved, "one append was answered twice");
+        state.is_resolved = true;
+        state.response = Some(result);
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+impl ResponseSlot {
+    async fn wait(self) -> Result<Appended, AppendError> {
+        poll_fn(|cx| {
+            let mut state = self.0.borrow_mut();
+            match state.response.take() {
+                Some(response) => Poll::Ready(response),
+                None => {
+                    state.waker = Some(cx.waker().clone());
+                    Poll::Pending
+                }
+            }
+        })
+        .await
+    }
+}
+
+/// A way in. Clones lead to the same partition.
+#[derive(Clone)]
+pub(crate) enum PartitionHandle {
+    Direct(DirectPartition),
+    Client(Client, PartitionId),
+    Context(ShardContext<SimPlatform, CopyOut>, PartitionId),
+}
+
+impl PartitionHandle {
+    /// Calls `append` now; the answer comes with the future.
+    pub(crate) fn append(&self, bytes: Bytes, ack: Ack) -> BoxedFuture<AppendOutcome<Appended>> {
+        match self {
+            PartitionHandle::Direct(log) => {
+                let batch = match AdmittedBatch::admit(bytes) {
+                    Ok(batch) => batch,
+                    Err(error) => {
+                        let bug = AppendOutcome::Bug(format!("a sound batch is refused: {error}"));
+                        return Box::pin(async move { bug });
+                    }
+                };
+                let slot = ResponseSlot::default();
+                log.append(batch, ack, slot.clone());
+                Box::pin(async move { classify_append(slot.wait().await) })
+            }
+            PartitionHandle::Client(client, id) => {
+                let call = client.append(*id, bytes, ack);
+                Box::pin(async move { classify_shard_append(call.await) })
+            }
+            PartitionHandle::Context(context, id) => {
+                let call = context.append(*id, bytes, ack);
+                Box::pin(async move { classify_shard_append(call.await) })
+            }
+        }
+    }
+
+    /// A producer of the shards, where the partition has a client.
+    pub(crate) fn producer(&self) -> Option<Producer> {
+        match self {
+            PartitionHandle::Client(client, id) => Some(client.producer(*id)),
+            _ => None,
+        }
+    }
+
+    /// Calls `flush` now.
+    pub(crate) fn flush(&self, ack: Ack) -> BoxedFuture<AppendOutcome<()>> {
+        match self {
+            PartitionHandle::Direct(log) => {
+                let flush = log.flush(ack);
+                Box::pin(async move { classify_append(flush.await) })
+            }
+            PartitionHandle::Client(client, id) => {
+                let flush = client.flush(*id, ack);
+                Box::pin(async move { classify_shard_append(flush.await) })
+            }
+            PartitionHandle::Context(context, id) => {
+                let flush = context.flush(*id, ack);
+                Box::pin(async move { classify_shard_append(flush.await) })
+            }
+        }
+    }
+
+    pub(crate) async fn poll(&self, query: PollQuery) -> PollOutcome {
+        let records = match self {
+            PartitionHandle::Direct(log) => {
+                return classify_poll(log.poll(query).await.map(response_from_polled));
+            }
+            PartitionHandle::Client(client, id) => client.poll(*id, query).await,
+            PartitionHandle::Context(context, id) => context.poll(*id, query).await,
+        };
+        classify_shard_poll(records)
+    }
+
+    /// Where the log stands; `None` where it cannot be asked now.
+    pub(crate) async fn watermarks(&self) -> Option<Watermarks> {
+        match self {
+            PartitionHandle::Direct(log) => Some(log.watermarks()),
+            PartitionHandle::Client(client, id) => client.watermarks(*id).await.ok(),
+            PartitionHandle::Context(context, id) => context.watermarks(*id).await.ok(),
+        }
+    }
+
+    /// What polls must and may serve now. With `faults` the partition may be poisoned meanwhile,
+    /// and then serves what is written.
+    pub(crate) fn poll_bounds(&self, marks: Watermarks, fsync: bool, faults: bool) -> PollBounds {
+        let (must, may) = match fsync {
+            true => (marks.durable(), marks.durable()),
+            false => (marks.written(), marks.appended()),
+        };
+        let must = match self {
+            PartitionHandle::Direct(log) if !faults => log.readable_end(),
+            _ => must,
+        };
+        PollBounds { start: marks.start(), must, may }
+    }
+}
+
+/// How a call to the partition itself ended.
+fn classify_append<T>(result: Result<T, AppendError>) -> AppendOutcome<T> {
+    match result {
+        Ok(value) => AppendOutcome::Ok(value),
+        Err(AppendError::StorageFull(error)) => AppendOutcome::Full(error.as_ref().into()),
+        Err(AppendError::NoSegment(error)) => AppendOutcome::NoSegment(error.as_ref().into()),
+        Err(AppendError::NoFile(error)) => AppendOutcome::NoFile(error.as_ref().into()),
+        Err(AppendError::Offsets(error)) => AppendOutcome::NoOffsets(error.as_ref().into()),
+        Err(AppendError::Poisoned(fault)) => AppendOutcome::Poisoned((&fault.error).into()),
+        Err(AppendError::Closed) => AppendOutcome::Closed,
+        Err(other) => AppendOutcome::Bug(other.to_string()),
+    }
+}
+
+/// How a call to the shards ended.
+pub(crate) fn classify_shard_append<T>(
+    result: Result<T, corelog_shard::AppendError>,
+) -> AppendOutcome<T> {
+    use corelog_shard::AppendError as E;
+    match result {
+        Ok(value) => AppendOutcome::Ok(value),
+        Err(E::Storage(error)) => classify_append(Err(error)),
+        Err(E::Busy) => AppendOutcome::Busy,
+        Err(E::OutOfTurn) => AppendOutcome::OutOfTurn,
+        Err(E::UnknownPartition(_)) => AppendOutcome::Closed,
+        Err(E::Closed) => AppendOutcome::Gone,
+        Err(E::PartitionFailed(failure))
+            if let FailureReason::Open(error) = &failure.reason
+                && let OpenError::OtherIncarnation { found, .. } = **error =>
+        {
+            AppendOutcome::OtherIncarnation(found)
+        }
+        Err(E::PartitionFailed(failure)) => match open_failure_cause(&failure.reason) {
+            Some(cause) => AppendOutcome::Unopened(cause),
+            None => AppendOutcome::Bug(failure.to_string()),
+        },
+        Err(other) => AppendOutcome::Bug(other.to_string()),
+    }
+}
+
+/// The disk's error behind a failed opening; `None` for a panic and all else.
+pub(crate) fn open_failure_cause(reason: &FailureReason) -> Option<IoCause> {
+    match reason {
+        FailureReason::Open(error) => match error.as_ref() {
+            OpenError::Io(error) => Some(error.into()),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+fn response_from_polled<B: corelog_io::SharedBytes>(polled: Polled<B>) -> PollResponse {
+    let bytes = polled.pieces.iter().map(AsRef::as_ref).collect::<Vec<&[u8]>>().concat();
+    let Polled { messages, first_offset, next_offset, .. } = polled;
+    PollResponse { bytes, messages, first: first_offset, next: next_offset }
+}
+
+fn response_from_records(records: &Records) -> PollResponse {
+    PollResponse {
+        bytes: records.slices().concat(),
+        messages: records.messages(),
+        first: records.first_offset(),
+        next: records.next_offset(),
+    }
+}
+
+fn classify_poll(result: Result<PollResponse, PollError>) -> PollOutcome {
+    match result {
+        Ok(response) => PollOutcome::Ok(response),
+        Err(PollError::Corrupt { segment, position, resume_offset, why }) => {
+            let reported = CorruptionReport { segment, position, resume: resume_offset };
+            PollOutcome::Corrupt(reported, why.to_string())
+        }
+        Err(PollError::Io(error) | PollError::Unreadable { error, .. }) => {
+            PollOutcome::Io((&error).into())
+        }
+        Err(PollError::Offsets(error)) => PollOutcome::Io(error.as_ref().into()),
+        Err(PollError::Closed) => PollOutcome::Closed,
+        Err(other) => PollOutcome::Bug(other.to_string()),
+    }
+}
+
+fn classify_shard_poll(result: Result<Records, corelog_shard::PollError>) -> PollOutcome {
+    use corelog_shard::PollError as E;
+    match result {
+        Ok(records) => PollOutcome::Ok(response_from_records(&records)),
+        Err(E::Storage(error)) => classify_poll(Err(error)),
+        Err(E::Busy) => PollOutcome::Busy,
+        Err(E::UnknownPartition(_) | E::Closed) => PollOutcome::Closed,
+        Err(E::PartitionFailed(failure)) => match open_failure_cause(&failure.reason) {
+            Some(cause) => PollOutcome::Unopened(cause),
+            None => PollOutcome::Bug(failure.to_string()),
+        },
+        Err(other) => PollOutcome::Bug(other.to_string()),
+    }
+}
+
+/// How an opening failed.
+pub(crate) fn classify_open_error(error: &OpenError) -> ControlFailure {
+    match error {
+        OpenError::Io(error) => ControlFailure::Io(error.into()),
+        OpenError::Locked { .. } => ControlFailure::Locked,
+        OpenError::OtherIncarnation { found, .. } => ControlFailure::OtherLife(*found),
+        other => ControlFailure::Bug(other.to_string()),
+    }
+}
+
+/// How reopening in place failed.
+pub(crate) fn classify_reopen_error(error: &ReopenError) -> ControlFailure {
+    match error {
+        ReopenError::Open(error) => classify_open_error(error),
+        ReopenError::NotPoisoned | ReopenError::Closed => ControlFailure::Refused,
+        other => ControlFailure::Bug(other.to_string()),
+    }
+}
+
+/// How a close failed.
+pub(crate) fn classify_close_error(error: &CloseError) -> ControlFailure {
+    match error {
+        CloseError::Poisoned(fault) => ControlFailure::Poisoned((&fault.error).into()),
+        CloseError::Io(error) => ControlFailure::Io(error.into()),
+        CloseError::Closed => ControlFailure::Refused,
+        other => ControlFailure::Bug(other.to_string()),
+    }
+}
+
+/// How a request for an opening or a close failed at the shards.
+pub(crate) fn classify_control_error(error: &ControlError) -> ControlFailure {
+    match error {
+        ControlError::Close(error) => classify_close_error(error),
+        ControlError::Journal(error) => classify_open_error(error),
+        ControlError::Unavailable(Unavailable::PartitionFailed(failure)) => match &failure.reason {
+            FailureReason::Open(error) => classify_open_error(error),
+            other => ControlFailure::Bug(format!("{other:?}")),
+        },
+        ControlError::Unavailable(Unavailable::Busy) => ControlFailure::Busy,
+        ControlError::InUse(_) | ControlError::NotPoisoned(_) | ControlError::Unavailable(_) => {
+            ControlFailure::Refused
+        }
+        other => ControlFailure::Bug(other.to_string()),
+    }
+}

@@ -1,0 +1,189 @@
+//! The door's calls for stored offsets and for the front of the log, and how they end.
+
+use corelog_shard::{ControlError, Follow, Unavailable};
+use corelog_storage::{Ack, ConsumerKey, OffsetError, Policy, Retention, TrimError, Trimmed};
+
+use crate::handle::{
+    ControlFailure, IoCause, PartitionHandle, classify_control_error, open_failure_cause,
+};
+
+/// How a question about a stored offset ended.
+#[derive(Debug, Clone)]
+pub(crate) enum OffsetOutcome<T> {
+    Ok(T),
+    /// Nothing was changed.
+    OutOfRange,
+    NothingStored,
+    TooMany,
+    Busy,
+    Away,
+    /// Nobody knows what is stored; nothing was changed.
+    Unreadable(IoCause),
+    /// It is in force, and not durable.
+    NotDurable(IoCause),
+    /// Done or not.
+    Closed,
+    /// An opening failed, so the partition is not served. Done or not.
+    Unopened(IoCause),
+    /// Nothing that the world could have caused.
+    Bug(#[expect(dead_code, reason = "for the message")] String),
+}
+
+impl PartitionHandle {
+    /// Stores an offset, or deletes what is stored.
+    pub(crate) async fn store_offset(
+        &self,
+        consumer: ConsumerKey,
+        offset: Option<u64>,
+        ack: Ack,
+    ) -> OffsetOutcome<()> {
+        match (self, offset) {
+            (PartitionHandle::Direct(log), Some(offset)) => {
+                classify_offset_result(log.store_offset(consumer, offset, ack).await)
+            }
+            (PartitionHandle::Direct(log), None) => {
+                classify_offset_result(log.delete_offset(consumer, ack).await)
+            }
+            (PartitionHandle::Client(client, id), Some(offset)) => {
+                classify_shard_offset_result(client.store_offset(*id, consumer, offset, ack).await)
+            }
+            (PartitionHandle::Client(client, id), None) => {
+                classify_shard_offset_result(client.delete_offset(*id, consumer, ack).await)
+            }
+            (PartitionHandle::Context(context, id), Some(offset)) => {
+                classify_shard_offset_result(context.store_offset(*id, consumer, offset, ack).await)
+            }
+            (PartitionHandle::Context(context, id), None) => {
+                classify_shard_offset_result(context.delete_offset(*id, consumer, ack).await)
+            }
+        }
+    }
+
+    /// What `who` has stored.
+    pub(crate) async fn stored_offset(&self, consumer: ConsumerKey) -> OffsetOutcome<Option<u64>> {
+        match self {
+            PartitionHandle::Direct(log) => classify_offset_result(log.consumer_offset(consumer)),
+            PartitionHandle::Client(client, id) => {
+                classify_shard_offset_result(client.offset(*id, consumer).await)
+            }
+            PartitionHandle::Context(context, id) => {
+                classify_shard_offset_result(context.offset(*id, consumer).await)
+            }
+        }
+    }
+
+    /// Trims the front of the log, where there is a call for that.
+    pub(crate) async fn trim(&self, up_to: u64) -> Option<Result<Trimmed, ControlFailure>> {
+        let PartitionHandle::Direct(log) = self else { return None };
+        Some(log.trim(up_to).await.map_err(|error| classify_trim_error(&error)))
+    }
+
+    /// Deletes the oldest sealed segments, as far as they were read.
+    pub(crate) async fn delete_segments(&self, count: u32) -> Result<Trimmed, ControlFailure> {
+        let result = match self {
+            PartitionHandle::Direct(log) => {
+                return log
+                    .delete_segments(count)
+                    .await
+                    .map_err(|error| classify_trim_error(&error));
+            }
+            PartitionHandle::Client(client, id) => client.delete_segments(*id, count).await,
+            PartitionHandle::Context(context, id) => {
+                context.client().delete_segments(*id, count).await
+            }
+        };
+        result.map_err(|error| match &error {
+            ControlError::Trim(error) => classify_trim_error(error),
+            other => classify_control_error(other),
+        })
+    }
+
+    /// One pass of retention, where the caller does that.
+    pub(crate) async fn apply_retention(
+        &self,
+        rule: Retention,
+    ) -> Option<Result<Trimmed, ControlFailure>> {
+        let PartitionHandle::Direct(log) = self else { return None };
+        Some(log.retain(rule).await.map_err(|error| classify_trim_error(&error)))
+    }
+
+    /// Sets the partition's policy, unless its shard is busy.
+    pub(crate) fn set_policy(&self, policy: Policy) {
+        let (client, id) = match self {
+            PartitionHandle::Direct(log) => return log.set_policy(policy),
+            PartitionHandle::Client(client, id) => (client, id),
+            PartitionHandle::Context(context, id) => (context.client(), id),
+        };
+        let _ = client.shards().set_policy(*id, policy);
+    }
+
+    /// Tells the partition of its topic. False where it has to be told again.
+    pub(crate) fn send_topic_settings(&self, follow: &Follow) -> bool {
+        match self {
+            PartitionHandle::Direct(log) => {
+                log.keep_groups(&follow.groups, follow.next_group);
+                true
+            }
+            PartitionHandle::Client(client, id) => {
+                client.shards().follow(*id, follow.clone()).is_ok()
+            }
+            PartitionHandle::Context(context, id) => {
+                context.client().shards().follow(*id, follow.clone()).is_ok()
+            }
+        }
+    }
+
+    /// Ends when the partition has heard what was told before, or is away; false where nobody could
+    /// be asked.
+    pub(crate) async fn round_trip(&self) -> bool {
+        let response = match self {
+            PartitionHandle::Direct(_) => return true,
+            PartitionHandle::Client(client, id) => client.watermarks(*id).await,
+            PartitionHandle::Context(context, id) => context.client().watermarks(*id).await,
+        };
+        !matches!(response, Err(corelog_shard::PollError::Busy))
+    }
+}
+
+fn classify_trim_error(error: &TrimError) -> ControlFailure {
+    match error {
+        TrimError::Manifest(error) => ControlFailure::Io(error.into()),
+        TrimError::Remove { start, error } => ControlFailure::Unremoved(*start, error.into()),
+        TrimError::Poisoned(fault) => ControlFailure::Poisoned((&fault.error).into()),
+        TrimError::Closed => ControlFailure::Refused,
+        other => ControlFailure::Bug(other.to_string()),
+    }
+}
+
+fn classify_offset_result<T>(result: Result<T, OffsetError>) -> OffsetOutcome<T> {
+    match result {
+        Ok(value) => OffsetOutcome::Ok(value),
+        Err(OffsetError::OutOfRange { .. }) => OffsetOutcome::OutOfRange,
+        Err(OffsetError::NothingStored) => OffsetOutcome::NothingStored,
+        Err(OffsetError::TooMany { .. }) => OffsetOutcome::TooMany,
+        Err(OffsetError::Unreadable(error)) => OffsetOutcome::Unreadable(error.as_ref().into()),
+        Err(OffsetError::Io(error)) => OffsetOutcome::NotDurable((&error).into()),
+        Err(OffsetError::Closed) => OffsetOutcome::Closed,
+        Err(other) => OffsetOutcome::Bug(other.to_string()),
+    }
+}
+
+fn classify_shard_offset_result<T>(
+    result: Result<T, corelog_shard::OffsetError>,
+) -> OffsetOutcome<T> {
+    use corelog_shard::OffsetError as E;
+    match result {
+        Ok(value) => OffsetOutcome::Ok(value),
+        Err(E::Storage(error)) => classify_offset_result(Err(error)),
+        Err(E::Unavailable(Unavailable::Busy)) => OffsetOutcome::Busy,
+        Err(E::Unavailable(Unavailable::UnknownPartition(_))) => OffsetOutcome::Away,
+        Err(E::Unavailable(Unavailable::Closed)) => OffsetOutcome::Closed,
+        Err(E::Unavailable(Unavailable::PartitionFailed(failure))) => {
+            match open_failure_cause(&failure.reason) {
+                Some(cause) => OffsetOutcome::Unopened(cause),
+                None => OffsetOutcome::Bug(failure.to_string()),
+            }
+        }
+        Err(other) => OffsetOutcome::Bug(other.to_string()),
+    }
+}

@@ -1,0 +1,263 @@
+//! What polls may answer.
+
+use corelog_format::{BatchHeader, UnverifiedBatch};
+use corelog_storage::{Ack, From};
+
+use super::{BatchState, Oracle, Violation};
+use crate::batches::parse_message_id;
+
+/// Where a poll was allowed to read at some moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PollBounds {
+    /// First retained offset.
+    pub(crate) start: u64,
+    /// Everything below must be served.
+    pub(crate) must: u64,
+    /// Nothing at or above may be served.
+    pub(crate) may: u64,
+}
+
+impl PollBounds {
+    /// The same, without what was trimmed away until the log's bounds were `later`.
+    pub(crate) fn without_trimmed(self, later: PollBounds) -> PollBounds {
+        PollBounds { start: self.start.max(later.start), ..self }
+    }
+}
+
+/// One poll.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PollRequest {
+    pub(crate) from: From,
+    pub(crate) max_messages: u32,
+    pub(crate) max_bytes: usize,
+    /// For a poll of what is next: the offset that is stored, where that is known.
+    pub(crate) next: Option<Option<u64>>,
+    /// As it stood before the call.
+    pub(crate) before: PollBounds,
+}
+
+/// What it was answered.
+#[derive(Debug, Clone)]
+pub(crate) struct PollResponse {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) messages: u32,
+    pub(crate) first: Option<u64>,
+    pub(crate) next: u64,
+}
+
+/// What an answer held.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PollSummary {
+    pub(crate) batches: u64,
+    pub(crate) has_partial_batch: bool,
+    /// A batch was sent in an earlier life and never answered.
+    pub(crate) has_unacknowledged_batch: bool,
+    /// A time was asked for of which the answer is known.
+    pub(crate) is_timestamp_checked: bool,
+}
+
+impl Oracle {
+    /// Holds an answer against everything known. `after` is as it stood when the answer was there.
+    pub(crate) fn check_poll(
+        &mut self,
+        request: &PollRequest,
+        response: &PollResponse,
+        after: PollBounds,
+    ) -> Result<PollSummary, Violation> {
+        let mut summary = self.record_served_batches(response)?;
+        if response.messages > request.max_messages {
+            return Err(format!("{} messages for {request:?}", response.messages));
+        }
+        if response.bytes.len() > request.max_bytes && summary.batches > 1 {
+            let len = response.bytes.len();
+            return Err(format!("{len} bytes in {} batches for {request:?}", summary.batches));
+        }
+        if response.messages > 0 && response.next > after.may {
+            return Err(format!(
+                "served up to {}, but polls end at {} ({request:?})",
+                response.next, after.may
+            ));
+        }
+        if self.enforce_fsync && response.messages > 0 {
+            // Nobody reads what a power cut takes back.
+            self.record_guarantee(response.next, Ack::Durable);
+        }
+        self.check_first_offset(request, response, after, &mut summary)?;
+        Ok(summary)
+    }
+
+    /// The answer begins where it was asked to.
+    fn check_first_offset(
+        &self,
+        request: &PollRequest,
+        response: &PollResponse,
+        after: PollBounds,
+        summary: &mut PollSummary,
+    ) -> Result<(), Violation> {
+        let before = request.before;
+        if let Some(first) = response.first
+            && first < before.start
+        {
+            return Err(format!("served {first}, below the start {} ({request:?})", before.start));
+        }
+        let back = |end: u64, count: u32, start: u64| end.saturating_sub(count.into()).max(start);
+        // The lowest and the highest place where it may begin.
+        let (low, high) = match request.from {
+            From::Offset(offset) => (offset.max(before.start), offset.max(after.start)),
+            From::First => (before.start, after.start),
+            From::Last(count) => {
+                (back(before.must, count, before.start), back(after.may, count, after.start))
+            }
+            From::Timestamp(time) => {
+                return self.check_timestamp_poll(request, response, after, time, summary);
+            }
+            From::Next(_) => match request.next {
+                Some(Some(stored)) => {
+                    let next = stored.saturating_add(1);
+                    (next.max(before.start), next.max(after.start))
+                }
+                Some(None) => (before.start, after.start),
+                None => (before.start, u64::MAX),
+            },
+        };
+        match response.first {
+            Some(first) if !(low..=high).contains(&first) => {
+                Err(format!("begins at {first} instead of {low}..={high} ({request:?})"))
+            }
+            Some(_) => Ok(()),
+            None if request.max_messages > 0 && high < before.must => {
+                Err(format!("nothing at {low}..={high}, below {} ({request:?})", before.must))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The first batch at or after `time`, as far as that is known.
+    fn check_timestamp_poll(
+        &self,
+        request: &PollRequest,
+        response: &PollResponse,
+        after: PollBounds,
+        time: u64,
+        summary: &mut PollSummary,
+    ) -> Result<(), Violation> {
+        let mut known = self.log.range(request.before.start..);
+        let expected = known.find(|(_, entry)| entry.time >= time);
+        match (response.first, expected) {
+            (Some(first), Some((base, _))) if first > (*base).max(after.start) => {
+                Err(format!("begins at {first}, but offset {base} has time {time} ({request:?})"))
+            }
+            (Some(first), _) => {
+                // `learn` has placed it.
+                let stamped = self.log.get(&first).map(|entry| entry.time);
+                if stamped.is_none_or(|stamped| stamped < time) {
+                    return Err(format!(
+                        "begins at {first} of time {stamped:?}, before {time} ({request:?})"
+                    ));
+                }
+                summary.is_timestamp_checked = true;
+                Ok(())
+            }
+            (None, _) => {
+                // One that was trimmed away meanwhile need not be found.
+                let mut kept = self.log.range(request.before.start..);
+                let kept = kept.find(|(_, entry)| entry.time >= time && entry.end > after.start);
+                match kept {
+                    Some((base, entry))
+                        if request.max_messages > 0 && entry.end <= request.before.must =>
+                    {
+                        let what = format!("nothing at time {time}, but offset {base} is there");
+                        Err(format!("{what} ({request:?})"))
+                    }
+                    _ => Ok(()),
+                }
+            }
+        }
+    }
+
+    /// Takes the served bytes apart: each batch is sound, is one that was sent, and continues the
+    /// one before.
+    fn record_served_batches(&mut self, response: &PollResponse) -> Result<PollSummary, Violation> {
+        let mut rest = &response.bytes[..];
+        let mut summary = PollSummary::default();
+        let (mut next, mut messages) = (response.first, 0);
+        while !rest.is_empty() {
+            let (batch, remaining) = UnverifiedBatch::split_first(rest)
+                .map_err(|error| format!("served bytes that are no batch: {error}"))?;
+            let bytes = &rest[..rest.len() - remaining.len()];
+            let batch =
+                batch.verify().map_err(|error| format!("served an unsound batch: {error}"))?;
+            let first = batch.first_offset();
+            if Some(first) != next {
+                return Err(format!("offset {first} is served where {next:?} is due"));
+            }
+            let id = batch.frames().next().map_or(0, |frame| frame.id());
+            summary.has_unacknowledged_batch |= self.is_unacknowledged(parse_message_id(id).0);
+            summary.has_partial_batch |=
+                self.check_batch_bytes(batch.header(), bytes, id, first)?;
+            let count = batch.header().message_count;
+            next = Some(first + u64::from(count));
+            messages += count;
+            summary.batches += 1;
+            rest = remaining;
+        }
+        if messages != response.messages || (messages > 0 && next != Some(response.next)) {
+            return Err(format!(
+                "{messages} messages up to {next:?}; the answer says {} up to {}",
+                response.messages, response.next
+            ));
+        }
+        Ok(summary)
+    }
+
+    fn is_unacknowledged(&self, number: u64) -> bool {
+        let sent = usize::try_from(number).ok().and_then(|number| self.sent.get(number));
+        sent.is_some_and(|sent| {
+            sent.state == BatchState::Unknown && sent.order < self.first_call_since_open
+        })
+    }
+
+    /// The frames are those that were sent, the header is the sent one with what the owner stamps.
+    /// True where it is a part of a batch.
+    fn check_batch_bytes(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &[u8],
+        message_id: u128,
+        first: u64,
+    ) -> Result<bool, Violation> {
+        let (number, index) = parse_message_id(message_id);
+        let call = number as usize;
+        let base = header.base_offset;
+        self.record_stored_batch(call, base, header.base_timestamp)?;
+        let sent = &self.sent[call].batch;
+        let count = header.message_count as usize;
+        if first != base + index as u64 || index + count > sent.message_count() {
+            return Err(format!(
+                "batch {call} of {} messages at {base}: served {count} from message {index} at \
+                 offset {first}",
+                sent.message_count()
+            ));
+        }
+        let frames = sent.frames(index, index + count);
+        if bytes[256..] != *frames {
+            return Err(format!("the frames of batch {call} at {first} are not as they were sent"));
+        }
+        let original = BatchHeader::parse(sent.header())
+            .map_err(|error| format!("the sent batch {call} has no header: {error}"))?;
+        let expected = BatchHeader {
+            partition_id: self.partition_id.into(),
+            base_offset: base,
+            base_timestamp: header.base_timestamp,
+            batch_length: 256 + frames.len() as u64,
+            // Verified before.
+            batch_checksum: header.batch_checksum,
+            message_count: header.message_count,
+            ..original
+        };
+        if bytes[..256] != expected.encode() {
+            return Err(format!("the header of batch {call} at {first} is {header:?}"));
+        }
+        Ok(count != sent.message_count())
+    }
+}

@@ -1,0 +1,136 @@
+//! Crashes and openings: what must have survived, and what must never come back.
+
+use corelog_storage::{Ack, Watermarks};
+
+use super::{BatchState, ObservedBounds, Oracle, Violation};
+
+/// How a life ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Crash {
+    /// The process died.
+    Kill,
+    /// The power failed.
+    PowerCut,
+}
+
+/// What an opening told about what was lost.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RecoveryLosses {
+    /// Batches that were answered and that the crash was allowed to take.
+    pub(crate) lost_batches: u64,
+    /// Stored offsets that may have been above the end, and were put down to it.
+    pub(crate) lowered_offsets: u64,
+}
+
+impl Oracle {
+    /// The life ends.
+    pub(crate) fn record_crash(&mut self, crash: Crash) {
+        if crash == Crash::PowerCut {
+            self.kill_safe_end = self.power_cut_safe_end;
+        }
+        self.flushed = [0; 2];
+        self.consumers.record_crash();
+    }
+
+    /// The partition was closed in order, after so many calls.
+    pub(crate) fn record_close(&mut self, calls: usize) {
+        self.flushed(Ack::Durable, calls);
+        self.consumers.record_close();
+    }
+
+    /// Which life of the partition's id this is.
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    /// The id is about to be opened in this life. With a new one everything begins anew: nothing that
+    /// was sent before may ever be seen again.
+    pub(crate) fn set_incarnation(&mut self, incarnation: u64) {
+        if incarnation == self.incarnation {
+            return;
+        }
+        self.sent.iter_mut().for_each(|sent| sent.state = BatchState::Absent);
+        *self = Oracle {
+            incarnation,
+            sent: std::mem::take(&mut self.sent),
+            calls: self.calls,
+            first_call_since_open: self.calls,
+            first_call_of_incarnation: self.calls,
+            ..Oracle::new(self.partition_id, self.enforce_fsync)
+        };
+    }
+
+    /// True where the batch was sent to a life of the id that is over.
+    pub(super) fn is_from_old_incarnation(&self, call: usize) -> bool {
+        self.sent[call].order < self.first_call_of_incarnation
+    }
+
+    /// Whether a log may end there when it is opened.
+    pub(super) fn check_end(&self, end: u64) -> Result<(), Violation> {
+        let required_end = self.damage.required_end(self.kill_safe_end);
+        if end < required_end {
+            return Err(format!(
+                "the log ends at {end}, but everything below {required_end} was promised"
+            ));
+        }
+        Ok(())
+    }
+
+    /// The partition was opened and stands at `marks`.
+    /// Stored offsets are in doubt where they are `lost`.
+    pub(crate) fn record_open(
+        &mut self,
+        marks: Watermarks,
+        lost: bool,
+        latest_us: u64,
+    ) -> Result<RecoveryLosses, Violation> {
+        let end = marks.appended();
+        self.check_end(end)?;
+        let mut losses = RecoveryLosses::default();
+        if let Some((base, entry)) = self.log.range(..end).next_back()
+            && entry.end > end
+            && !self.damage.has_any()
+        {
+            return Err(format!("the log ends at {end}, within batch {} at {base}", entry.call));
+        }
+        for (_, entry) in self.log.split_off(&end) {
+            self.sent[entry.call].state = BatchState::Absent;
+            losses.lost_batches += 1;
+        }
+        self.kill_safe_end = self.kill_safe_end.min(end);
+        self.power_cut_safe_end = self.power_cut_safe_end.min(end);
+        losses.lowered_offsets = self.consumers.record_open(end, lost, latest_us);
+        self.update_consumer_barrier();
+        self.check_watermarks(marks, ObservedBounds { start: self.start(), end: 0 }, latest_us)?;
+        self.finish_open(end);
+        self.end_at_open = end;
+        self.first_call_since_open = self.calls;
+        self.time_max_at_open = self.time_max;
+        self.flushed = [0; 2];
+        Ok(losses)
+    }
+
+    /// Everything from `start` to `end` was polled: what was sent before the
+    /// opening and not seen is gone for good.
+    pub(crate) fn record_full_read(&mut self, start: u64, end: u64) -> Result<(), Violation> {
+        let mut next = start;
+        for (base, entry) in self.log.range(start..end) {
+            if *base != next && !self.explains_hole(next, *base) {
+                return Err(format!("offsets {next} to {base} are missing"));
+            }
+            next = entry.end;
+        }
+        if next < end && !self.explains_hole(next, end) {
+            return Err(format!("offsets {next} to {end} are missing"));
+        }
+        if self.damage.has_any() {
+            return Ok(());
+        }
+        for sent in self.sent.iter_mut().filter(|sent| sent.order < self.first_call_since_open) {
+            if sent.state == BatchState::Unknown {
+                sent.state = BatchState::Absent;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,243 @@
+//! Stamping and copying: a batch gets its offset and time, and its bytes go into the tail.
+
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, IndexEntry, Mark};
+use corelog_io::{BLOCK, Disk, align_down};
+
+use super::states::{RollEvent, RollState};
+use super::waiting::{PendingRequest, Waiter};
+use super::{Action, Appender, CurrentBatch, StepContext, StepResult};
+use crate::batch::{Ack, Appended};
+use crate::error::AppendError;
+use crate::resources::tail_cache::BatchLocation;
+
+impl<D: Disk, A> Appender<D, A> {
+    /// The timestamp of a batch that is already stamped, if it continues the log at `next_offset`.
+    pub(super) fn check_continues_log(
+        &self,
+        header: &BatchHeader,
+        next_offset: u64,
+    ) -> Result<u64, AppendError> {
+        let last = self.last_timestamp();
+        if header.partition_id != u64::from(self.partition_id) {
+            let (expected, found) = (self.partition_id, header.partition_id);
+            return Err(AppendError::WrongPartition { expected, found });
+        }
+        if header.base_offset != next_offset {
+            return Err(AppendError::WrongOffset {
+                expected: next_offset,
+                found: header.base_offset,
+            });
+        }
+        // The upper limit leaves room for later timestamps.
+        match header.base_timestamp {
+            found if found <= last || found > i64::MAX as u64 => {
+                Err(AppendError::WrongTimestamp { last, found })
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// Turns a conditional append at the front of the queue into a flush if it would get another offset.
+    /// A writer takes the conflict as proof that its earlier attempt is stored, so it must not be
+    /// reported before the log has reached the requested level.
+    pub(super) fn check_conditional_append(&mut self) {
+        let end = self.watermarks.appended();
+        let conflicts = |request: &mut PendingRequest<A>| matches!(request, PendingRequest::Append { batch, .. } if !batch.allows_offset(end));
+        if let Some(PendingRequest::Append { batch, ack, responder }) =
+            self.pending.pop_front_if(conflicts)
+        {
+            self.pending_bytes -= batch.len();
+            self.pending.push_front(PendingRequest::Flush {
+                ack,
+                waiter: Waiter::Conflict(responder, end),
+            });
+        }
+    }
+
+    /// The lowest timestamp that the next batch may get.
+    pub(super) fn earliest_timestamp(&self) -> u64 {
+        self.last_timestamp().max(self.timestamp_floor_us).saturating_add(1)
+    }
+
+    /// What has to happen before the segment takes `len` more bytes, if anything.
+    pub(super) fn ensure_segment_space(&mut self, len: u64) -> Option<StepResult<D::Bytes>> {
+        let end = self.tail.end();
+        if end >= self.config.segment_bytes || self.roll == RollState::Failed {
+            self.roll.apply(RollEvent::Requested);
+            return Some(StepResult::Progressed);
+        }
+        let to = self.preallocation.required_allocation(end + len)?;
+        Some(match std::mem::replace(&mut self.in_flight.allocating, true) {
+            true => StepResult::Blocked,
+            false => StepResult::Perform(Action::Allocate(to)),
+        })
+    }
+
+    /// Stamps the batch at the front of the queue, if there is room, space and time for it. `kept_us`
+    /// is the timestamp of one that is already stamped.
+    pub(super) fn stamp_first_pending(
+        &mut self,
+        context: &StepContext<'_, D>,
+        len: u64,
+        count: u32,
+        existing_timestamp: Option<u64>,
+    ) -> StepResult<D::Bytes> {
+        if let Some(step) = self.ensure_segment_space(len) {
+            return step;
+        }
+        if self.is_throttled_by_sync() {
+            return self.retry_later();
+        }
+        if let Some(PendingRequest::Append { ack, .. }) = self.pending.front()
+            && self.effective_ack(*ack) == Ack::Appended
+            && !context.scheduler.may_buffer(len as usize)
+        {
+            return StepResult::Blocked;
+        }
+        let end = self.tail.end();
+        let base_offset = self.appended.next_offset;
+        let Some(next_offset) = base_offset.checked_add(u64::from(count)) else {
+            self.refuse_first_pending(AppendError::OffsetsExhausted { next_offset: base_offset });
+            return StepResult::Progressed;
+        };
+        let earliest = self.earliest_timestamp();
+        let base_timestamp = existing_timestamp.unwrap_or_else(|| (context.now_us)().max(earliest));
+        if existing_timestamp.is_none() && base_timestamp > context.max_timestamp_us {
+            return self.retry_later();
+        }
+        let Some(PendingRequest::Append { batch, ack, responder }) = self.pending.pop_front()
+        else {
+            panic!("the front of the queue was an append");
+        };
+        self.preallocation.record_batch_len(len);
+        self.pending_bytes -= batch.len();
+        let (header, _, bytes) = batch.stamp(self.partition_id, base_offset, base_timestamp);
+        let location =
+            BatchLocation { base_offset, base_timestamp, message_count: count, position: end, len };
+        debug_assert_eq!(location.end_offset(), next_offset);
+        self.current_batch = Some(CurrentBatch {
+            header,
+            bytes,
+            copied_bytes: 0,
+            location,
+            waiter: Some((ack, responder)),
+        });
+        StepResult::Progressed
+    }
+
+    pub(super) fn copy_current_batch(
+        &mut self,
+        context: &StepContext<'_, D>,
+    ) -> StepResult<D::Bytes> {
+        let Some(current) = &self.current_batch else { return StepResult::Blocked };
+        let left = current.bytes.len() - current.copied_bytes;
+        if self.tail.is_full() && !self.grow_window(context, left) {
+            self.queue_tail_write(context.memory);
+            return StepResult::Progressed;
+        }
+        if self.tail.free_bytes() == 0 && self.writes.is_backed_up() {
+            return StepResult::Blocked;
+        }
+        if self.tail.free_bytes() == 0 && !self.open_window(context, left) {
+            return self.retry_later();
+        }
+        let Some(current) = &mut self.current_batch else { return StepResult::Blocked };
+        let (header, bytes) = (&current.header[..], &current.bytes[..]);
+        if current.copied_bytes < BATCH_HEADER_LEN {
+            current.copied_bytes += self.tail.copy(&header[current.copied_bytes..]);
+        }
+        if current.copied_bytes >= BATCH_HEADER_LEN {
+            current.copied_bytes += self.tail.copy(&bytes[current.copied_bytes..]);
+        }
+        if current.copied_bytes == bytes.len() {
+            self.finish_current_batch(context);
+        }
+        StepResult::Progressed
+    }
+
+    /// Opens a window for `left` bytes and the batches after them. False if no buffer is available.
+    fn open_window(&mut self, context: &StepContext<'_, D>, left: usize) -> bool {
+        let (start, carry) = (align_down(self.tail.end()), self.tail.partial_block_len());
+        let known = left.max(self.uncopied_bytes()) + self.pending_bytes;
+        if !context.scheduler.may_hold(self.unwritten_bytes() + known) {
+            return false;
+        }
+        let (mut capacity, usable) =
+            self.sizing.next_window_size(start, carry, known, context.scheduler.max_write_bytes());
+        loop {
+            match (context.alloc)(capacity) {
+                Some(buf) => {
+                    self.tail.open_window(buf, usable);
+                    return true;
+                }
+                // Scarce memory: a smaller window still makes progress.
+                None if capacity > BLOCK => capacity /= 2,
+                // A batch longer than the pool: the parts of it that are written make room.
+                None if self.evict_written_chunks(context) => {}
+                None => return false,
+            }
+        }
+    }
+
+    /// Drops this partition's written chunks, also those that the batch under way begins in. True
+    /// where there were any. Not before everything appended is written: a poll may have served a
+    /// batch whose head is in such a chunk and whose end is in flight.
+    fn evict_written_chunks(&self, context: &StepContext<'_, D>) -> bool {
+        if self.written.position < self.appended.position {
+            return false;
+        }
+        let mut memory = context.memory.borrow_mut();
+        let first = memory.first_chunk();
+        let Some(last_written) = self.first_incomplete_write_id().checked_sub(1) else {
+            return false;
+        };
+        memory.evict(last_written);
+        memory.first_chunk() > first
+    }
+
+    /// The batch is whole in memory: readers may see it.
+    pub(super) fn record_copied_batch(
+        &mut self,
+        context: &StepContext<'_, D>,
+        location: BatchLocation,
+    ) {
+        assert_eq!(location.end(), self.tail.end(), "a batch ends where it was planned to end");
+        self.appended = Mark {
+            segment: self.appended.segment,
+            position: location.end(),
+            next_offset: location.end_offset(),
+            last_timestamp: location.base_timestamp,
+        };
+        if let Some(journaling) = &mut self.journaling
+            && location.base_offset < journaling.end
+        {
+            journaling.uncopied_bytes -= location.len as usize;
+        }
+        self.unsent_messages += u64::from(location.message_count);
+        context.memory.borrow_mut().push_batch(location);
+        let BatchLocation { base_offset, base_timestamp, position, .. } = location;
+        let entry = IndexEntry { base_offset, base_timestamp, position };
+        context.index.borrow_mut().record_batch(entry, self.config.index_step);
+    }
+
+    /// The current batch is copied.
+    fn finish_current_batch(&mut self, context: &StepContext<'_, D>) {
+        let Some(current) = self.current_batch.take() else { return };
+        let location = current.location;
+        self.record_copied_batch(context, location);
+        self.unwritten_batch_ends.push_back(self.appended);
+        let Some((ack, responder)) = current.waiter else { return };
+        self.watermarks.set_appended(self.appended.next_offset);
+        self.count_appended_batch(location.message_count, location.len);
+        let BatchLocation { base_offset, base_timestamp, message_count, .. } = location;
+        let appended = Appended { base_offset, base_timestamp, message_count };
+        self.acknowledge_or_wait(self.effective_ack(ack), Waiter::Append(responder, appended));
+    }
+
+    /// Counts a batch that was appended.
+    pub(super) fn count_appended_batch(&self, messages: u32, bytes: u64) {
+        self.counters.add(|c| &c.batches, 1);
+        self.counters.add(|c| &c.messages, messages.into());
+        self.counters.add(|c| &c.bytes, bytes);
+    }
+}

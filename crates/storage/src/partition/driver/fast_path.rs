@@ -1,0 +1,71 @@
+//! The path of a batch and its answer through a partition that only passes batches to the journal. It
+//! skips the appender's queue and touches little memory, because a shard may have thousands of partitions.
+
+use std::rc::Rc;
+
+use corelog_io::{Clock, Platform};
+
+use super::Inner;
+use super::panic_guard::AckPanicGuard;
+use crate::batch::{Ack, AdmittedBatch, Answer};
+use crate::journal::OfferResult;
+use crate::partition::drain::JournalLink;
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Notes an arriving batch. If it is to go straight to the journal, returns the time for
+    /// [`Inner::append_journaled`].
+    pub(in crate::partition) fn check_fast_path(
+        &self,
+        link: &JournalLink<P>,
+        batch: &AdmittedBatch,
+        ack: Ack,
+    ) -> Option<u64> {
+        let clock = self.shared.platform().clock();
+        let now_us = clock.now_us();
+        let mut appender = self.appender.borrow_mut();
+        if let Some(arrival) = appender.describe_arrival(batch.len(), ack, now_us) {
+            link.record_arrival(arrival);
+        }
+        // Answers that are due go first, and a replica refuses a batch that is not stamped.
+        let may_skip = appender.ready_responses.is_empty() && !self.shared.has_replicas();
+        let offer = |now_us, gains, period: &mut u64| match may_skip {
+            true => link.offer(now_us, gains, period),
+            false => OfferResult::Decline,
+        };
+        appender.try_fast_path((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)
+    }
+
+    pub(in crate::partition) fn append_journaled(
+        self: &Rc<Self>,
+        batch: AdmittedBatch,
+        ack: Ack,
+        answer: A,
+        now_us: u64,
+    ) {
+        self.check_invariants();
+        let (stamped, urgency, ready) =
+            self.appender.borrow_mut().stamp_for_journal(batch, ack, answer, now_us);
+        let stamped_us = stamped.entry.base_timestamp;
+        self.push_to_journal(stamped, urgency);
+        if let Some(ready) = ready {
+            let _guard = AckPanicGuard(self);
+            ready.send();
+        }
+        self.check_timestamp_lead(stamped_us, now_us);
+        let readable = self.appender.borrow().readable_end();
+        self.wake_waiting_polls(readable);
+    }
+
+    /// Gives the answers that the journal has made due.
+    pub(in crate::partition) fn send_journaled_acks(self: &Rc<Self>) {
+        // A request in the queue, such as a close, may have waited for the journal.
+        if !self.appender.borrow().is_on_fast_path() || self.is_response_task_scheduled.get() {
+            self.run_driver();
+            return self.appender.borrow_mut().free_empty_queues();
+        }
+        self.send_ready_acks();
+        self.appender.borrow_mut().shrink_response_queue();
+        let readable = self.appender.borrow().readable_end();
+        self.wake_waiting_polls(readable);
+    }
+}

@@ -1,0 +1,261 @@
+//! Handles the files of evicted segments: an interrupted eviction has left them, or an operator has put them back.
+//!
+//! Such a file may be the last copy. It replaces a damaged object of the same history, and is removed only after a
+//! download has shown that the bucket holds all of its batches.
+//!
+//! A file that was missing at its upload has no object. Its offsets are listed as the damaged end of the object
+//! before it, or not at all.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+
+use corelog_format::tier::{Fork, RemoteSegment};
+use corelog_io::Platform;
+
+use super::round::UploadRound;
+use crate::notice::Notice;
+use crate::partition::SealedSegment;
+use crate::partition::repair::Source;
+use crate::repair_source::SourceError;
+use crate::segment::audit::{Audit, ValidRun};
+use crate::tier::TierError;
+use crate::tier::permit::DeletionReason;
+
+impl<P: Platform> UploadRound<'_, P> {
+    /// Tries every file, and returns the first error.
+    pub(super) async fn process_returned_files(&mut self) -> Result<(), TierError> {
+        let (returned, mut result) = (self.remote.evicted_with_file.borrow().clone(), Ok(()));
+        // Newest first, so that each file's range ends where the next file begins.
+        for base in returned.into_iter().rev() {
+            result = result.and(self.process_returned_file(base).await);
+        }
+        result.and(self.upload_skipped().await)
+    }
+
+    /// Uploads the local files that came back after later ones were published. They would stop eviction.
+    async fn upload_skipped(&mut self) -> Result<(), TierError> {
+        let log = self.log;
+        // A replica refills these ranges.
+        for hole in log.bucket_holes(false).into_iter().filter(|_| !log.shared.has_replicas()) {
+            let files = log.local_segments().await;
+            for file in files.into_iter().filter(|file| hole.contains(&file.first_offset)) {
+                let file = SealedSegment { end_offset: file.end_offset.min(hole.end), ..file };
+                self.state.is_swept = false;
+                let object = self.upload_one(&file, self.writable_generation()?).await?;
+                self.publish_replacing(object.base..object.end, vec![object]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn process_returned_file(&mut self, base: u64) -> Result<(), TierError> {
+        let (log, remote) = (self.log, self.remote);
+        let audited = async {
+            // The search after damage needs the exact end, but a replica's file may span several objects.
+            let wide = self.log.audit_sealed(base..remote.local_start.get()).await?;
+            let is_longer = |end| wide.runs.last().is_some_and(|run| run.offsets.end >= end);
+            match self.log.published_segment(base).filter(|segment| !is_longer(segment.end)) {
+                Some(segment) => self.log.audit_sealed(base..segment.end).await,
+                None => Ok(wide),
+            }
+        };
+        let is_redundant = match audited.await {
+            Err(error) if error.source.kind() == ErrorKind::Unsupported => false,
+            Err(error) => return Err(error.into()),
+            Ok(file) => match self.is_in_bucket(base, &file).await? {
+                true => self.has_same_batches(base, &file).await?,
+                false => {
+                    self.restore_from_file(base, &file).await?
+                        && self.is_in_bucket(base, &file).await?
+                }
+            },
+        };
+        remote.evicted_with_file.borrow_mut().remove(&base);
+        if !is_redundant {
+            log.shared.notify(&Notice::EvictedFileKept(&log.log_path(base)));
+            return Ok(());
+        }
+        let _marker = log.marks.lock_manifest().await.ok_or(TierError::Closed)?;
+        // Without a permit, the next start finds the file again.
+        let Ok(permit) = log.deletion_permit(DeletionReason::Eviction) else { return Ok(()) };
+        Ok(log.unlink(&[base], &permit).await?)
+    }
+
+    /// True if intact objects serve every retained offset of the `file` at `base`.
+    async fn is_in_bucket(&self, base: u64, file: &Audit) -> Result<bool, TierError> {
+        let mut next = base.max(self.remote.manifest.borrow().start);
+        while next < file.runs.last().map_or(base + 1, |run| run.offsets.end) {
+            let Some(segment) = self.log.published_segment(next) else { return Ok(false) };
+            if !self.tier.is_intact(self.log.object(segment), &self.log.unthrottled()).await?
+                || (segment.is_damaged
+                    && !self.log.audit_object(segment).await?.covers(file, next..segment.end))
+            {
+                return Ok(false);
+            }
+            next = segment.end;
+        }
+        Ok(true)
+    }
+
+    /// True if the bucket, which serves the offsets of the `file` at `base`, holds the file's batches there.
+    async fn has_same_batches(&self, base: u64, file: &Audit) -> Result<bool, TierError> {
+        let Some(run) = file.runs.last() else { return Ok(true) };
+        if self
+            .log
+            .published_segment(run.offsets.end - 1)
+            .is_none_or(|segment| ends_with_last_batch(run, &segment))
+        {
+            return Ok(true);
+        }
+        // A read that meets damage would wait for this file.
+        self.remote.evicted_with_file.borrow_mut().remove(&base);
+        let compared = Source::Bucket.confirm_batch(self.log, &run.last_header).await;
+        self.remote.evicted_with_file.borrow_mut().insert(base);
+        match compared {
+            Err(SourceError::Unavailable(why)) => Err(TierError::unavailable(why)),
+            compared => Ok(compared.is_ok()),
+        }
+    }
+
+    /// Uploads the `file` at `base` if it is of this history and adds to the bucket. True if it did.
+    async fn restore_from_file(&mut self, base: u64, file: &Audit) -> Result<bool, TierError> {
+        let end = self.remote.range_at(base).end;
+        let Some(run) = file.runs.last().filter(|run| run.offsets.end <= end) else {
+            return Ok(false);
+        };
+        let Some(segment) = self.log.published_segment(base) else {
+            return self.publish_as_new_object(base..end, file, None).await;
+        };
+        let object = self.log.audit_object(segment).await?;
+        if segment.base < base {
+            return self.publish_as_new_object(base..end, file, Some((segment, &object))).await;
+        }
+        // Logs that agree on a batch agree on all earlier ones.
+        let is_same_history = match object.runs.last() {
+            _ if ends_with_last_batch(run, &segment) => true,
+            Some(theirs) => {
+                let ours = self.log.audit_sealed(base..theirs.offsets.end).await?;
+                ours.runs.last().is_some_and(|it| it.last_header == theirs.last_header)
+            }
+            None => {
+                segment.is_damaged
+                    && (run.offsets.end == end
+                        || (segment.bytes == 0 && !self.log.shared.has_replicas()))
+                    && self.continues_log(
+                        base,
+                        file,
+                        None,
+                        self.max_timestamp_below(end).await?.min(segment.last_timestamp),
+                    )
+            }
+        };
+        if !is_same_history || !file.covers(&object, base..end) {
+            return Ok(false);
+        }
+        let sealed =
+            SealedSegment { bytes: Some(file.bytes), ..SealedSegment::from_remote(&segment) };
+        self.replace_with_files(segment, &[sealed], file).await.map(|()| true)
+    }
+
+    /// Lists `file` as a new object for `offsets`, if it fits there. They are taken from the end of the `listed`
+    /// object, which must have no batch there. True if it did.
+    async fn publish_as_new_object(
+        &mut self,
+        offsets: Range<u64>,
+        file: &Audit,
+        listed: Option<(RemoteSegment, &Audit)>,
+    ) -> Result<bool, TierError> {
+        let (log, Range { start: base, end }) = (self.log, offsets);
+        let before = listed.and_then(|(_, object)| object.runs.last());
+        let last_timestamp = self.max_timestamp_below(end).await?;
+        // Timestamps do not show that a replica's batches were committed.
+        if log.shared.has_replicas()
+            || listed.is_some_and(|(segment, _)| !segment.is_damaged)
+            || !self.continues_log(base, file, before, last_timestamp)
+        {
+            return Ok(false);
+        }
+        // An object that cannot be read now may hold what the file lacks.
+        if let Some((segment, _)) = listed.filter(|_| file.lost_offsets(base..end).next().is_some())
+            && !self.tier.is_intact(log.object(segment), &log.unthrottled()).await?
+        {
+            return Ok(false);
+        }
+        let sealed = SealedSegment {
+            first_offset: base,
+            end_offset: end,
+            bytes: Some(file.bytes),
+            last_timestamp,
+        };
+        self.state.is_swept = false;
+        let uploaded = self.upload_one(&sealed, self.writable_generation()?).await?;
+        let head = listed.map(|(segment, object)| (shortened_entry(segment, object, base), object));
+        let parts = Vec::from_iter(head.into_iter().chain([(uploaded, file)]));
+        self.publish_replacing(base..end, parts.iter().map(|(part, _)| *part).collect()).await?;
+        for (part, audit) in parts {
+            self.repairer.update_object_acceptance(&part, audit);
+            if !part.is_damaged {
+                self.remote.suspects.borrow_mut().remove(&part.base);
+            }
+        }
+        self.report_object_repaired(base);
+        Ok(true)
+    }
+
+    /// An upper bound for the timestamps below the offset `end`, at which an object or a local file begins.
+    async fn max_timestamp_below(&self, end: u64) -> Result<u64, TierError> {
+        let next = match (self.local_batches(end).await?, self.log.published_segment(end)) {
+            (Ok(batches), _) => Some(batches[0].0.base_timestamp),
+            (Err(_), Some(segment)) => self.log.audit_object(segment).await?.first_timestamp,
+            (Err(_), None) => None,
+        };
+        let known = self.remote.manifest.borrow();
+        let later = known.from(end).iter().find(|it| !it.is_damaged).map(|it| it.last_timestamp);
+        Ok(next.or(later).map_or(self.log.end.extent().last_timestamp, |us| us.saturating_sub(1)))
+    }
+
+    /// True if the `file` at `base`, of which the bucket has no batch, continues the log in offsets and time. It must
+    /// follow the run `before`, or else the last sound object, and end by `latest_us`. Timestamps prove nothing
+    /// where offsets were issued twice.
+    fn continues_log(
+        &self,
+        base: u64,
+        file: &Audit,
+        before: Option<&ValidRun>,
+        latest_us: u64,
+    ) -> bool {
+        let earlier = self.remote.evicted(base).iter().rfind(|it| !it.is_damaged).copied();
+        let (from, after_us) = match before {
+            Some(run) => (run.offsets.end, run.last_header.base_timestamp),
+            None => earlier.map_or((0, 0), |it| (it.end, it.last_timestamp)),
+        };
+        let Some(run) = file.runs.last() else { return false };
+        let (end, last_us) = (run.offsets.end, run.last_header.base_timestamp);
+        let is_forked =
+            |fork: &Fork| (from..end).contains(&fork.offset) || fork.excludes(end, last_us);
+        from <= base
+            && file.first_timestamp > Some(after_us)
+            && last_us <= latest_us
+            && !self.log.forks().iter().any(is_forked)
+    }
+}
+
+/// True if `run` ends with the last batch of `segment`.
+fn ends_with_last_batch(run: &ValidRun, segment: &RemoteSegment) -> bool {
+    (run.offsets.end, run.last_header.base_timestamp) == (segment.end, segment.last_timestamp)
+}
+
+/// The entry of the damaged `segment` without the offsets from `end` on. It is sound if `object` lacked only those.
+fn shortened_entry(segment: RemoteSegment, object: &Audit, end: u64) -> RemoteSegment {
+    match &object.runs[..] {
+        [run] if run.offsets == (segment.base..end) && run.positions == (0..segment.bytes) => {
+            let last_timestamp = if segment.time_goes_back {
+                segment.last_timestamp
+            } else {
+                run.last_header.base_timestamp
+            };
+            RemoteSegment { end, last_timestamp, is_damaged: false, ..segment }
+        }
+        _ => RemoteSegment { end, ..segment },
+    }
+}

@@ -1,0 +1,171 @@
+//! Serves a poll that has met damage from another copy.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_io::{Clock, IoError, IoOp, Platform};
+
+use super::Repairer;
+use super::source::{FETCH_TIMEOUT, GapFetcher, RETRY_PAUSE, local_batch_header};
+use crate::condition::Operation;
+use crate::error::PollError;
+use crate::read::{self, PollQuery, Polled, ReaderKind};
+use crate::repair_source::SourceError;
+use crate::resources::BytesOf;
+use crate::signal::run_with_deadline;
+use crate::tier::remote::RemoteLog;
+
+/// How long a poll waits until the damage that it has found is recorded.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl<P: Platform> Repairer<P> {
+    /// Reports the damage that a poll from offset `wanted` has met, and serves it from a source. A lookup
+    /// by time, which has no offset, waits for the repair unless the bucket has the batches.
+    pub(crate) async fn poll_other_copy(
+        self: &Rc<Self>,
+        poll: (PollQuery, ReaderKind),
+        (wanted, end): (Option<u64>, u64),
+        error: &PollError,
+    ) -> Result<Option<Polled<BytesOf<P>>>, PollError> {
+        let Some((segment, resume)) = self.log.damage_location(error) else { return Ok(None) };
+        let offset = wanted.unwrap_or(segment.min(resume.unwrap_or(end).saturating_sub(1)));
+        let offsets = offset..resume.unwrap_or(end);
+        let has_source = self.sources().next().is_some();
+        let is_accepted = !offsets.is_empty() && self.log.gaps.covers(&offsets);
+        if has_source || !is_accepted {
+            self.report_damage(offset);
+        }
+        if !has_source || offsets.is_empty() {
+            return Ok(None);
+        }
+        let (log, clock) = (&*self.log, self.log.shared.platform().clock());
+        let attempt = async || {
+            if wanted.is_none() {
+                if self.remote_reaching(offsets.end).is_none() {
+                    self.await_attempt(log.segment_of(offset)?, Duration::ZERO).await;
+                }
+                return None;
+            }
+            // A replicator's read may be what another rescue is waiting for.
+            let _turn = log
+                .shared
+                .acquire_source_poll_permits(usize::from(poll.1 != ReaderKind::Replicator))
+                .await;
+            let mut gap = GapFetcher::new(self, offsets.clone());
+            if poll.1 == ReaderKind::Replicator {
+                // Two copies that are each other's source would pass the read back and forth.
+                gap.restrict(true);
+            }
+            match (gap.fetch(offset).await, error) {
+                (Ok(batches), _) => Some(read::poll_fetched(log, &batches, poll, (offset, end))),
+                // Unlike the missing file, this failure can pass.
+                (Err(SourceError::Unavailable(why)), PollError::Io(file)) if !is_accepted => {
+                    Some(Err(IoError::other(IoOp::Fetch, &file.path, why).into()))
+                }
+                (Err(_), _) => None,
+            }
+        };
+        let rescue = async {
+            loop {
+                let polled = attempt().await;
+                let may_be_listed = offset < log.segments.borrow().active()
+                    && self.remote_reaching(offset + 1).is_none();
+                let confirmed = match polled {
+                    Some(polled) => return polled.map(Some),
+                    None if may_be_listed => log.confirm_loss(),
+                    None => log.check(Operation::ConfirmLoss),
+                };
+                // The bucket's manifest may still reveal a copy.
+                let Err(PollError::Fetching) = confirmed else { return confirmed.map(|()| None) };
+                clock.sleep(RETRY_PAUSE).await;
+            }
+        };
+        let rescue = run_with_deadline(clock.sleep(2 * FETCH_TIMEOUT), rescue);
+        let rescued =
+            run_with_deadline(log.status.wait_until_refused(Operation::LongRead), rescue).await;
+        // After a timeout not all sources were tried, so the damage must not be skipped.
+        rescued.ok_or(PollError::Closed)?.ok_or(PollError::Fetching)?
+    }
+
+    /// Waits until the damage that a poll is about to return would outlive a crash.
+    pub(crate) async fn await_damage_records(self: &Rc<Self>) {
+        self.record_damage_soon();
+        run_with_deadline(
+            self.log.shared.platform().clock().sleep(RECORD_TIMEOUT),
+            self.record_tasks.wait_until_idle(),
+        )
+        .await;
+    }
+
+    /// The bucket's copy, if it reaches the offset `end`.
+    fn remote_reaching(&self, end: u64) -> Option<&RemoteLog> {
+        Some(self.log.bucket()?.1).filter(|remote| remote.manifest.borrow().end() >= end)
+    }
+
+    /// The offset for `time` according to the bucket, if that holds what `error` reports as damaged.
+    pub(crate) async fn look_up_published(
+        &self,
+        time: u64,
+        error: &PollError,
+    ) -> Result<Option<u64>, PollError> {
+        let resume = self.log.damage_location(error).and_then(|(_, resume)| resume);
+        let resume = resume.filter(|resume| *resume > self.log.local_start());
+        let listed = resume.and_then(|at| {
+            Some((at, self.remote_reaching(at)?, self.log.published_segment(at - 1)?))
+        });
+        let Some((resume, remote, damaged)) = listed else { return Ok(None) };
+        // If the batch after the damage is late enough, the lookup does not depend on later objects.
+        let is_next = resume >= self.log.visible_end()
+            || local_batch_header(&self.log, resume)
+                .await
+                .is_some_and(|it| it.base_timestamp >= time);
+        let limit = if is_next { damaged.end } else { u64::MAX };
+        let failure = match read::first_published_at(&self.log, remote, time, || limit).await {
+            Ok(None) if !is_next => None,
+            Ok(found) => return Ok(found.or(Some(resume))),
+            Err(PollError::Fetching) => return Err(PollError::Fetching),
+            Err(PollError::Corrupt { .. }) => None,
+            // A bucket that could not be read is no evidence that the messages are lost.
+            Err(error) => Some(error),
+        };
+        // The caller repeats the lookup on a repaired file.
+        let Some(segment) = self.log.segment_of(resume - 1) else { return Ok(None) };
+        let deadline = self.log.shared.platform().clock().sleep(FETCH_TIMEOUT);
+        let attempt = self.await_attempt(segment, Duration::ZERO);
+        let is_repaired = run_with_deadline(deadline, attempt).await.ok_or(PollError::Fetching)?;
+        failure.filter(|_| !is_repaired).map_or(Ok(None), Err)
+    }
+
+    /// Lowers the offset at which `error` resumes to the next one after `wanted` that a source can serve.
+    pub(crate) async fn lower_resume_offset(
+        self: &Rc<Self>,
+        wanted: u64,
+        reader: ReaderKind,
+        error: &mut PollError,
+    ) {
+        let (PollError::Corrupt { resume_offset, .. }
+        | PollError::Unreadable { resume_offset, .. }) = error
+        else {
+            return;
+        };
+        if let Some(end) =
+            resume_offset.as_mut().filter(|_| reader != ReaderKind::Replicator && self.has_peers())
+        {
+            let search = async {
+                let _turn = self.log.shared.acquire_source_poll_permits(1).await;
+                GapFetcher::new(self, wanted..*end).next_available_after(wanted).await
+            };
+            let found =
+                run_with_deadline(self.log.shared.platform().clock().sleep(FETCH_TIMEOUT), search)
+                    .await;
+            *end = found.unwrap_or(*end);
+        }
+        let Some((_, remote)) = self.log.bucket() else { return };
+        if (self.log.local_start()..remote.manifest.borrow().end()).contains(&wanted)
+            && let Err(PollError::Corrupt { resume_offset: Some(next), .. }) =
+                read::read_published(&self.log, remote, wanted, 1).await
+        {
+            *resume_offset = Some(resume_offset.map_or(next, |local| local.min(next)));
+        }
+    }
+}

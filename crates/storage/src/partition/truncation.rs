@@ -1,0 +1,191 @@
+//! Truncates, resets or widens a log: the partition closes, its files change, and a new one opens.
+//!
+//! Opening again discards every cache, hint and index that could describe the removed batches.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use corelog_format::{IndexEntry, Mark};
+use corelog_io::Platform;
+
+use super::Partition;
+use super::files::LogFiles;
+use crate::batch::{Ack, Answer};
+use crate::dir::PartitionDir;
+use crate::dir::manifest::empty_segment_mark;
+use crate::error::{LogError, OpenError};
+use crate::recover::plan::change::ClosedLogChange;
+use crate::recover::{self, OpenReport};
+use crate::resources::scheduler::IoClass;
+use crate::segment::audit::offsets_of;
+
+/// The highest offset that a bucket's manifest can hold.
+const OFFSET_MAX: u64 = u64::MAX / 2;
+
+/// A change to the end of a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cut {
+    /// Removes the batches from this offset on.
+    Truncate(u64),
+    /// Removes every batch; the log continues at this offset.
+    Reset(u64),
+}
+
+/// A change that [`Partition::plan_cut`] or [`Partition::plan_holes`] has accepted.
+#[derive(Debug)]
+pub struct CutPlan {
+    plan: ClosedLogChange,
+    /// No repair replaces a file while this exists.
+    _repair_guard: Arc<()>,
+}
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Waits for earlier appends and trims and checks `cut`, changing nothing. Make no other call that changes
+    /// the partition between this and [`Partition::cut`].
+    ///
+    /// # Errors
+    /// See [`LogError`].
+    pub async fn plan_cut(&self, cut: Cut) -> Result<CutPlan, LogError> {
+        let _repair_guard = self.quiesce().await?;
+        let (Cut::Truncate(offset) | Cut::Reset(offset)) = cut;
+        let last = self.inner.appender.borrow().appended();
+        let (start, end) = (self.watermarks().start(), last.next_offset);
+        let visible = self.inner.view.visible.get().clamp(start, end);
+        // Evicted batches were visible before the log was opened.
+        let visible = visible.max(self.inner.files.local_start());
+        let skips_ahead = self.inner.shared.has_replicas() && offset > end;
+        let plan = match cut {
+            _ if offset < visible => return Err(LogError::Visible { offset, visible }),
+            // Beyond the end it is like a trim, which the bucket's manifest can follow.
+            Cut::Reset(_) if self.inner.view.remote.is_some() && !skips_ahead => {
+                return Err(LogError::Tiered);
+            }
+            Cut::Reset(_) => ClosedLogChange::Reset(offset),
+            Cut::Truncate(_) if offset == end => ClosedLogChange::Truncate(last),
+            Cut::Truncate(_) if offset == start => {
+                ClosedLogChange::Truncate(empty_segment_mark(start, 0))
+            }
+            Cut::Truncate(_) if offset < end => self.inner.files.plan_truncation(offset).await?,
+            Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
+        };
+        Ok(CutPlan { plan, _repair_guard })
+    }
+
+    /// As [`Partition::plan_cut`], to lower a replica's start to `offsets.start` and raise its end to
+    /// `offsets.end`. The added offsets count as damaged until they are repaired. `None` if the log
+    /// reaches that far on both sides.
+    ///
+    /// # Errors
+    /// See [`LogError`].
+    pub async fn plan_holes(&self, offsets: Range<u64>) -> Result<Option<CutPlan>, LogError> {
+        if !self.inner.shared.has_replicas() {
+            return Err(LogError::NotReplica);
+        }
+        if offsets.end > OFFSET_MAX {
+            return Err(LogError::OffsetTooHigh { offset: offsets.end });
+        }
+        self.flush(Ack::Written).await?;
+        self.inner.running_trims.wait_until_idle().await;
+        let is_guessed = self.inner.tiering.as_ref().is_some_and(|t| t.state().is_start_unknown);
+        let start =
+            if is_guessed { self.inner.files.local_start() } else { self.watermarks().start() };
+        if start <= offsets.start && offsets.end <= self.watermarks().appended() {
+            return Ok(None);
+        }
+        let _repair_guard = self.quiesce().await?;
+        let plan = ClosedLogChange::Extend(self.inner.appender.borrow().appended(), offsets);
+        Ok(Some(CutPlan { plan, _repair_guard }))
+    }
+
+    /// Waits until the files hold every batch and no longer change.
+    async fn quiesce(&self) -> Result<Arc<()>, LogError> {
+        self.flush(Ack::Written).await?;
+        if self.inner.journal_link.is_some() {
+            super::drain::drain(&self.inner).await?;
+        }
+        self.inner.running_trims.wait_until_idle().await;
+        let hold = self.inner.repairer().suspend().await;
+        if self.inner.files.is_pinned() { Err(LogError::BackupRunning) } else { Ok(hold) }
+    }
+
+    /// Closes this partition, carries out `plan` durably and returns the partition that replaces it.
+    /// Not cancel-safe.
+    ///
+    /// # Errors
+    /// The partition stays closed. After an error or a crash, opening it finds the new log or a prefix
+    /// of the old one; a truncation never loses what it was to keep.
+    pub async fn cut(&self, plan: CutPlan) -> Result<(Self, OpenReport), OpenError> {
+        let inner = &self.inner;
+        inner.is_replaced.set(true);
+        self.close_for_change().await?;
+        // Cached ranges of trimmed objects would overlap those of the new ones.
+        if let (ClosedLogChange::Extend(..), Some(tier)) = (&plan.plan, inner.shared.tier()) {
+            tier.cache.invalidate_partition(inner.view.location.incarnation);
+        }
+        let dir = PartitionDir::new(inner.shared.clone(), inner.view.location.clone());
+        recover::apply_change(&dir, &inner.config, plan.plan).await?;
+        self.open_successor(None).await
+    }
+
+    /// True once [`Partition::cut`] has begun: a poll that fails with `Closed` belongs to the successor.
+    pub fn is_replaced(&self) -> bool {
+        self.inner.is_replaced.get()
+    }
+}
+
+impl<P: Platform> LogFiles<P> {
+    /// The change that ends the log at `offset`, which is above the start.
+    async fn plan_truncation(&self, offset: u64) -> Result<ClosedLogChange, LogError> {
+        let holding = |offset| self.segments.borrow().containing(offset);
+        let (segment, begins_segment) = (holding(offset - 1), holding(offset) == Some(offset));
+        let hint = match segment {
+            Some(sealed) if sealed < self.segments.borrow().active() => {
+                self.stored_index(sealed).await.at_offset(offset - 1)
+            }
+            _ => self.index.borrow().at_offset(offset - 1),
+        };
+        Ok(match self.mark_at(offset, hint).await? {
+            // The previous segment stays sealed.
+            mark if begins_segment => ClosedLogChange::Truncate(empty_segment_mark(
+                offset,
+                mark.map_or(0, |it| it.last_timestamp),
+            )),
+            Some(mark) => ClosedLogChange::Truncate(mark),
+            None => ClosedLogChange::TruncateDamaged {
+                kept: self.last_intact_mark_below(offset).await?,
+                end: offset,
+            },
+        })
+    }
+
+    /// The end of the last sound batch below `offset` in the file that should hold `offset - 1`.
+    async fn last_intact_mark_below(&self, offset: u64) -> Result<Option<Mark>, LogError> {
+        let Some(segment) = self.segments.borrow().containing(offset - 1) else { return Ok(None) };
+        let audit = self.audit_twice(IoClass::Repair, self.extent_of(segment)).await?;
+        let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
+            return Ok(self.open_log(segment).await?.map(|_| empty_segment_mark(segment, 0)));
+        };
+        let (base_offset, position) = (run.offsets.start, run.positions.start);
+        let from = IndexEntry { base_offset, base_timestamp: 0, position };
+        let found = self.mark_at(offset.min(run.offsets.end), Some(from)).await?;
+        Ok(Some(found.ok_or_else(|| self.unstable_read_error(segment))?))
+    }
+
+    /// The end of the batch that ends at `offset`, if sound batches lead there.
+    async fn mark_at(
+        &self,
+        offset: u64,
+        hint: Option<IndexEntry>,
+    ) -> Result<Option<Mark>, LogError> {
+        let Some(segment) = self.segments.borrow().containing(offset - 1) else { return Ok(None) };
+        let Some(file) = self.open_log(segment).await? else { return Ok(None) };
+        let Some(last) = self.walk(&file, segment..offset, hint).await? else { return Ok(None) };
+        let (position, last_timestamp) = (last.end_position, last.batch.base_timestamp);
+        match offsets_of(&last.batch) {
+            Range { start, end } if end > offset => {
+                Err(LogError::InsideBatch { offset, start, end })
+            }
+            _ => Ok(Some(Mark { segment, position, next_offset: offset, last_timestamp })),
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! What partitions of one shard may have in flight together: a bound, a line, and nobody left in it.
+
+use std::cell::Cell;
+use std::future::Future;
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::common::*;
+use corelog_io::sim::{Fault, Rng, Sim, errno};
+use corelog_io::{Clock, IoOp, Platform, Spawn};
+use corelog_storage::{Ack, AdmittedBatch, From, Place, Shared, SharedLimits};
+
+/// Room for one write at a time.
+fn single_write_limits() -> SharedLimits {
+    SharedLimits { flying_bytes: 1, write_bytes: 64 << 10, ..SharedLimits::default() }
+}
+
+async fn open_partitions(sim: &Sim, count: u32, limits: SharedLimits) -> Vec<PanicTestLog> {
+    let shared = Shared::new(sim.platform().clone(), limits);
+    let mut logs = Vec::new();
+    for number in 0..count {
+        let dir = default_place().dir.with_file_name(number.to_string());
+        let place = Place { dir, partition_id: number, ..default_place() };
+        let opened = PanicTestLog::open(shared.clone(), place, small_segments()).await;
+        logs.push(opened.expect("the partition opens").0);
+    }
+    logs
+}
+
+fn append_written(log: &PanicTestLog, tag: u64, bytes: usize) -> Reply {
+    let reply = Reply::default();
+    let batch = AdmittedBatch::admit(batch(tag, &[bytes])).unwrap();
+    log.append(batch, Ack::Written, ReplySlot::Recording(reply.clone()));
+    reply
+}
+
+/// The most writes that were in flight at one time while `body` ran, looked at every microsecond.
+async fn peak_writes_in_flight(
+    sim: &Sim,
+    logs: &[PanicTestLog],
+    body: impl Future<Output = ()>,
+) -> usize {
+    let (most, stop) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
+    let watch = (logs.to_vec(), Rc::clone(&most), Rc::clone(&stop), sim.clock().clone());
+    sim.platform().spawn().spawn(async move {
+        let (logs, most, stop, clock) = watch;
+        while !stop.get() {
+            let now = logs.iter().map(|log| log.stats().writes_in_flight).sum();
+            most.set(most.get().max(now));
+            clock.sleep(Duration::from_micros(1)).await;
+        }
+    });
+    body.await;
+    stop.set(true);
+    most.get()
+}
+
+#[test]
+fn partitions_share_the_write_budget_and_all_appends_complete() {
+    let at_once = |limits: SharedLimits| {
+        let sim = Sim::new(31);
+        sim.run(async {
+            let logs = open_partitions(&sim, 5, limits).await;
+            let mut replies = Vec::new();
+            // Three segments in each, so that rolls come while others hold the room.
+            let most = peak_writes_in_flight(&sim, &logs, async {
+                for tag in 0..12 {
+                    replies.extend(logs.iter().map(|log| append_written(log, tag, 250_000)));
+                }
+                for log in &logs {
+                    log.flush(Ack::Written).await.unwrap();
+                }
+            });
+            let most = most.await;
+            let waits: u64 = logs.iter().map(|log| log.stats().room_waits).sum();
+            for reply in &replies {
+                assert!(reply.ok().is_some(), "{:?}", reply.get());
+            }
+            for log in &logs {
+                assert!(log.stats().segments > 2, "{:?}", log.stats());
+                let polled = log.poll(query(From::Offset(0), u32::MAX, 8 << 20)).await.unwrap();
+                assert!(polled.messages > 0);
+                log.close().await.unwrap();
+            }
+            assert!(sim.take_panics().is_empty());
+            (most, waits)
+        })
+    };
+    let (most, waits) = at_once(single_write_limits());
+    assert_eq!(most, 1);
+    assert!(waits >= 5, "who waited for room was counted: {waits}");
+    let (most, waits) = at_once(SharedLimits { flying_bytes: 1 << 30, ..single_write_limits() });
+    assert!(most > 10, "without the limit each has several: {most}");
+    assert_eq!(waits, 0);
+}
+
+#[test]
+fn a_close_waits_for_appends_that_are_queued_for_the_write_budget() {
+    let sim = Sim::new(32);
+    sim.run(async {
+        let logs = open_partitions(&sim, 1, single_write_limits()).await;
+        sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Write).times(1));
+        let replies: Vec<_> = (0..3).map(|tag| append_written(&logs[0], tag, 150_000)).collect();
+        logs[0].close().await.unwrap();
+        for reply in replies {
+            assert!(reply.ok().is_some(), "{:?}", reply.get());
+        }
+    });
+}
+
+#[test]
+fn a_write_that_fails_or_panics_releases_its_write_budget() {
+    for (seed, panics) in [(33, false), (34, true)] {
+        let sim = Sim::new(seed);
+        sim.run(async {
+            let logs = open_partitions(&sim, 4, single_write_limits()).await;
+            logs.iter().for_each(|log| drop(append_written(log, 0, 10)));
+            for log in &logs {
+                log.flush(Ack::Written).await.unwrap();
+            }
+            if panics {
+                let batch = AdmittedBatch::admit(batch(1, &[10])).unwrap();
+                logs[0].append(batch, Ack::Written, ReplySlot::Panicking);
+            } else {
+                let fault = Fault::fail(errno::EIO).of(IoOp::Write).on("partitions/0/");
+                sim.disk().inject(fault);
+                append_written(&logs[0], 1, 200_000);
+            }
+            // Several windows each: all but the first of them wait for room.
+            let others: Vec<_> =
+                logs[1..].iter().map(|log| append_written(log, 1, 200_000)).collect();
+            sim.clock().sleep(Duration::from_secs(1)).await;
+            assert_eq!(sim.take_panics().len(), usize::from(panics));
+            assert!(logs[0].fault().is_some());
+            for reply in others {
+                assert!(reply.ok().is_some(), "{:?}", reply.get());
+            }
+            assert!(logs[0].close().await.is_err());
+            for log in &logs[1..] {
+                log.close().await.unwrap();
+            }
+        });
+    }
+}
+
+#[test]
+fn acknowledgements_arrive_in_append_order() {
+    let sim = Sim::new(35);
+    sim.run(async {
+        let mut rng = Rng::new(35);
+        let limits = SharedLimits { flying_bytes: 4 << 10, ..single_write_limits() };
+        let logs = open_partitions(&sim, 3, limits).await;
+        let mut sent: Vec<Vec<Reply>> = vec![Vec::new(); logs.len()];
+        for tag in 0..60 {
+            let at = rng.index(logs.len());
+            let bytes = rng.between(10, 100_000) as usize;
+            sent[at].push(append_written(&logs[at], tag, bytes));
+            if rng.chance(1, 3) {
+                sim.clock().sleep(Duration::from_micros(rng.below(200))).await;
+            }
+            for replies in &sent {
+                let acknowledged = replies.iter().take_while(|reply| reply.get().is_some()).count();
+                assert!(replies[acknowledged..].iter().all(|reply| reply.get().is_none()));
+            }
+        }
+        for log in &logs {
+            log.close().await.unwrap();
+        }
+    });
+}

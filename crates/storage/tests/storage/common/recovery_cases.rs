@@ -1,0 +1,439 @@
+//! One situation for each row of the recovery table, on real bytes: a log that the engine made,
+//! brought into the row's state, and what opening must come to.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use corelog_format::{Manifest, Mark, SLOT_LEN};
+use corelog_io::IoOp;
+use corelog_io::sim::{Fault, Image, Sim, errno};
+use corelog_storage::{Ack, AppendError, From, MANIFEST_FILE, OpenDamage, PollError};
+
+use super::*;
+
+/// A state of the disk and what opening it must come to.
+pub struct RecoveryCase {
+    /// The row's name in the document.
+    pub row: &'static str,
+    pub image: Image,
+    /// Faults that stay.
+    pub faults: Vec<Fault>,
+    /// Batches that are served, by polls that step over damage.
+    pub served: Model,
+    /// Where appends go on.
+    pub next_offset: RangeInclusive<u64>,
+    /// What is reported, in order.
+    pub damage: &'static [&'static str],
+    /// Whole batches that are kept aside.
+    pub quarantined: Vec<Bytes>,
+    /// First offsets of the log files afterwards; the last is where appends go on, if it is new.
+    pub segments: Vec<u64>,
+    /// Log files that are left as they are, byte for byte.
+    pub unchanged_segments: Vec<(u64, Vec<u8>)>,
+}
+
+/// How the life before ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PreviousRun {
+    /// Closed: the mark stands at the end.
+    Closed,
+    /// Killed, and the mark still at the start: its manifest could not be stored.
+    KilledWithMarkAtStart,
+}
+
+/// Offset 0 in segment 0, the others in segment 1.
+const PAYLOAD_SIZES: [usize; 4] = [1 << 20, 90, 80, 70];
+/// The same with batches that are longer than a block.
+const LONG_PAYLOAD_SIZES: [usize; 4] = [1 << 20, 5_000, 9_000, 70];
+
+/// A log on a simulated disk that is being brought into a state.
+struct CaseBuilder {
+    sim: Sim,
+    model: Model,
+}
+
+impl CaseBuilder {
+    fn new(sizes: &[usize], previous_run: PreviousRun) -> CaseBuilder {
+        let sim = Sim::new(11);
+        let mut model = Model::default();
+        sim.run(async {
+            let log = open(sim.platform(), small_segments()).await;
+            if previous_run == PreviousRun::KilledWithMarkAtStart {
+                let full = Fault::fail(errno::ENOSPC).of(IoOp::Open).on(MANIFEST_FILE);
+                sim.disk().inject(full.for_ever());
+            }
+            for (tag, len) in sizes.iter().enumerate() {
+                let bytes = batch(tag as u64, &[*len]);
+                model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+            }
+            if previous_run == PreviousRun::Closed {
+                log.close().await.unwrap();
+            }
+        });
+        sim.disk().process_kill(1);
+        sim.disk().lift_all();
+        CaseBuilder { sim, model }
+    }
+
+    /// Position in segment 1 of the batch with this offset, or of the end.
+    fn position_of(&self, offset: usize) -> u64 {
+        self.model.batches[1..offset].iter().map(|(bytes, _)| bytes.len() as u64).sum()
+    }
+
+    fn frames(&self, offset: usize) -> Bytes {
+        self.model.batches[offset].0.slice(256..)
+    }
+
+    fn delete(&self, path: PathBuf) {
+        self.sim.disk().delete(path).unwrap();
+    }
+
+    fn corrupt_manifest(&self) {
+        for slot in [0, SLOT_LEN as u64] {
+            self.sim.disk().flip_bit(manifest_path(), slot + 20, 1).unwrap();
+        }
+    }
+
+    /// A segment of offset 9 that does not continue the log, with one batch; its frames.
+    fn add_stray_segment(&self) -> (Bytes, Appended) {
+        let bytes = batch(77, &[150]);
+        let time = self.model.batches[0].1.base_timestamp;
+        let file = [&as_stored(&bytes, PARTITION, 9, time)[..], &[0; 5_000]].concat();
+        self.sim.disk().put(log_file(9), &file).unwrap();
+        (bytes, Appended { base_offset: 9, base_timestamp: time, message_count: 1 })
+    }
+
+    /// The situation as it stands, if this many batches are served and nothing else is to be said.
+    fn build(self, row: &'static str, served: usize, next: u64, logs: &[u64]) -> RecoveryCase {
+        let served = Model { batches: self.model.batches[..served].to_vec() };
+        // Everything was durable; the un-synced rest of a killed life is drawn once and for all.
+        let image = self.sim.disk().image_of_power_cut(5);
+        let unchanged_segments = [0, 1, 9].into_iter().filter(|log| logs.contains(log));
+        let unchanged_segments = unchanged_segments
+            .filter_map(|log| Some((log, image.contents(log_file(log)).ok()?)))
+            .collect();
+        RecoveryCase {
+            row,
+            image,
+            faults: Vec::new(),
+            served,
+            next_offset: next..=next,
+            damage: &[],
+            quarantined: Vec::new(),
+            segments: logs.to_vec(),
+            unchanged_segments,
+        }
+    }
+}
+
+fn manifest_path() -> PathBuf {
+    default_place().dir.join(MANIFEST_FILE)
+}
+
+/// The rows' names, as the document shows them.
+pub fn row_names() -> Vec<&'static str> {
+    let document = include_str!("../../../INTERNALS.md");
+    let rows = document.lines().skip_while(|line| !line.starts_with("| row | the walk stops"));
+    rows.skip(2).map_while(|line| line.strip_prefix("| `")?.split('`').next()).collect()
+}
+
+/// The situation of every row.
+pub fn recovery_case(row: &'static str) -> RecoveryCase {
+    let with_mark = case_above_mark(row).or_else(|| case_below_mark(row));
+    let found = with_mark.or_else(|| case_without_mark(row));
+    found.unwrap_or_else(|| panic!("no situation for the row {row}: write one"))
+}
+
+fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
+    use PreviousRun::{Closed, KilledWithMarkAtStart};
+    Some(match row {
+        "whole" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledWithMarkAtStart);
+            // One made ahead of need and reserved, one just made.
+            builder.sim.disk().put(log_file(8), &[]).unwrap();
+            builder.sim.disk().put(log_file(12), &[0; 9_000]).unwrap();
+            allow_truncation(builder.build(row, 4, 4, &[0, 1]))
+        }
+        "torn tail" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledWithMarkAtStart);
+            builder
+                .sim
+                .disk()
+                .zero(log_file(1), builder.position_of(2)..builder.position_of(3))
+                .unwrap();
+            let (stray, _) = builder.add_stray_segment();
+            let quarantined = vec![builder.frames(3), stray.slice(256..)];
+            RecoveryCase { quarantined, ..allow_truncation(builder.build(row, 2, 2, &[0, 1])) }
+        }
+        "stray segment" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledWithMarkAtStart);
+            let (stray, _) = builder.add_stray_segment();
+            RecoveryCase {
+                quarantined: vec![stray.slice(256..)],
+                ..allow_truncation(builder.build(row, 4, 4, &[0, 1]))
+            }
+        }
+        "begun again" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES[..1], Closed);
+            let last_timestamp = builder.model.batches[0].1.base_timestamp;
+            let mark = Mark { segment: 1, position: 0, next_offset: 1, last_timestamp };
+            let next =
+                Manifest { sequence: 99, incarnation: 3, first_offset: 0, adopted_end: 0, mark };
+            builder.sim.disk().overwrite(manifest_path(), 0, &next.encode()).unwrap();
+            let (stray, _) = builder.add_stray_segment();
+            RecoveryCase {
+                quarantined: vec![stray.slice(256..)],
+                ..builder.build(row, 1, 1, &[0, 1])
+            }
+        }
+        "unreadable" => {
+            let builder = CaseBuilder::new(&LONG_PAYLOAD_SIZES, KilledWithMarkAtStart);
+            let sector = builder.position_of(2).next_multiple_of(4096)
+                ..builder.position_of(2).next_multiple_of(4096) + 1;
+            assert!(sector.end < builder.position_of(3));
+            let bad = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(1)));
+            // 48 bytes a message, from the batch on to the end of what was written.
+            let most = 2 + (builder.position_of(4) - builder.position_of(2)) / 48;
+            let case = builder.build(row, 4, 4, &[0, 1]).without_batch(2);
+            let faults = vec![bad.over(sector).for_ever()];
+            RecoveryCase { faults, next_offset: 4..=most, damage: &["Unreadable"], ..case }
+        }
+        _ => return None,
+    })
+}
+
+fn case_below_mark(row: &'static str) -> Option<RecoveryCase> {
+    use PreviousRun::Closed;
+    Some(match row {
+        "corrupt" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
+            builder.sim.disk().flip_bit(log_file(1), builder.position_of(2) + 300, 3).unwrap();
+            RecoveryCase {
+                damage: &["Corrupt"],
+                ..builder.build(row, 4, 4, &[0, 1, 4]).without_batch(2)
+            }
+        }
+        "cut short" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
+            builder.sim.disk().truncate(log_file(1), builder.position_of(3)).unwrap();
+            RecoveryCase { damage: &["Corrupt"], ..builder.build(row, 3, 4, &[0, 1, 4]) }
+        }
+        "missing segment" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
+            builder.delete(log_file(1));
+            RecoveryCase { damage: &["MissingSegment"], ..builder.build(row, 1, 4, &[0, 4]) }
+        }
+        _ => return None,
+    })
+}
+
+fn case_without_mark(row: &'static str) -> Option<RecoveryCase> {
+    use PreviousRun::Closed;
+    Some(match row {
+        "new" => {
+            let sim = Sim::new(1);
+            sim.disk().put(log_file(0), &[]).unwrap();
+            CaseBuilder { sim, model: Model::default() }.build(row, 0, 0, &[0])
+        }
+        "adopted" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
+            builder.delete(manifest_path());
+            builder.build(row, 4, 4, &[0, 1])
+        }
+        "incomplete batch" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
+            builder.delete(manifest_path());
+            builder.sim.disk().truncate(log_file(1), builder.position_of(4) - 5).unwrap();
+            allow_truncation(builder.build(row, 3, 3, &[0, 1]))
+        }
+        "incomplete batch inside" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
+            builder.delete(manifest_path());
+            // The length of a batch points far behind the file.
+            builder.sim.disk().flip_bit(log_file(1), builder.position_of(2) + 32 + 2, 4).unwrap();
+            RecoveryCase {
+                damage: &["Corrupt"],
+                ..builder.build(row, 4, 4, &[0, 1, 4]).without_batch(2)
+            }
+        }
+        "damage without a mark" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
+            builder.corrupt_manifest();
+            builder.sim.disk().flip_bit(log_file(1), builder.position_of(3) + 300, 3).unwrap();
+            let damage = &["Manifest", "Corrupt"];
+            // Only its own header shows that its offset is taken.
+            RecoveryCase { damage, ..builder.build(row, 3, 4, &[0, 1, 4]) }
+        }
+        "gap without a mark" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
+            builder.delete(manifest_path());
+            let (bytes, appended) = builder.add_stray_segment();
+            let mut case = builder.build(row, 4, 10, &[0, 1, 9, 10]);
+            case.served.push(bytes, appended);
+            RecoveryCase { damage: &["MissingSegment"], ..case }
+        }
+        "no log left" => {
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
+            builder.corrupt_manifest();
+            builder.delete(log_file(0));
+            builder.delete(log_file(1));
+            RecoveryCase {
+                damage: &["Manifest", "MissingSegment"],
+                ..builder.build(row, 0, 0, &[0])
+            }
+        }
+        _ => return None,
+    })
+}
+
+/// Reserved space is cut off, or more.
+fn allow_truncation(case: RecoveryCase) -> RecoveryCase {
+    RecoveryCase { unchanged_segments: Vec::new(), ..case }
+}
+
+fn damage_kind(damage: &OpenDamage) -> &'static str {
+    match damage {
+        OpenDamage::Corrupt { .. } => "Corrupt",
+        OpenDamage::Unreadable { .. } => "Unreadable",
+        OpenDamage::MissingSegment { .. } => "MissingSegment",
+        OpenDamage::Manifest => "Manifest",
+        _ => "another",
+    }
+}
+
+impl RecoveryCase {
+    /// A poll steps over this batch, and serves what stands behind it.
+    fn without_batch(mut self, damaged: usize) -> RecoveryCase {
+        self.served.batches.remove(damaged);
+        self
+    }
+
+    /// The disk in this state.
+    pub fn sim(&self, seed: u64) -> Sim {
+        let sim = Sim::from_image(seed, &self.image);
+        self.reset_faults(&sim);
+        sim
+    }
+
+    /// Only the faults that belong to the situation are in force.
+    pub fn reset_faults(&self, sim: &Sim) {
+        sim.disk().lift_all();
+        for fault in &self.faults {
+            sim.disk().inject(fault.clone());
+        }
+    }
+
+    /// Opens twice, the second time without a close before it: row and report the first time, if
+    /// the disk is `fresh`; both times what is served, where appends go on, and what the directory holds.
+    pub fn check_recovery(&self, sim: &Sim, fresh: bool, what: &str) {
+        let mut served = self.served.clone();
+        sim.run(async {
+            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            if fresh {
+                assert_eq!(report.row, self.row, "{what}");
+                let damage: Vec<&str> = report.damage.iter().map(damage_kind).collect();
+                assert_eq!(damage, self.damage, "{what}");
+            }
+            assert!(!report.read_only, "{what}");
+            self.check_served(&log, &served, what).await;
+            let end = log.watermarks().appended();
+            assert!(self.next_offset.contains(&end), "{what}: goes on at {end}");
+            let bytes = batch(99, &[10]);
+            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            assert_eq!(appended.base_offset, end, "{what}");
+            let before = self.served.batches.last().map_or(0, |(_, a)| a.base_timestamp);
+            assert!(appended.base_timestamp > before, "{what}: time goes on");
+            served.push(bytes, appended);
+        });
+        sim.disk().process_kill(7);
+        let logs_now = segment_offsets(sim);
+        let new = (self.row == "unreadable").then(|| served.batches.last().unwrap().1.base_offset);
+        let expected: Vec<u64> = self.segments.iter().copied().chain(new).collect();
+        assert_eq!(logs_now, expected, "{what}");
+        self.check_quarantine(sim, what);
+        sim.run(async {
+            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            assert_eq!((report.cut_bytes, report.quarantined.len()), (0, 0), "{what}: once");
+            self.check_served(&log, &served, what).await;
+            assert_eq!(log.watermarks().appended(), served.end(), "{what}: opened again");
+            log.close().await.unwrap();
+            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            assert_eq!((report.row, report.damage), ("whole", Vec::new()), "{what}: closed");
+            log.close().await.unwrap();
+        });
+        assert_eq!(segment_offsets(sim), expected, "{what}: opened again");
+        self.check_quarantine(sim, what);
+        for (log, bytes) in &self.unchanged_segments {
+            let now = sim.disk().contents(log_file(*log)).unwrap();
+            assert!(now.starts_with(bytes), "{what}: segment {log} is left as it is");
+            let is_last = self.segments.last() == Some(log);
+            // What is written again gets its length again: cut off there, it has a few zeros more.
+            let is_rewritten = !fresh && self.damage.contains(&"Manifest");
+            let longer = &now[bytes.len()..];
+            let zeros = longer.len() <= 4 * 4096 && longer.iter().all(|byte| *byte == 0);
+            let is_same = longer.is_empty() || is_rewritten && zeros;
+            assert!(is_last || is_same, "{what}: segment {log} is longer");
+        }
+        assert_eq!(sim.disk().open_files(), 0, "{what}");
+    }
+
+    async fn check_served(&self, log: &Log, served: &Model, what: &str) {
+        let mut batches = served.batches.iter();
+        let mut next = 0;
+        while next < log.watermarks().appended() {
+            match poll(log, From::Offset(next), u32::MAX, 3_000_000).await {
+                Ok(got) => {
+                    for batch in got.batches() {
+                        let (bytes, appended) = batches.next().expect("nothing but what is served");
+                        assert_same_batch(&batch, bytes, *appended);
+                    }
+                    assert!(got.next > next, "{what}");
+                    next = got.next;
+                }
+                Err(
+                    PollError::Corrupt { resume_offset, .. }
+                    | PollError::Unreadable { resume_offset, .. },
+                ) => {
+                    let resume = resume_offset.unwrap_or(u64::MAX);
+                    assert!(resume > next, "{what}: stepping over goes forward");
+                    next = resume;
+                }
+                Err(error) => panic!("{what}: {error}"),
+            }
+        }
+        assert_eq!(batches.count(), 0, "{what}: everything that verifies is served");
+    }
+
+    /// Whole batches, each once, no half copies, no reserved zeros.
+    fn check_quarantine(&self, sim: &Sim, what: &str) {
+        let dir = default_place().dir.join("quarantine");
+        let files = sim.disk().files().into_iter().filter(|path| path.starts_with(&dir));
+        let (altered, names): (Vec<PathBuf>, _) =
+            files.partition(|path| file_name(path).ends_with(".altered"));
+        // After damage on a full disk, the mark can name a segment that was never created.
+        if self.damage.is_empty() {
+            // Each situation that keeps batches has a later segment, which no crash leaves.
+            assert_eq!(
+                altered.len(),
+                usize::from(!self.quarantined.is_empty()),
+                "{what}: {altered:?}"
+            );
+        }
+        assert_eq!(names.len(), self.quarantined.len(), "{what}: {names:?}");
+        for frames in &self.quarantined {
+            let holding = names.iter().filter(|path| {
+                assert!(!file_name(path).ends_with("tmp"), "{what}: half a copy");
+                sim.disk().contents(path).unwrap().ends_with(frames)
+            });
+            assert_eq!(holding.count(), 1, "{what}: a whole batch is kept aside, once");
+        }
+    }
+}
+
+/// Polls are served and appends refused: what a partition is that was opened for reading.
+pub async fn check_read_only(case: &RecoveryCase, log: &Log, what: &str) {
+    case.check_served(log, &case.served, what).await;
+    let refused = append(log, &batch(5, &[10]), Ack::Appended);
+    let error = refused.get().expect("answered at once");
+    assert!(matches!(error, Err(AppendError::Poisoned(_))), "{what}: {error:?}");
+}

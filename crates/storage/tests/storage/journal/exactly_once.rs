@@ -1,0 +1,94 @@
+//! A writer that repeats conditional appends stores each batch once, through errors and crashes.
+
+use std::time::Duration;
+
+use corelog_format::BATCH_HEADER_LEN;
+use corelog_io::sim::{Fault, Rng, Sim, errno};
+use corelog_io::{Clock, IoOp};
+use corelog_storage::{Ack, AdmittedBatch, AppendError, From, Position};
+
+use super::shard::{ShardSetup, TestShard, incarnation};
+use crate::common::*;
+
+const BATCHES: u64 = 40;
+
+/// Two messages. A few batches are too long for the journal.
+fn numbered_batch(seed: u64, number: u64) -> bytes::Bytes {
+    batch(number, &[10, if (seed + number).is_multiple_of(29) { 600_000 } else { 500 }])
+}
+
+fn append_conditionally(shard: &TestShard<'_>, seed: u64, number: u64, ack: Ack) -> Reply {
+    let (position, reply) =
+        (Position { incarnation: incarnation(0), offset: 2 * number }, Reply::default());
+    let batch = AdmittedBatch::admit(numbered_batch(seed, number)).unwrap().only_at(position);
+    shard.run(async { shard.logs[0].append(batch, ack, reply.clone()) });
+    reply
+}
+
+/// Returns the numbers of conflicts, of failed appends and of journaled batches.
+fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
+    let (sim, mut rng) = (Sim::new(seed), Rng::new(seed));
+    let mut shard = ShardSetup { direct_partitions, ..ShardSetup::new(1) }.start(&sim);
+    let (mut stored, [mut conflicts, mut failures, mut journaled]) = (0, [0; 3]);
+    for _round in 0..2_000 {
+        let fault = Fault::fail(errno::EIO).of([IoOp::Write, IoOp::Sync][rng.index(2)]);
+        let fault = rng.chance(1, 8).then(|| sim.disk().inject(fault));
+        let mut replies = Vec::new();
+        for number in stored..BATCHES.min(stored + 1 + rng.below(4)) {
+            // An attempt whose result is lost.
+            if rng.chance(1, 2) {
+                append_conditionally(&shard, seed, number, Ack::Appended);
+            }
+            replies.push((number, append_conditionally(&shard, seed, number, Ack::Durable)));
+        }
+        sim.run(async { sim.clock().sleep(Duration::from_micros(1 << rng.below(16))).await });
+        let failures_before = failures;
+        for (number, reply) in replies {
+            match reply.get() {
+                Some(Ok(appended)) => assert_eq!(appended.base_offset, 2 * number),
+                Some(Err(AppendError::Conflict(end))) if end > 2 * number => conflicts += 1,
+                other => {
+                    failures += u64::from(other.is_some());
+                    break;
+                }
+            }
+            stored = number + 1;
+        }
+        fault.into_iter().for_each(|fault| sim.disk().lift(fault));
+        if failures > failures_before || stored == BATCHES || rng.chance(1, 4) {
+            journaled += shard.stats().batches;
+            shard = match rng.chance(1, 2) {
+                true => shard.cut_power(),
+                false => shard.restart(|| sim.disk().process_kill(seed)),
+            };
+            assert!(
+                shard.logs[0].watermarks().appended() >= 2 * stored,
+                "seed {seed} lost a batch"
+            );
+            shard.replace_journal();
+        }
+        if stored == BATCHES {
+            break;
+        }
+    }
+    assert_eq!(shard.logs[0].watermarks().appended(), 2 * BATCHES, "seed {seed}");
+    for number in 0..BATCHES {
+        let got = shard.run(poll(&shard.logs[0], From::Offset(2 * number), 2, 1)).unwrap();
+        assert!(
+            got.batches()[0].bytes()[BATCH_HEADER_LEN..]
+                == numbered_batch(seed, number)[BATCH_HEADER_LEN..],
+            "seed {seed}"
+        );
+    }
+    [conflicts, failures, journaled]
+}
+
+#[test]
+fn each_batch_is_stored_once_with_and_without_the_journal() {
+    for direct_partitions in [0, 100] {
+        let runs: Vec<_> =
+            (0..60).map(|seed| run_retrying_writer(seed, direct_partitions)).collect();
+        let reached = [0, 1, 2].map(|count| runs.iter().any(|run| run[count] > 0));
+        assert_eq!(reached, [true, true, direct_partitions == 0]);
+    }
+}

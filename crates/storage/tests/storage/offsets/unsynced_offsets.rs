@@ -1,0 +1,210 @@
+//! What an opening finds of stored offsets may be a killed process's, and on its way to the disk
+//! still: it is made durable before anybody relies on it.
+
+use std::time::Duration;
+
+use crate::common::*;
+use corelog_io::sim::{Fault, Sim, errno};
+use corelog_io::{Clock, IoOp};
+use corelog_storage::{Ack, OpenReport};
+
+const OFFSETS_FILE: &str = "consumer_offsets";
+/// Time in which what was found is durable.
+const SYNC_WAIT: Duration = Duration::from_millis(1_100);
+/// What was stored durably before the one that a kill leaves on its way.
+const DURABLE_OFFSET: u64 = 3;
+const UNSYNCED_OFFSET: u64 = 39;
+/// Consumers whose offsets make the file grow.
+const MANY_CONSUMERS: u32 = 400;
+
+/// A process is killed while it stores [`LAST`], in the old file or in a new one: what it wrote can
+/// be read, and a power cut takes it back. `None` where the seed does not come to that.
+fn kill_during_store(seed: u64, grows: bool) -> Option<Sim> {
+    let sim = Sim::new(seed);
+    sim.run(async {
+        let log = open(sim.platform(), small_segments()).await;
+        for tag in 0..60 {
+            append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+        }
+        log.store_offset(consumer(1), 0, Ack::Durable).await.unwrap();
+        log.store_offset(consumer(1), DURABLE_OFFSET, Ack::Durable).await.unwrap();
+        log.close().await.unwrap();
+    });
+    let halt = match grows {
+        // The new file has its name, and that is not durable yet.
+        true => Fault::halt().of(IoOp::SyncDir).on("partitions"),
+        false => Fault::halt().of(IoOp::Write).on(OFFSETS_FILE),
+    };
+    sim.run_until_halt(u64::MAX, async {
+        let log = open(sim.platform(), small_segments()).await;
+        sim.clock().sleep(SYNC_WAIT).await;
+        sim.disk().inject(halt);
+        let others = if grows { 2..MANY_CONSUMERS } else { 2..2 };
+        for id in others {
+            log.store_offset(consumer(id), UNSYNCED_OFFSET, Ack::Appended).await.unwrap();
+        }
+        log.store_offset(consumer(1), UNSYNCED_OFFSET, Ack::Durable).await.unwrap();
+    });
+    sim.disk().process_kill(seed);
+    sim.disk().lift_all();
+    let falls_back = (0..20).any(|cut| open_after_power_cut(&sim, cut).0 == Some(DURABLE_OFFSET));
+    (offset_in_file(&sim) == Some(UNSYNCED_OFFSET) && falls_back).then_some(sim)
+}
+
+/// Three of each kind.
+fn sims_killed_during_store() -> Vec<Sim> {
+    let of = |grows| (0..100).filter_map(move |seed| kill_during_store(seed, grows)).take(3);
+    let killed: Vec<Sim> = of(false).chain(of(true)).collect();
+    assert_eq!(killed.len(), 6, "kills that left something on its way");
+    killed
+}
+
+/// What an opening of a copy would tell that nothing else touches.
+fn open_after_power_cut(sim: &Sim, cut: u64) -> (Option<u64>, OpenReport) {
+    let other = Sim::from_image(cut, &sim.disk().image_of_power_cut(cut));
+    other.run(async {
+        let (log, report) = try_open(other.platform(), small_segments()).await.unwrap();
+        (log.consumer_offset(consumer(1)).unwrap(), report)
+    })
+}
+
+fn offset_in_file(sim: &Sim) -> Option<u64> {
+    let bytes = sim.disk().contents(default_place().dir.join(OFFSETS_FILE)).unwrap();
+    let (table, ..) = corelog_format::OffsetTable::pick(&bytes).unwrap().unwrap();
+    table.entries.iter().find(|entry| entry.id == 1).map(|entry| entry.offset)
+}
+
+fn assert_offset_is_durable(sim: &Sim, what: &str) {
+    for cut in 0..20 {
+        assert_eq!(open_after_power_cut(sim, cut).0, Some(UNSYNCED_OFFSET), "{what}, cut {cut}");
+    }
+}
+
+#[test]
+fn offsets_found_at_startup_become_durable_within_a_second_or_on_close() {
+    for sim in sims_killed_during_store() {
+        sim.run(async {
+            let log = open(sim.platform(), small_segments()).await;
+            assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(UNSYNCED_OFFSET));
+            log.close().await.unwrap();
+        });
+        assert_offset_is_durable(&sim, "closed");
+    }
+    for sim in sims_killed_during_store() {
+        sim.run(async {
+            let log = open(sim.platform(), small_segments()).await;
+            sim.clock().sleep(SYNC_WAIT).await;
+            assert_offset_is_durable(&sim, "a second later");
+            let syncs = sim.disk().count(IoOp::Sync);
+            sim.clock().sleep(Duration::from_secs(10)).await;
+            assert_eq!(sim.disk().count(IoOp::Sync), syncs, "once is enough");
+            log.close().await.unwrap();
+        });
+    }
+}
+
+/// The next store writes over the only slot that a power cut would surely leave: what was found is
+/// durable before the first byte of that.
+#[test]
+fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
+    for (number, sim) in sims_killed_during_store().iter().enumerate() {
+        sim.disk().inject(Fault::halt().of(IoOp::Write).on(OFFSETS_FILE));
+        let ended = sim.run_until_halt(u64::MAX, async {
+            let log = open(sim.platform(), small_segments()).await;
+            log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
+        });
+        assert!(ended.is_none(), "it stops while it writes");
+        for cut in 0..40 {
+            let (stored, report) = open_after_power_cut(sim, cut);
+            assert!(report.damage.is_empty(), "{number}, cut {cut}: {report:?}");
+            assert!(
+                [UNSYNCED_OFFSET, UNSYNCED_OFFSET + 1].map(Some).contains(&stored),
+                "{number}: {stored:?}"
+            );
+        }
+    }
+    // One that was answered is there, whatever the file's name was when it was found.
+    for sim in sims_killed_during_store() {
+        sim.run(async {
+            let log = open(sim.platform(), small_segments()).await;
+            log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
+            for cut in 0..20 {
+                assert_eq!(
+                    open_after_power_cut(&sim, cut).0,
+                    Some(UNSYNCED_OFFSET + 1),
+                    "cut {cut}"
+                );
+            }
+            log.close().await.unwrap();
+        });
+    }
+}
+
+/// Nothing goes that a consumer would have before it again.
+#[test]
+fn segments_are_deleted_only_below_durable_consumer_offsets() {
+    for sim in sims_killed_during_store() {
+        sim.run(async {
+            let log = open(sim.platform(), small_segments()).await;
+            let start = log.delete_segments(9).await.unwrap().start;
+            assert!(start > DURABLE_OFFSET + 1, "{start}");
+            assert_offset_is_durable(&sim, "segments were deleted");
+        });
+    }
+    // Where that cannot be made durable, nobody knows what is, and nothing goes.
+    for sim in sims_killed_during_store() {
+        sim.run(async {
+            let fault = Fault::fail(errno::EIO).of(IoOp::Sync).on(OFFSETS_FILE).for_ever();
+            let fault = sim.disk().inject(fault);
+            let made = Fault::fail(errno::EIO).of(IoOp::Open).on("consumer_offsets.tmp");
+            sim.disk().inject(made.for_ever());
+            let log = open(sim.platform(), small_segments()).await;
+            assert_eq!(log.delete_segments(9).await.unwrap().segments, 0);
+            assert!(sim.disk().hits(fault) > 0);
+            sim.disk().lift_all();
+            assert!(log.delete_segments(9).await.unwrap().segments > 0);
+            assert_offset_is_durable(&sim, "segments were deleted at last");
+            log.close().await.unwrap();
+        });
+    }
+    // Of what was stored in this life, too; where it cannot be, what was stored before counts.
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = open(sim.platform(), small_segments()).await;
+        for tag in 0..60 {
+            append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+        }
+        log.store_offset(consumer(1), DURABLE_OFFSET, Ack::Durable).await.unwrap();
+        log.store_offset(consumer(1), UNSYNCED_OFFSET, Ack::Appended).await.unwrap();
+        let full =
+            sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(OFFSETS_FILE).for_ever());
+        assert_eq!(log.delete_segments(9).await.unwrap().segments, 0);
+        sim.disk().lift(full);
+        assert!(log.delete_segments(9).await.unwrap().start > DURABLE_OFFSET + 1);
+        assert_offset_is_durable(&sim, "segments were deleted");
+        // Who has nothing stored any more holds nothing up, once that is durable.
+        log.delete_offset(consumer(1), Ack::Appended).await.unwrap();
+        assert!(log.delete_segments(9).await.unwrap().segments > 0);
+        assert_eq!(open_after_power_cut(&sim, 1).0, None);
+        log.close().await.unwrap();
+    });
+}
+
+/// After a failed sync nobody knows what the disk has of the file: a new one takes its place.
+#[test]
+fn the_offsets_file_is_replaced_after_a_failed_sync() {
+    for sim in sims_killed_during_store().into_iter().take(4) {
+        sim.run(async {
+            let log = open(sim.platform(), small_segments()).await;
+            let fault =
+                sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(OFFSETS_FILE).times(1));
+            let renames = sim.disk().count(IoOp::Rename);
+            sim.clock().sleep(2 * SYNC_WAIT).await;
+            assert_eq!(sim.disk().hits(fault), 1);
+            assert_eq!(sim.disk().count(IoOp::Rename), renames + 1);
+            assert!(log.fault().is_none());
+            assert_offset_is_durable(&sim, "a new file");
+            log.close().await.unwrap();
+        });
+    }
+}

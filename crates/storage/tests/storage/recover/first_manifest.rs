@@ -1,0 +1,127 @@
+//! A creation, or an adoption, that was killed before its manifest was durable, or the names beside it.
+
+use std::time::Duration;
+
+use crate::common::*;
+use corelog_io::sim::{Fault, Sim, errno};
+use corelog_io::{Buf, Clock, Disk, File, IoOp, Open, Platform};
+use corelog_storage::{Ack, LogConfig, MANIFEST_FILE};
+
+#[test]
+fn a_manifest_that_is_only_in_the_cache_is_written_again() {
+    let mut lost = 0;
+    for seed in 0..20 {
+        let sim = Sim::new(seed);
+        sim.run(async {
+            // The write ends the process: its bytes are in the cache at most.
+            let fails = Fault::fail(errno::EIO).of(IoOp::Write).on(MANIFEST_FILE);
+            sim.disk().inject(fails.for_ever());
+            assert!(try_open(sim.platform(), LogConfig::default()).await.is_err());
+        });
+        sim.disk().process_kill(seed);
+        sim.disk().lift_all();
+        sim.run(async {
+            let log = open(sim.platform(), LogConfig::default()).await;
+            append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        });
+        sim.disk().power_cut(seed);
+        sim.run(async {
+            let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
+            lost += u64::from(report.adopted);
+            assert!(report.damage.is_empty(), "{report:?}");
+            assert_eq!(log.watermarks().durable(), 1, "{report:?}");
+        });
+    }
+    assert_eq!(lost, 0, "of 20 logs so many lost their manifest");
+}
+
+/// Another server's log, whose name nobody has synced; the opening that adopts it is killed at any
+/// step, and then the power fails behind a durable append.
+#[test]
+fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
+    let (mut nth, mut was_halted) = (0, true);
+    while was_halted {
+        nth += 1;
+        for seed in 0..8 {
+            let sim = Sim::new(seed);
+            sim.disk().put(index_file(0), &[]).unwrap();
+            sim.run(write_segment_without_dir_sync(&sim, 0, 5_000));
+            let halt = sim.disk().inject(Fault::halt().from_nth(nth));
+            drop(sim.run_until_halt(1_000_000, try_open(sim.platform(), LogConfig::default())));
+            was_halted = sim.disk().hits(halt) > 0;
+            sim.disk().process_kill(seed);
+            sim.disk().lift_all();
+            sim.disk().inject(Fault::halt().from_nth(1 + (3 * nth + seed) % 16));
+            drop(sim.run_until_halt(1_000_000, try_open(sim.platform(), LogConfig::default())));
+            sim.disk().process_kill(seed);
+            sim.disk().lift_all();
+            sim.run(async {
+                let log = open(sim.platform(), LogConfig::default()).await;
+                append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+                // The mark follows within a second.
+                sim.platform().clock().sleep(Duration::from_secs(3)).await;
+                append_wait(&log, &batch(2, &[10]), Ack::Durable).await;
+            });
+            sim.disk().process_kill(seed);
+            sim.run(async {
+                let log = open(sim.platform(), LogConfig::default()).await;
+                append_wait(&log, &batch(3, &[10]), Ack::Durable).await;
+            });
+            sim.disk().power_cut(seed);
+            sim.run(async {
+                let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
+                assert_eq!(log.watermarks().durable(), 4, "killed at {nth}, power cut {seed}");
+                assert!(!report.adopted, "its manifest went, killed at {nth}, power cut {seed}");
+            });
+        }
+    }
+    assert!(nth > 10, "{nth} operations");
+}
+
+/// A segment that somebody has put back, whose name nobody has synced: behind the mark's, and under
+/// the mark's own name where the mark stands at its start. The mark moves into it, and stays.
+#[test]
+fn a_restored_segment_survives_a_power_cut_once_the_mark_is_in_it() {
+    for (first, seed) in (0..2).flat_map(|first| (0..12).map(move |seed| (first, seed))) {
+        let sim = Sim::new(seed);
+        let last = sim.run(async {
+            let log = open(sim.platform(), LogConfig::default()).await;
+            let mut last = 0;
+            if first > 0 {
+                last = append_wait(&log, &batch(1, &[10]), Ack::Durable).await.base_timestamp;
+            }
+            log.close().await.unwrap();
+            last
+        });
+        if first == 0 {
+            sim.disk().delete(log_file(0)).unwrap();
+        }
+        sim.run(write_segment_without_dir_sync(&sim, first, last + 1));
+        sim.run(async {
+            let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
+            assert_eq!((report.row, log.watermarks().appended()), ("whole", first + 1));
+            append_wait(&log, &batch(2, &[10]), Ack::Durable).await;
+        });
+        sim.disk().power_cut(seed);
+        sim.run(async {
+            let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
+            assert_eq!(report.damage, [], "segment {first}, power cut {seed}");
+            assert_eq!(log.watermarks().durable(), first + 2, "segment {first}, power cut {seed}");
+        });
+    }
+}
+
+/// A segment of one message.
+async fn write_segment_without_dir_sync(sim: &Sim, first: u64, time: u64) {
+    let disk = sim.platform().disk();
+    let stored = as_stored(&batch(0, &[100]), PARTITION, first, time);
+    let mut block = disk.alloc(4096).unwrap();
+    block.as_mut().fill(0);
+    block.as_mut()[..stored.len()].copy_from_slice(&stored);
+    let how = Open { write: true, create_new: true, ..Open::default() };
+    let file = disk.open(&log_file(first), how).await.unwrap();
+    file.write_at(block.freeze(4096), 0).await.unwrap();
+    file.set_len(stored.len() as u64).await.unwrap();
+    file.sync().await.unwrap();
+    file.close().await.unwrap();
+}

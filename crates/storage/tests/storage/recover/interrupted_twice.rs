@@ -1,0 +1,312 @@
+//! Fails and crashes every step of every kind of plan, and then every step of the next start. The third start must
+//! reach the log, the damage and the evidence of an undisturbed one, and keep them through a power cut.
+//!
+//! Each pair of steps gets one pair of faults. The full campaign gives it all of them.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use corelog_format::checksum::xxh3;
+use corelog_io::sim::{Fault, Image, Sim, SimPlatform, errno};
+use corelog_io::{Clock, IoOp};
+use corelog_storage::canary::{self, Canary};
+use corelog_storage::{
+    Ack, AdmittedBatch, From, Journal, MANIFEST_FILE, Place, Shared, SharedLimits,
+};
+use corelog_testkit::{campaign_part, campaign_size};
+
+use super::plan_kinds::{StartupMode, build_directory};
+use crate::common::*;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Interruption {
+    Kill,
+    PowerCut,
+    /// The operation fails once. The process is killed when the start has ended, and a read-only log is closed.
+    Error(i32),
+}
+
+const INTERRUPTIONS: [Interruption; 4] = [
+    Interruption::Kill,
+    Interruption::PowerCut,
+    Interruption::Error(errno::EIO),
+    Interruption::Error(errno::ENOSPC),
+];
+
+#[derive(Debug, PartialEq)]
+struct RecoveredState {
+    offset_range: (u64, u64),
+    /// For each offset, a hash of its message if it is served.
+    served_hashes: Vec<Option<u64>>,
+    damaged_segments: usize,
+    fork_files: usize,
+    /// Hashes of the quarantined files.
+    quarantine_hashes: BTreeSet<u64>,
+}
+
+struct PlanCase {
+    image: Image,
+    startup: StartupMode,
+    place: Place,
+}
+
+impl PlanCase {
+    fn new(kind: &str) -> PlanCase {
+        let sim = Sim::new(1);
+        let startup = build_directory(&sim, kind);
+        let place = match startup {
+            StartupMode::Journaled => {
+                Place { dir: "/p0".into(), incarnation: 10, ..default_place() }
+            }
+            _ => default_place(),
+        };
+        PlanCase { image: sim.disk().image_of_power_cut(1), startup, place }
+    }
+
+    async fn open(&self, sim: &Sim) -> Option<(Log, Shared<SimPlatform>)> {
+        let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
+        let (place, config) = (self.place.clone(), small_segments());
+        if let StartupMode::Cut(_) | StartupMode::Widen(_) = self.startup {
+            shared.open_as_replicas();
+        }
+        let opened = if let StartupMode::Journaled = self.startup {
+            let journal = Journal::new(shared.clone(), |_| {});
+            let mut recovered = journal.read(Path::new("/journal/0.journal")).await.ok()?;
+            journal.restore(10, recovered.replays.remove(&10)?);
+            Log::open_journaled(shared.clone(), journal, place, config).await
+        } else {
+            Log::open(shared.clone(), place, config).await
+        };
+        Some((opened.ok()?.0, shared))
+    }
+
+    async fn startup(&self, sim: &Sim) -> Option<Log> {
+        let (log, _) = self.open(sim).await?;
+        let plan = match &self.startup {
+            StartupMode::Cut(cut) => Some(log.plan_cut(*cut).await.ok()?),
+            StartupMode::Widen(offsets) => log.plan_holes(offsets.clone()).await.ok()?,
+            _ => None,
+        };
+        let Some(plan) = plan else { return Some(log) };
+        Some(log.cut(plan).await.ok()?.0)
+    }
+
+    /// The disk after one start for each of `hits`, at the operation with that number.
+    fn run_interrupted(&self, interruptions: &[(u64, Interruption)]) -> Result<Sim, String> {
+        let sim = Sim::from_image(1, &self.image);
+        match &self.startup {
+            StartupMode::Linked(segment) => sim.disk().hard_link(log_file(*segment)).unwrap(),
+            StartupMode::WithFault(fault) => drop(sim.disk().inject(fault.clone())),
+            _ => {}
+        }
+        for &(nth, interruption) in interruptions {
+            let fault = if let Interruption::Error(code) = interruption {
+                Fault::fail(code)
+            } else {
+                Fault::halt()
+            };
+            let fault = sim.disk().inject(fault.from_nth(nth));
+            sim.disk().clear_trace();
+            let log = sim.run_until_halt(1 << 24, self.startup(&sim));
+            let mut syncs = sim
+                .disk()
+                .trace()
+                .into_iter()
+                .skip(nth as usize - 1)
+                .map(|it| it.op == IoOp::SyncDir);
+            if syncs.next() == Some(true) && syncs.any(|is_sync| is_sync) {
+                return Err(format!(
+                    "{interruptions:?}: a failed sync of the directory was repeated"
+                ));
+            }
+            if let Some(log) = log.iter().flatten().find(|log| log.fault().is_some()) {
+                sim.run(log.close()).unwrap_err();
+            }
+            match interruption {
+                Interruption::PowerCut => sim.disk().power_cut(nth),
+                _ => sim.disk().process_kill(nth),
+            }
+            sim.disk().lift(fault);
+            drop(log);
+        }
+        Ok(sim)
+    }
+
+    /// The numbers of the operations that can change the disk in the start after `hits`.
+    fn mutating_steps(&self, interruptions: &[(u64, Interruption)]) -> Result<Vec<u64>, String> {
+        let sim = self.run_interrupted(interruptions)?;
+        sim.disk().clear_trace();
+        sim.run(self.startup(&sim)).ok_or(format!("{interruptions:?}: the log does not open"))?;
+        let steps = (1..).zip(sim.disk().trace()).filter(|(_, event)| match event.op {
+            IoOp::SetLen => event.at.is_some(),
+            IoOp::Open => !file_name(&event.path).ends_with("index"),
+            op => !matches!(op, IoOp::Read | IoOp::Close | IoOp::List | IoOp::Lock),
+        });
+        Ok(steps.map(|(nth, _)| nth).collect())
+    }
+
+    /// Starts without a fault and appends. Then the power is cut, and two seeds in three damage a manifest slot.
+    fn recovered_state(&self, sim: &Sim, seed: u64) -> Option<RecoveredState> {
+        let (log, disk, reply) = (sim.run(self.startup(sim))?, sim.disk(), Reply::default());
+        let next = as_stored(
+            &batch(99, &[10]),
+            PARTITION,
+            log.bounds().end,
+            log.bounds().last_timestamp + 1_000,
+        );
+        sim.run(async {
+            log.append(
+                AdmittedBatch::admit(next).unwrap().already_stamped(),
+                Ack::Durable,
+                reply.clone(),
+            );
+            log.flush(Ack::Durable).await.ok()
+        })?;
+        reply.get()?.ok()?;
+        disk.power_cut(seed);
+        if let Some(slot) = (seed % 3).checked_sub(1) {
+            disk.flip_bit(self.place.dir.join(MANIFEST_FILE), slot * 4_096 + 20, 1).unwrap();
+        }
+        sim.run(async {
+            let (log, shared) = self.open(sim).await?;
+            sim.clock().sleep(Duration::from_millis(500)).await;
+            let (damaged_segments, offset_range) =
+                (shared.damaged_segments(), (log.bounds().start, log.bounds().end));
+            log.set_visible(u64::MAX);
+            let mut served_hashes = Vec::new();
+            for offset in
+                (offset_range.0..offset_range.1).filter(|at| *at < 12 || at + 1 == offset_range.1)
+            {
+                let got = poll(&log, From::Offset(offset), 1, 1).await.ok();
+                served_hashes.push(got.map(|got| xxh3(&got.batches()[0].bytes()[256..])));
+            }
+            let fork_files =
+                disk.files().iter().filter(|path| file_name(path).ends_with("fork")).count();
+            let kept = disk
+                .files()
+                .into_iter()
+                .filter(|path| path.starts_with(self.place.dir.join("quarantine")));
+            let kept = kept
+                .filter(|path| !file_name(path).ends_with("tmp"))
+                .map(|path| disk.contents(path).unwrap());
+            let quarantine_hashes =
+                kept.filter(|bytes| !bytes.is_empty()).map(|bytes| xxh3(&bytes)).collect();
+            Some(RecoveredState {
+                offset_range,
+                served_hashes,
+                damaged_segments,
+                fork_files,
+                quarantine_hashes,
+            })
+        })
+    }
+}
+
+/// Gives each pair of steps `pairs` of the 16 pairs of faults: 1, 4 or 16.
+fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
+    let case = PlanCase::new(kind);
+    let expected = case
+        .recovered_state(&case.run_interrupted(&[])?, 0)
+        .expect("an undisturbed start succeeds");
+    let mut seed = 0;
+    let mut check = |interruptions: &[(u64, Interruption)]| {
+        seed += 1;
+        match case.recovered_state(&case.run_interrupted(interruptions)?, seed) {
+            Some(found) if found == expected => Ok(()),
+            found => {
+                Err(format!("{interruptions:?}, seed {seed}:\n{found:?} is not\n     {expected:?}"))
+            }
+        }
+    };
+    let part = campaign_part(16);
+    let steps = case.mutating_steps(&[])?;
+    assert!(steps.len() > 3, "{kind} changes nothing");
+    for (turn, first) in steps
+        .iter()
+        .flat_map(|nth| INTERRUPTIONS.map(|interruption| (*nth, interruption)))
+        .enumerate()
+    {
+        // Three seeds in a row damage no slot, and each of the two.
+        (0..3).try_for_each(|_| check(&[first]))?;
+        for (step, nth) in case.mutating_steps(&[first])?.into_iter().enumerate() {
+            let is_chosen = pairs > 1 || turn % 4 == (turn / 16 + step / 4 + part) % 4;
+            for round in (0..pairs.div_ceil(4)).filter(|_| is_chosen) {
+                check(&[first, (nth, INTERRUPTIONS[(turn / 4 + step + round + part / 4) % 4])])?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn assert_recovery_converges(kinds: &[&str]) {
+    let failed = kinds.iter().filter_map(|kind| {
+        Some(format!("{kind}: {}\n", check_all_step_pairs(kind, campaign_size(1, 16)).err()?))
+    });
+    let failed: String = failed.collect();
+    assert!(failed.is_empty(), "{failed}");
+}
+
+#[test]
+fn interrupted_recovery_converges_when_keeping_or_creating_the_log() {
+    assert_recovery_converges(&[
+        "create",
+        "unmarked, blank",
+        "unmarked, rolled",
+        "never created",
+        "linked",
+        "foreign",
+        "manifest lost",
+    ]);
+}
+
+#[test]
+fn interrupted_recovery_converges_when_truncating_a_tail() {
+    assert_recovery_converges(&["unmarked, torn", "unmarked, flipped", "stray", "foreign, torn"]);
+}
+
+#[test]
+fn interrupted_recovery_converges_when_continuing_after_damage() {
+    assert_recovery_converges(&[
+        "flipped",
+        "torn, blank",
+        "missing",
+        "unreadable",
+        "manifest lost, flipped",
+        "foreign, stray",
+    ]);
+}
+
+#[test]
+fn interrupted_recovery_converges_when_completing_an_unfinished_change() {
+    assert_recovery_converges(&["trimmed", "swap", "swap, first missing", "cut.tmp", "unlink.tmp"]);
+}
+
+#[test]
+fn interrupted_recovery_converges_when_following_the_bucket_manifest() {
+    assert_recovery_converges(&["bucket ahead", "unmarked, first missing, first published"]);
+}
+
+#[test]
+fn interrupted_recovery_converges_when_using_the_journal() {
+    assert_recovery_converges(&["restore", "proven", "replay after a gap"]);
+}
+
+#[test]
+fn interrupted_recovery_converges_when_changing_a_replicas_offset_range() {
+    assert_recovery_converges(&["truncate", "flipped, truncate at 4", "reset", "trimmed, widen"]);
+}
+
+#[test]
+fn the_convergence_check_fails_when_a_safeguard_is_disabled() {
+    for (removed, kind) in [
+        (Canary::NoLatch, "flipped"),
+        (Canary::OneSlot, "truncate"),
+        (Canary::OneSlot, "trimmed"),
+        (Canary::LateEvidence, "flipped"),
+    ] {
+        canary::set(Some(removed));
+        assert!(check_all_step_pairs(kind, 4).is_err(), "{removed:?} is not caught by {kind}");
+    }
+    canary::set(None);
+}
